@@ -15,6 +15,7 @@ TOTALS = pytest.StashKey[Totals]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("simulation")
     group.addoption("--nights", type=float, default=60.0, metavar="SECONDS", help="how long to simulate (60)")
+    group.addoption("--hours", type=float, default=None, help="simulate so many hours, however long that takes")
     group.addoption("--seed", type=int, default=None, help="replay the night of this seed and print its history")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 
@@ -14,19 +15,22 @@ EVERYDAY = 60.0  # seconds: up to here the lab's tests have the other processor
 
 
 def test_every_promise_is_kept_through_the_nights(request: pytest.FixtureRequest, totals: Totals) -> None:
-    """Seeds 0, 1, 2, … for as long as --nights says: no promise is broken in any of them."""
+    """Seeds 0, 1, 2, … for as long as --nights or --hours says: no promise is broken in any of them."""
     if (seed := request.config.getoption("--seed", None)) is not None:
         with many.interpreters(1) as pool:
             replayed = pool.submit(night.of_seed, seed).result()
         print(replayed.text())
         assert replayed.broken == []
         return
-    seconds = request.config.getoption("--nights", EVERYDAY)
+    hours = request.config.getoption("--hours", None)
+    seconds = math.inf if hours else request.config.getoption("--nights", EVERYDAY)
     began = time.monotonic()
     for done in many.nights(seconds, 1 if seconds <= EVERYDAY else os.cpu_count() or 1):
         totals.add(done)
         totals.took = time.monotonic() - began
         assert not done.broken, many.failure(done)
+        if hours and totals.seconds >= hours * 3600:
+            break
     assert totals.elections > totals.nights
 
 
