@@ -345,6 +345,7 @@ def test_an_undo_that_fails_is_loud_and_heal_finishes_it(steady: Lab, tmp_path: 
     tries again every 5 s."""
     running = Running(steady, tmp_path / "log", "packet-loss", "--target", "w2", "--percent", "5")
     running.await_line(r" fault  +packet-loss on w2")
+    steady.eventually("w2", "nft list ruleset | grep -q nexus_fault")  # that line comes when the injection begins
     tool = steady.run("w2", "command -v nft || ls /usr/sbin/nft").strip()
     steady.run("w2", f"mv {tool} {tool}.away")
     try:
