@@ -3,8 +3,10 @@
 #
 # usage: images.sh ROOT lacking IMAGE…   prints `lacks IMAGE` for each that is not here, and `containerd yes` where Docker
 #                                        keeps its images there
+#        images.sh ROOT start            starts a Docker that is installed and does not run
 #        images.sh ROOT layers           prints the layers of each image, as a JSON list a line, lowest first
-#        images.sh ROOT pull IMAGE KEY   pulls it; with the login of its registry (KEY), where a deploy has put one here
+#        images.sh ROOT pull IMAGE KEY   pulls it, unless it is here; with the login of its registry (KEY), where a deploy has
+#                                        put one here
 #        images.sh ROOT tidy IMAGE…      removes images that the cluster has brought and needs no more: `removed IMAGE`. It may
 #                                        need these, here or on another host
 #
@@ -21,6 +23,11 @@ lacking() {
   fi
 }
 
+# The unit of an instance starts Docker by itself, but its image comes before it. Who uses Docker next tells of a failure.
+start() {
+  if [ -z "$root" ]; then systemctl start docker.service >/dev/null 2>&1 || :; fi
+}
+
 layers() {
   ids=$(docker image ls --quiet --no-trunc | sort -u)
   # shellcheck disable=SC2086 # ids are words; one that has just gone is no matter
@@ -29,6 +36,8 @@ layers() {
 
 # A login that is only there for this pull: not in an argument, and not in the host's own Docker settings.
 pull() {
+  start
+  if docker image inspect "$1" >/dev/null 2>&1; then return 0; fi   # it may be somebody else's
   logins=$root/etc/nexus/services/secret-registries.json
   if grep -qsF "\"$2\"" "$logins"; then
     DOCKER_CONFIG=$(mktemp -d "$root/run/nexus-pull.XXXXXX")

@@ -60,7 +60,8 @@ def shown(lab: Lab, service: str) -> set[str]:
 @pytest.mark.long
 def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, services_yml: Path) -> None:
     """Built here, sent by SSH, the second time without the layers that are there; no request fails. A plan after it is
-    empty. Two versions stay on a host. The program of its release is in another stage alone."""
+    empty. Two versions stay on a host. The program of its release is in another stage alone. A Docker that is installed
+    and does not run takes it, too."""
     folder = services_yml.parent / "mine"
     (folder / "www").mkdir(parents=True)
     subprocess.run(["docker", "cp", "--follow-link", f"{container('w1')}:/bin/busybox", str(folder / "busybox")], check=True)
@@ -70,6 +71,8 @@ def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, se
     own = {"build": "mine", "port": 8093, "check": "/health", "replicas": 2, "domain": MINE.domain,
            "release": ["/tools/busybox", "true"], "release_target": "tools"}  # fmt: skip
     services_yml.write_text(services_yml.read_text() + f"  mine: {json.dumps(own)}\n")
+    for idle in set(WORKERS) - set(hosts_of(services_lab, "boxed")):
+        services_lab.run(idle, "systemctl stop docker.socket docker")
     services_lab.deploy()
     eventually(lambda: shown(services_lab, "mine") == {"one"}, 30)
     eventually(lambda: fetch(MINE, context_for(MINE))[0] == 200, 30)

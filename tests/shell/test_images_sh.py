@@ -63,7 +63,7 @@ def test_a_login_is_there_for_its_own_pull_alone(shell: str, host: Path) -> None
     assert [p.name for p in (host / "var/lib/nexus-worker/images").iterdir()] == ["r.test+app:1"]
     (host / "log").unlink()
     run(shell, host, "pull", "other.test/app:1", "other.test")
-    assert (host / "log").read_text() == "pull --quiet other.test/app:1\n"
+    assert (host / "log").read_text() == "image inspect other.test/app:1\npull --quiet other.test/app:1\n"
 
 
 def test_old_images_of_ours_go(shell: str, host: Path) -> None:
@@ -86,3 +86,10 @@ def test_old_images_of_ours_go(shell: str, host: Path) -> None:
     (host / "has/app:2").unlink()
     assert run(shell, host, "tidy", "db:7@sha256:1").lines == ()
     assert not (ours / "app:2").exists()
+
+
+def test_an_image_that_is_here_is_not_pulled_and_does_not_become_ours(shell: str, host: Path) -> None:
+    (host / "has/r.test+app:1").touch()
+    run(shell, host, "pull", "r.test/app:1", "r.test")
+    assert "pull" not in (host / "log").read_text()
+    assert list((host / "var/lib/nexus-worker/images").iterdir()) == []

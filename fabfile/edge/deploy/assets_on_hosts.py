@@ -52,10 +52,8 @@ def _take_in(remote: Remote, due: Collection[Assets]) -> list[str]:
     """Why some could not be taken in. HostError."""
     faults = []
     for assets in due:
-        done = remote.run(["docker", "image", "inspect", "--format", "{{.Id}}", assets.image], repeat=True)
-        if done.code:  # with the login that a deploy has put there
-            pull = ["sh", "-s", "--", "", "pull", assets.image, login_key(registry_of(assets.image))]
-            done = remote.run(pull, [script("images").encode()], limit=_LIMIT, repeat=True)
+        pull = ["sh", "-s", "--", "", "pull", assets.image, login_key(registry_of(assets.image))]
+        done = remote.run(pull, [script("images").encode()], limit=_LIMIT, repeat=True)
         if not done.code:
             argv = ["python3", "-I", PROGRAM, "assets", assets.service, assets.image, assets.folder]
             done = remote.run(argv, limit=_LIMIT, repeat=True)

@@ -54,6 +54,7 @@ def _send(
     fleet: Fleet, image: LocalImage, archive: ImageArchive, hosts: Iterable[str], progress: ProgressListener
 ) -> None:  # fmt: skip
     def work(remote: Remote) -> str:
+        _words(remote, "start")
         name, there = remote.host.name, _held(remote, image)
         progress.step(name, f"uploading {size(archive.size(there))}" + (f", {there} layers are there" if there else ""))
         _load(remote, image, archive, there)

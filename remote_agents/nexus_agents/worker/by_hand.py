@@ -67,6 +67,7 @@ class ByHand:
         try:
             lay_out(self._spec, name, self._host)
             if in_image:
+                systemctl("start", "docker.service")  # no container may have run here since the boot
                 docker, verb, *options = program_of(text)
                 return self._attached.run([docker, verb, *self._of_docker, *options])
             write_atomically(f"{FOLDER}/{unit}", text, 0o644)
