@@ -69,7 +69,8 @@ def main(name: str = "nexus") -> None:
     words: dict[str, Any] = {"name": "Nexus Ops", "binary": name, "binary_names": [name], "version": VERSION}
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # a terminal that has no arrow is no reason to stop
+            # A terminal that has no arrow is no reason to stop. Behind a pipe, too, a plan comes before its question.
+            stream.reconfigure(errors="backslashreplace", line_buffering=True)
     guard_output()
     if not inputs.check_home():
         sys.exit(1)

@@ -89,6 +89,7 @@ def _run(task_body: Callable[[], Any], options: Mapping[str, Any], json_lines: b
         with suppress(OSError):  # the disk that is full may be stdout's
             if options.get("json"):
                 print_error_json(told, json_lines)
+        with suppress(OSError):
             flush_output()
         if options.get("debug"):
             raise

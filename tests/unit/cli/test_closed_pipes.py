@@ -76,3 +76,10 @@ def test_a_full_disk_is_told(entry: list[str], words: tuple[str, ...], unbuffere
     assert done.returncode == 1
     assert done.stderr.startswith("error: the system refused: no space left on device\nhint: ")
     assert done.stderr.count("\n") == 2
+
+
+def test_a_pipe_gets_the_plan_before_the_question() -> None:
+    """As in `inv deploy 2>&1 | tee log`: the plan goes to stdout, the question to stderr."""
+    asks = ENDS_WITH_2.replace("raise Exit(code=2)", "program.output.say('Go on?')")
+    argv = [sys.executable, "-I", "-c", asks, "plan"]
+    assert subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True, timeout=60) == "word word word \nGo on?\n"
