@@ -60,7 +60,8 @@ def _own_images(
             written = service.image or ""
             if service.image_build and services.source:
                 say(f"{service.name}: building {written}")
-                docker.build(service.image_build, services.source.parent, written, i.common_arch(names, facts), say)
+                arch = i.common_arch(names, facts)
+                docker.build(service.image_build, services.source.parent, cluster.state, written, arch, say)
             try:
                 built[key] = i.local_image(written, docker.inspect(written))
             except (LookupError, TypeError, AttributeError) as error:

@@ -12,7 +12,9 @@ from typing import IO, Any
 
 from ...core.errors import NexusError
 from ...core.model.image import ImageBuild
+from ...core.state.dockerignore import excludes
 from ...core.text import visible
+from ..disk.paths import display_path
 
 _QUIET = 5.0  # seconds: a build that takes longer shows its output
 _TAIL = 20  # lines of one that failed
@@ -20,19 +22,39 @@ _START = "is Docker installed here, and does it run? docker info"
 Say = Callable[[str], None]
 
 
-def build(own: ImageBuild, folder: Path, tag: str, arch: str | None, say: Say) -> None:
+def build(own: ImageBuild, folder: Path, state: Path, tag: str, arch: str | None, say: Say) -> None:
     """Builds the image and gives it this tag, as compose does. NexusError, with the end of the output, when it fails.
 
-    folder: that of services.yml; arch: of the machines that are to run it, in Docker's words
+    folder: that of services.yml; state: the cluster's; arch: of the machines that are to run it, in Docker's words
     """
     context = folder.absolute() / Path(own.context).expanduser()
     if not context.is_dir():
         raise NexusError(f"{own.context}: there is no such folder to build {tag} from", "see build in services.yml")
+    _check_state_stays_out(state.resolve(), context.resolve(), own.dockerfile, tag)
     platform = ["--platform", f"linux/{arch}"] if arch and arch != _own_arch() else []
     args = [part for name, value in own.args.items() for part in ("--build-arg", f"{name}={value}")]
     target = ["--target", own.target] if own.target else []
     file = ["--file", str(context / own.dockerfile)]
     _follow(["docker", "build", "--tag", tag, *file, *platform, *args, *target, str(context)], tag, say)
+
+
+def _check_state_stays_out(state: Path, context: Path, dockerfile: str, tag: str) -> None:
+    """NexusError: a `COPY . .` would put the cluster's secrets into the image."""
+    if not state.is_relative_to(context):
+        return
+    own = context / f"{dockerfile}.dockerignore"  # where there is one, BuildKit reads no other
+    file = own if own.exists() else context / ".dockerignore"
+    try:
+        text = file.read_text(encoding="utf-8-sig", errors="replace")
+    except OSError:
+        text = ""
+    inside = state.relative_to(context)
+    if not excludes(text, inside.parts):
+        line = inside.parent if inside.parent.name == ".nexus" else inside  # other clusters have theirs beside it
+        raise NexusError(
+            f"the image {tag} is not built: its build context holds {display_path(state)}, with the cluster's secrets",
+            f"add the line {line} at the end of {display_path(file)}" if inside.parts else "build from another folder",
+        )
 
 
 def _follow(argv: Sequence[str], tag: str, say: Say) -> None:
