@@ -10,6 +10,7 @@ from ..shared.kv_schema import instance_id
 from ..shared.runtime import Event, Thread, now
 from .container_exec import KILLED, DockerError, run_in
 from .process_check import RETRY, answer_path, read_answer
+from .secret_masking import masker
 
 SLACK = 2.0  # seconds by which a run may be late
 Spec = Mapping[str, Any]
@@ -23,11 +24,11 @@ class Said:
     words: str = ""
 
 
-def said(code: int, output: str) -> Said:
+def said(service: str, code: int, output: str) -> Said:
     """Of a run that has ended."""
     if code == 0:
         return Said(True)
-    lines = [line.strip() for line in output.splitlines() if line.strip()]
+    lines = [line.strip() for line in masker(service)(output).splitlines() if line.strip()]
     how = "it was killed, as it took longer than its timeout" if code == KILLED else f"it ended with {code}"
     return Said(False, f"{lines[-1]} ({how})" if lines else how)
 
@@ -36,7 +37,7 @@ class ProcessCheck:
     """Of an instance that is a process: its own unit runs the command (see `process_check`)."""
 
     def __init__(self, spec: Spec) -> None:
-        self.revision = spec["revision"]
+        self._service, self.revision = spec["name"], spec["revision"]
         self._path = answer_path(spec)
         self._patience = spec["check"]["interval"] + spec["check"]["timeout"] + SLACK
         self._answer: tuple[int, str] | None = None
@@ -54,7 +55,7 @@ class ProcessCheck:
         if now() - self._changed_at > self._patience:  # all of the unit stands still
             return Said(False, "the command does not end")
         output, _, code = self._answer[1].rpartition(" ")
-        return said(int(code) if code.isdecimal() else 1, output)
+        return said(self._service, int(code) if code.isdecimal() else 1, output)
 
     def end(self) -> None:
         """It ends with the unit."""
@@ -65,7 +66,7 @@ class ContainerCheck(Thread):
 
     def __init__(self, spec: Spec) -> None:
         super().__init__(name=f"check {spec['name']}", daemon=True)
-        self.revision = spec["revision"]
+        self._service, self.revision = spec["name"], spec["revision"]
         self._container, self._check = instance_id(spec["name"]), spec["check"]
         self._said: Said | None = None
         self._over = Event()
@@ -78,7 +79,7 @@ class ContainerCheck(Thread):
     def run(self) -> None:
         while not self._over.is_set():
             try:
-                self._said = said(*run_in(self._container, self._check["command"], self._check["timeout"]))
+                self._said = said(self._service, *run_in(self._container, self._check["command"], self._check["timeout"]))
             except (DockerError, LookupError, ValueError) as error:
                 self._said = Said(False, str(error))
             self._over.wait(self._check["interval"] if self._said.passes else RETRY)

@@ -15,6 +15,7 @@ from typing import Any
 from ..shared.kv_schema import unit_name
 from .instance_steps import NOT_BEGUN, Evaluation
 from .instance_volumes import volumes_unit
+from .secret_masking import masker
 
 LINES = 30  # of the journal
 LONGEST = 200  # characters of a reason
@@ -36,14 +37,16 @@ class Reason:
 
 def read_log(service: str) -> list[Mapping[str, Any]]:
     """The last entries of the unit's journal, and of the unit that goes before it, oldest first; empty where they cannot be
-    read."""
+    read. The service's secrets are masked in each MESSAGE."""
     units = [f"--unit={unit}" for unit in (unit_name(service), volumes_unit(service))]
     argv = ["journalctl", "--quiet", "--no-pager", "--output=json", f"--lines={LINES}", *units]
     try:
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=TIMEOUT, errors="replace")
-        return [json.loads(line) for line in done.stdout.splitlines()]
+        entries = [json.loads(line) for line in done.stdout.splitlines()]
     except (subprocess.TimeoutExpired, OSError, ValueError):
         return []
+    mask = masker(service)
+    return [{**e, "MESSAGE": mask(e["MESSAGE"])} if isinstance(e.get("MESSAGE"), str) else e for e in entries]
 
 
 def explain(entries: Iterable[Mapping[str, Any]], runs: bool = False) -> Reason:

@@ -80,13 +80,27 @@ def collect(spec: Spec, run: str) -> Collected:
     contents = {file["sha256"]: _content(spec["name"], file, own) for file in spec.get("files", ())}
     if not digest:
         return Collected(contents=contents)
-    for path in (*_shipped("secret-values.json"), f"{own}/{_OWN_VALUES}"):
+    for path in _value_files(own):
         found = _values(path, spec["name"])
         if found.get("digest") == digest:
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 variables, files = dict(found["variables"]), dict(found["files"])
                 return Collected(digest, variables, files, contents, _composed(spec.get("secret_env", {}), files))
     raise NotHere("its secrets of this version are not on this host; inv deploy brings them")
+
+
+def secret_values(service: str, run: str) -> set[str]:
+    """Of all its versions on this host: its log has lines of the one before, too."""
+    values: set[str] = set()
+    for path in _value_files(own_folder(service, run)):
+        found = _values(path, service)
+        with contextlib.suppress(KeyError, AttributeError):
+            values.update(map(str, (*found["variables"].values(), *found["files"].values())))
+    return values
+
+
+def _value_files(own: str) -> tuple[str, ...]:
+    return (*_shipped("secret-values.json"), f"{own}/{_OWN_VALUES}")
 
 
 def _composed(variables: Mapping[str, Sequence[str]], values: Mapping[str, str]) -> dict[str, str]:
