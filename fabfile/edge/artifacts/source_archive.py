@@ -13,7 +13,7 @@ import posixpath
 import shutil
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -40,8 +40,8 @@ class SourceArchive:
     entries: tuple[Entry, ...]
 
 
-def pack(source: Path, cache: Path, without: Path | None = None, served: bool = False) -> SourceArchive:
-    """The archive of a folder or a tar. without: a folder that stays out, wherever it is; served: by the load balancers, to
+def pack(source: Path, cache: Path, without: Collection[Path] = (), served: bool = False) -> SourceArchive:
+    """The archive of a folder or a tar. without: what stays out, wherever it is; served: by the load balancers, to
     everyone."""
     folder = (cache / archive_name("")).parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # a source may hold what is nobody else's
@@ -63,7 +63,7 @@ def pack(source: Path, cache: Path, without: Path | None = None, served: bool = 
 
 
 @contextmanager
-def _opened(source: Path, scratch: Path, without: Path | None) -> Iterator[Openers]:
+def _opened(source: Path, scratch: Path, without: Collection[Path]) -> Iterator[Openers]:
     if source.is_dir():
         yield dict(_of_folder(source, without))
         return
@@ -75,15 +75,16 @@ def _opened(source: Path, scratch: Path, without: Path | None) -> Iterator[Opene
             yield _of_tar(tar)
 
 
-def _of_folder(root: Path, without: Path | None) -> Iterator[tuple[Entry, Callable[[], IO[bytes]]]]:
+def _of_folder(root: Path, without: Collection[Path]) -> Iterator[tuple[Entry, Callable[[], IO[bytes]]]]:
     ignored, due = Ignored(), [""]
+    private = {os.path.realpath(path) for path in without}
     with suppress(FileNotFoundError):
         ignored = read_ignored((root / IGNORE_FILE).read_text(encoding="utf-8"))
     while due:
         around = due.pop()
         for found in os.scandir(root / around):
             path, place = posixpath.join(around, found.name), Path(found.path)
-            if ignored.covers(path) or (without and place.resolve() == without.resolve()):
+            if ignored.covers(path) or os.path.realpath(place) in private:
                 continue
             if found.is_symlink():
                 entry = Entry(path, "link", target=os.readlink(place))

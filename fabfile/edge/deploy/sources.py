@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal
 
+from ...core.config import variables
 from ...core.config.fault import Fault
 from ...core.config.service_source import PLACE
 from ...core.errors import InputError, NexusError
@@ -75,7 +76,8 @@ class _Packer:
     def _pack(self, key: str, folder: Path) -> SourceArchive:
         if key == "static" and (fault := folder_fault(str(folder.resolve()), str(self._file.resolve()))):
             raise ValueError(fault)
-        return pack(folder, cache_dir(os.environ), self._cluster.state, served=key == "static")
+        private = (self._cluster.state, self._file.parent / variables.FILE)
+        return pack(folder, cache_dir(os.environ), private, served=key == "static")
 
 
 def _build(argv: Sequence[str], folder: Path, say: Say) -> None:

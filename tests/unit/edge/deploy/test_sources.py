@@ -132,3 +132,14 @@ def test_the_operators_own_folder_is_shown_to_nobody(folder: Folder) -> None:
         with pytest.raises(InputError) as refused:
             folder.make(f"static: {path}, domain: a.test")
         assert "holds services.yml itself" in refused.value.faults[0]
+
+
+def test_the_env_file_beside_services_yml_stays_behind(folder: Folder) -> None:
+    """One further down is the program's own."""
+    (folder.path / ".nexusignore").write_text("cache\n")
+    own = "source: ., command: ./dist/serve"
+    before = folder.make(own).service("web").source_sha256
+    (folder.path / ".env").write_text("A=b\n")
+    assert folder.make(own).service("web").source_sha256 == before
+    (folder.path / "dist/.env").write_text("A=b\n")
+    assert folder.make(own).service("web").source_sha256 != before
