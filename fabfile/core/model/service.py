@@ -17,7 +17,7 @@ from .balancing import Balancing, Maintenance
 from .cluster import Host
 from .image import ImageBuild
 from .objective import Objective
-from .ports import PortMapping, Route, newly_public
+from .ports import PortMapping, Route
 from .schedule import Schedule
 from .versions import in_force
 from .volume import Volume
@@ -288,35 +288,6 @@ def routes(services: Services) -> dict[str, Any]:
     """The value of ROUTES, sorted by domain and path."""
     found = [route for service in services for route in service.route_values()]
     return {"routes": sorted(found, key=lambda route: (route["domain"], route["path"]))}
-
-
-def differences(have: Mapping[str, Any] | None, services: Services) -> tuple[str, ...]:
-    """What publishing would change in the cluster's WANTED (None: unknown): `+ web`, `~ api (new version)`, `- old`."""
-    if services.source is None or (have is not None and have.get("digest") == wanted(services)["digest"]):
-        return ()
-    before, after = dict((have or {}).get("services", {})), {s.name: s.spec() for s in services}
-    lines = [f"+ {name}{newly_public({}, spec)}" for name, spec in after.items() if name not in before]
-    for name, spec in after.items():
-        if name in before and before[name] != spec:
-            lines.append(f"~ {name} ({_what_changes(before[name], spec)}){newly_public(before[name], spec)}")
-    lines += [f"- {name}" for name in before if name not in after]
-    return tuple(lines) or (("~ routes",) if have or after else ())
-
-
-def _what_changes(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    if after.get("schedule") and before.get("schedule") != after["schedule"]:
-        return f"runs at {after['schedule']['text']}"
-    if after.get("schedule") and before.get("revision") != after["revision"]:
-        return "new version: from its next run on"
-    if before.get("revision") != after["revision"]:
-        first = "its release runs, then " if after.get("release") else ""
-        if after.get("in_place"):
-            return f"new version: {first}it stops, and starts anew where it is"
-        return f"new version: {first}its instances are replaced one by one"
-    if before.get("static_sha256") != after.get("static_sha256"):
-        return "new static files"
-    same_place = {**before, "check_host": None} == {**after, "check_host": None}
-    return f"its check asks for {after.get('check_host', 'no domain')}" if same_place else "placement"
 
 
 def _entries(owner: Any, of: Iterable[Field[Any]]) -> dict[str, Any]:

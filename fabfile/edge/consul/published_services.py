@@ -23,12 +23,12 @@ VOLUMES = "nexus/volumes/"
 UNKEPT = "nexus/unkept"
 
 
-def read_published(servers: Iterable[Remote], stale: bool = False) -> dict[str, Any] | None:
+def read_published(servers: Iterable[Remote], stale: bool = False, with_routes: bool = False) -> dict[str, Any] | None:
     """WANTED by the first server that answers: {} when nothing was ever published, None when no server answers.
 
     stale: also without a raft leader. With `homes`, where services have volumes, and `unkept`, where they have images: the
     folders of each whose data no volume holds. None also for a damaged value: what
-    runs is not known then, and the next deploy publishes anew.
+    runs is not known then, and the next deploy publishes anew. with_routes: also the `routes` of ROUTES.
     """
     form = "&stale" if stale else ""
     for remote in servers:
@@ -39,6 +39,7 @@ def read_published(servers: Iterable[Remote], stale: bool = False) -> dict[str, 
                 return {}
             if response.status == 200 and _is_published(value := json.loads(response.body)):
                 services = value["services"]
+                value |= _routes(remote, headers, form) if with_routes else {}
                 return {**value, **_homes(remote, services, headers, form), **_unkept(remote, services, headers, form)}
         except (OSError, HostError, ValueError, RecursionError, http.client.HTTPException):
             continue
@@ -62,6 +63,14 @@ def _ordered(entry: Mapping[str, Any]) -> list[dict[str, Any]]:
         return [spec for spec in specs if "name" in spec]
     except (ValueError, TypeError, KeyError, AttributeError):  # another key of the worker's, or a damaged one
         return []
+
+
+def _routes(remote: Remote, headers: Mapping[str, str], form: str) -> dict[str, Any]:
+    response = remote.http.request("GET", f"/v1/kv/{ROUTES}?raw{form}", None, headers)
+    try:
+        return {"routes": [dict(route) for route in json.loads(response.body)["routes"]]}
+    except (ValueError, TypeError, KeyError):  # missing or damaged: the plan shows each route as new
+        return {"routes": []}
 
 
 def _homes(remote: Remote, services: Mapping[str, Any], headers: Mapping[str, str], form: str) -> dict[str, Any]:

@@ -18,7 +18,8 @@ from ...core.judge import acl
 from ...core.model.cluster import Cluster, Host
 from ...core.model.image import ServiceImages
 from ...core.model.secrets import Secrets
-from ...core.model.service import Services, differences, routes
+from ...core.model.service import Services, routes
+from ...core.model.service_changes import differences
 from ...core.state import guards, identity, other_firewalls, security_levels
 from ...core.state.consul import FULL_LEVEL
 from ...core.state.desired import ClusterContext, desired

@@ -41,7 +41,7 @@ def published_services(fleet: Fleet, facts: Mapping[str, Facts], offered: Servic
     from ..consul.published_services import read_published, read_running
 
     servers = fleet.of(running_managers(fleet.cluster, facts))
-    published = read_published(servers)
+    published = read_published(servers, with_routes=True)
     if published and offered is not None and opens_more(facts, offered, fleet.cluster.hosts):
         return {**published, "leaving": on_other_ports(offered, read_running(servers))}
     return published

@@ -11,7 +11,8 @@ import pytest
 from fabfile.core.config import services
 from fabfile.core.config.option_warnings import option_doubts
 from fabfile.core.errors import InputError
-from fabfile.core.model.service import Service, Services, differences, wanted
+from fabfile.core.model.service import Service, Services, wanted
+from fabfile.core.model.service_changes import differences
 
 
 def parse(own: Any) -> Services:

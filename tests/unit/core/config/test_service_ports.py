@@ -11,7 +11,8 @@ import pytest
 from fabfile.core.config import services
 from fabfile.core.errors import InputError
 from fabfile.core.model.ports import PortMapping
-from fabfile.core.model.service import Service, Services, differences, wanted
+from fabfile.core.model.service import Service, Services, wanted
+from fabfile.core.model.service_changes import differences
 
 BOX = {"image": "x"}
 
@@ -107,9 +108,11 @@ def test_what_publishes_changes_in_place() -> None:
 
 def test_a_change_says_what_it_opens_to_everyone() -> None:
     """When it is opened, in the line of the service; not again, and not for ports of the cluster."""
+
     def lines(before: dict[str, Any] | None, after: dict[str, Any]) -> tuple[str, ...]:
         have = wanted(parse(json.dumps({"services": {"git": before}}))) if before else {}
-        return differences(have, parse(json.dumps({"services": {"git": after}})))
+        found = differences(have, parse(json.dumps({"services": {"git": after}})))
+        return tuple(line.partition("; changed: ")[0] for line in found)
 
     opens = BOX | {"ports": [9000], "publish": ["2222:22", "6000-6003/udp"]}
     new = "~ git (new version: it stops, and starts anew where it is)"

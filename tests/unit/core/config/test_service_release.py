@@ -10,7 +10,8 @@ import yaml
 
 from fabfile.core.config.services import parse
 from fabfile.core.errors import InputError
-from fabfile.core.model.service import Service, differences, wanted
+from fabfile.core.model.service import Service, wanted
+from fabfile.core.model.service_changes import differences
 from fabfile.core.state.service_images import used_registries
 
 
@@ -38,7 +39,7 @@ def test_a_change_of_it_is_a_new_version() -> None:
     assert "release" not in service(**plain).spec()
     [line] = differences(wanted(parse(yaml.safe_dump({"services": {"web": plain}}), Path("s"))),
                          parse(yaml.safe_dump({"services": {"web": one}}), Path("s")))  # fmt: skip
-    assert line == "~ web (new version: its release runs, then its instances are replaced one by one)"
+    assert line == "~ web (new version: its release runs, then its instances are replaced one by one); changed: release"
 
 
 def test_workers_get_the_login_for_an_image_of_its_own() -> None:

@@ -10,7 +10,8 @@ import pytest
 from fabfile.core.config import services
 from fabfile.core.config.service_warnings import warnings
 from fabfile.core.errors import InputError
-from fabfile.core.model.service import Service, Services, differences, routes, wanted
+from fabfile.core.model.service import Service, Services, routes, wanted
+from fabfile.core.model.service_changes import differences
 from fabfile.core.model.versions import in_force, version_of
 from fabfile.core.state.service_sources import with_sums
 from tests.support.samples import CLUSTER
@@ -75,7 +76,7 @@ def test_new_files_replace_no_instance_and_are_told() -> None:
     made = parse(f"{PLACE}, command: run, port: 1")
     one, two = (with_sums(made, {}, {"web": version * 64}) for version in "ab")
     assert one.service("web").revision == two.service("web").revision == made.service("web").revision
-    assert differences(wanted(one), two) == ("~ web (new static files)",)
+    assert differences(wanted(one), two) == ("~ web (new static files); changed: static",)
     assert routes(two)["routes"][0]["files"] == "b" * 64
     before, now = one.service("web").spec(), two.service("web").spec()
     assert (version_of(before), in_force(before, now)["static_sha256"]) == (version_of(now), "b" * 64)

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from fabfile.core.model.ports import PortMapping
-from fabfile.core.model.service import Check, Replicas, Service, Services, SharedFile, differences, digest_of, routes, wanted
+from fabfile.core.model.service import Check, Replicas, Service, Services, SharedFile, digest_of, routes, wanted
+from fabfile.core.model.service_changes import differences
 from fabfile.core.model.versions import as_former, differing, in_force, obstacle, taken_back
 from fabfile.core.state.service_sources import kept_lines, known_sums, with_versions_kept
 
@@ -49,7 +50,7 @@ def test_the_next_deploy_leaves_it_in_force() -> None:
     assert differences(have, kept) == ()
     assert [line.split()[0] for line in kept_lines(kept)] == ["web"]
     scaled = with_versions_kept(services(replace(NEW, replicas=Replicas(min=1, max=1))), have)
-    assert differences(have, scaled) == ("~ web (placement)",)
+    assert differences(have, scaled) == ("~ web (placement); changed: replicas",)
 
 
 def test_another_version_ends_it() -> None:

@@ -11,7 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.core.model.service import Check, Replicas, Service, Services, differences, wanted
+from fabfile.core.model.balancing import Balancing
+from fabfile.core.model.service import Check, Replicas, Service, Services, routes, wanted
+from fabfile.core.model.service_changes import differences
 from fabfile.core.model.volume import Volume
 from fabfile.edge.consul.published_services import read_published
 from fabfile.edge.ssh.http_channel import HttpResponse
@@ -75,7 +77,9 @@ def test_nothing_of_nothing_is_nothing(have: dict[str, Any] | None) -> None:
     ({"volumes": (Volume("/srv", "/x"),)}, NEW), ({"labels": {"disk": "ssd"}, "env": {"A": "1"}}, NEW)])  # fmt: skip
 def test_a_change_says_whether_instances_are_replaced(changed: dict[str, Any], word: str) -> None:
     """What an instance is made of is a new version; how many and where is placement alone."""
-    assert differences(as_published(services(WEB, API)), services(service("web", **changed), API)) == (f"~ web ({word})",)
+    [line] = differences(as_published(services(WEB, API)), services(service("web", **changed), API))
+    keys = sorted({"env": "env.A", "memory_mb": "memory"}.get(key, key) for key in changed)
+    assert line == f"~ web ({word}); changed: {', '.join(keys)}"
 
 
 @pytest.mark.parametrize("changed", [
@@ -101,7 +105,7 @@ def test_all_three_at_once() -> None:
     """What comes, then what changes, then what goes."""
     before = services(WEB, service("old"))
     after = services(service("new"), service("web", env={"A": "1"}))
-    assert differences(as_published(before), after) == ("+ new", f"~ web ({NEW})", "- old")
+    assert differences(as_published(before), after) == ("+ new", f"~ web ({NEW}); changed: env.A", "- old")
 
 
 def test_what_an_older_toolkit_published_is_compared_all_the_same() -> None:
@@ -109,9 +113,9 @@ def test_what_an_older_toolkit_published_is_compared_all_the_same() -> None:
     have = as_published(services(WEB))
     del have["services"]["web"]["labels"]
     have["digest"] = "old"
-    assert differences(have, services(WEB)) == (f"~ web ({PLACEMENT})",)
+    assert differences(have, services(WEB)) == (f"~ web ({PLACEMENT}); changed: labels",)
     have["services"]["web"] = {"name": "web"}
-    assert differences(have, services(WEB)) == (f"~ web ({NEW})",)
+    assert differences(have, services(WEB))[0].startswith(f"~ web ({NEW})")
 
 
 NAMES = st.sampled_from(["a", "b", "c"])
@@ -164,3 +168,18 @@ def test_what_was_published_is_read_back() -> None:
     have = as_published(services(WEB, service("cron")))
     assert read(200, json.dumps(have).encode()) == have
     assert (read(404, b""), read(500, b"No cluster leader")) == ({}, None)
+
+
+def test_a_route_that_loses_its_login_is_told_beside_a_new_version() -> None:
+    """Also where it moves at the same time."""
+    before = services(service("web", domain="a.test", balancing=Balancing(basic_auth={"me": "PW"})))
+
+    def request(_: str, path: str, *__: Any) -> HttpResponse:
+        return HttpResponse(200, {}, json.dumps(routes(before) if "routes" in path else wanted(before)).encode())
+
+    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=request))
+    have = read_published([server], with_routes=True)
+    opened = differences(have, services(service("web", domain="a.test", env={"A": "hidden"})))
+    assert opened == (f"~ web ({NEW}); changed: env.A", "~ route a.test/ of web: basic_auth removed")
+    moved = differences(have, services(service("web", domain="b.test")))
+    assert moved == ("- route a.test/ of web, with basic_auth", "+ route b.test/ of web, open to everyone")

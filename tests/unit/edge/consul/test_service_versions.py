@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from fabfile.core.errors import InputError, Refused
-from fabfile.core.model.service import Check, Service, Services, differences, routes, wanted
+from fabfile.core.model.service import Check, Service, Services, routes, wanted
+from fabfile.core.model.service_changes import differences
 from fabfile.core.state.service_sources import with_versions_kept
 from fabfile.edge.consul import overview, service_versions
 from fabfile.edge.consul.client import ConsulApiError
