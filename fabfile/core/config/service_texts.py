@@ -24,7 +24,7 @@ _ACTS = {  # what a shell acts on, by the quotes around it
     '"': re.compile(_FILLED_IN),
     "'": re.compile(r"(?!)"),
 }
-_FOR_A_SHELL = re.compile(r"&&|\|\|?|>>?|2>&1|\$[A-Za-z_][A-Za-z0-9_]*|\$\{[A-Za-z_][A-Za-z0-9_]*\}")
+_FOR_A_SHELL = re.compile(r"&&|\|\|?|>>?|2>&1|(-[\w.-]+=)?([\w.:\[\]]*:)?\$([A-Za-z_]\w*|\{[A-Za-z_]\w*\})", re.ASCII)
 _CONNECTION = ("connection", "content-length", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade")
 
 variable = v.matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable's name (letters, digits and _, no digit first)", 128)
@@ -127,7 +127,7 @@ def for_a_shell(argv: Sequence[str]) -> str | None:
     """The first item that only makes sense to a shell. None where there is none, or where the program is a shell."""
     if argv[0].rpartition("/")[2] in ("sh", "bash", "dash", "ash", "ksh", "zsh"):
         return None
-    return next((item for item in argv[1:] if _FOR_A_SHELL.fullmatch(item)), None)
+    return next((item for item in argv if _FOR_A_SHELL.fullmatch(item)), None)
 
 
 def _program(argv: Sequence[object]) -> str | None:

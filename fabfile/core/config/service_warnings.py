@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -11,6 +12,9 @@ from .databases import data_folder
 from .fault import Fault
 from .option_warnings import option_doubts
 from .service_texts import for_a_shell
+
+_BIND = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
+_LOCAL = re.compile(r"unix:|(tcp://)?(127\.[\d.]+|localhost|\[?::1\]?)(:|$)")
 
 
 def warnings(services: Services, cluster: Cluster) -> tuple[str, ...]:
@@ -65,7 +69,7 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
         yield ("replicas",), f"{limit} wanted, but {there}, and a host runs one instance of a service: {fit} at most"
     if any("<%" in value for value in service.env.values()):
         yield ("env",), "<% … %> stays as it is, for this file is no template; write ${NAME}"
-    if service.command and (item := for_a_shell(service.command)):
+    if service.command and "entrypoint" not in service.options and (item := for_a_shell(service.command)):
         key = "args" if service.image else "command"
         yield (key,), f"{item} reaches the program as it stands, for no shell runs it; for one: [sh, -c, '…']"
     if service.image and service.schedule is None and not service.volumes and (folder := data_folder(service.image)):
@@ -76,10 +80,19 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
     if service.offered and not cluster.having("loadbalancer"):
         key = "domain" if service.domain else "routes"
         yield (key,), f"no host has the role loadbalancer, so nothing answers for {service.offered[0].domain}"
+    yield from _local_only(service)
     yield from _ways_around(service)
     yield from option_doubts(service, fit)
     if any(service.name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; to services, {service.name} is this service, wherever it runs"
+
+
+def _local_only(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:
+    """It has a `port`, and is told to listen only where no other host reaches it."""
+    addresses = _BIND.findall(" ".join(service.command or ()))
+    if service.port and addresses and all(map(_LOCAL.match, addresses)):
+        key, port = "args" if service.image else "command", service.target_port or service.port
+        yield (key,), f"it listens on {addresses[0]}, which load balancers and other hosts cannot reach; use 0.0.0.0:{port}"
 
 
 def _ways_around(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:

@@ -642,3 +642,13 @@ def test_a_revision_is_equal_exactly_when_the_instances_are(a: dict[str, Any], b
     assert (one.revision == two.revision) == same
     flow = json.dumps({"services": {"web": a}}, ensure_ascii=False)
     assert parse(flow).service("web") == one
+
+
+@pytest.mark.parametrize(("own", "told"), [
+    ("image: x, args: [$PORT]", "$PORT reaches"), ("command: [run, --port=$PORT]", "--port=$PORT reaches"),
+    ("command: [run, -b, '0.0.0.0:$PORT']", ":$PORT reaches"), ("image: x, entrypoint: [sh, -c], args: [$RUN]", ""),
+    ("command: 'run --bind 127.0.0.1:3000'", "use 0.0.0.0:3000"), ("command: 'run --bind=unix:/a'", "on unix:/a,"),
+    ("command: 'run -b unix:/a -b 0.0.0.0:3000'", ""), ("command: 'run --db 127.0.0.1:5432'", "")])  # fmt: skip
+def test_arguments_that_miss_the_port_are_a_warning(own: str, told: str) -> None:
+    found = warnings(parse(f"services: {{web: {{port: 3000, {own}}}}}"), cluster(w1={}))
+    assert [told in line for line in found] == ([True] if told else [])
