@@ -32,6 +32,10 @@ def told(own: str) -> list[str]:
         ("enviroment: {A: b}", "enviroment: unknown key; write env"),
         ("healthcheck: {test: x}", "healthcheck: unknown key; write check"),
         ("deploy: {resources: {}}", "deploy: unknown key; write replicas, memory and cpu"),
+        ("network_mode: host", "network_mode: unknown key; write network: host"),
+        ("group: www", "group: unknown key; write user: USER:GROUP"),
+        ("security_opt: [a]", "security_opt: there is no such key"),
+        ("mem_reservation: 1g", "mem_reservation: there is no such key"),
         ("mem_limit: 1g", "mem_limit: unknown key; write memory"),
         ("host: a.b", "host: unknown key; write domain for a name at the load balancer, labels for the machines"),
         ("machines: [a]", "machines: unknown key; write labels"),
@@ -104,6 +108,7 @@ def test_a_file_of_another_tool_is_named(text: str, fault: str, hint: str) -> No
     error = refused(text)
     assert fault in error.message
     assert error.hint.startswith(hint)
+    assert ("inv service.import" in error.hint) == (hint != "docs/examples")
 
 
 def test_a_procfiles_lines_are_services() -> None:
