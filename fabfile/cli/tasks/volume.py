@@ -126,8 +126,12 @@ def _ask_to_move(work: Work, leaving: Sequence[Home], host: str, yes: bool) -> N
 
 @command(
     positional=["name", "file"],
-    help={"name": _NAME, "file": "where to write it (tar.gz); - for stdout", "live": "do not stop the services meanwhile",
-          "files": "save the files, though a service has a `backup` of its own"},
+    help={
+        "name": _NAME,
+        "file": "where to write it (tar.gz); - for stdout",
+        "live": "do not stop the services meanwhile",
+        "files": "save the files, though a service has a `backup` of its own",
+    },
 )
 def backup(
     c: Context, name: str, file: str, live: bool = False, files: bool = False, inventory_: str = "", yes: bool = False,
@@ -167,7 +171,7 @@ def backup(
 def restore(
     c: Context, name: str, file: str, host: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
 ) -> None:
-    """Put a backup in the place of a volume's files, which are kept beside it. Its services stand still meanwhile."""
+    """Put a backup in the place of a volume's files, which are kept beside it. Its services stop; a dump loads live."""
     from ...core.judge.volume_commands import to_restore, with_command
     from ...edge.volumes import operations
     from ...edge.volumes.backup_file import checked, reading
@@ -181,7 +185,10 @@ def restore(
                           "bring it about first, with its `backup` and `restore`: inv deploy --hosts all")  # fmt: skip
         if home.host != target.name:
             say(f"{home.host} is dead: what it has of {name} and the backup lacks is not in {target.name}'s copy")
-        confirm(f"Replace {name} on {target.name} by the backup? {_still(work.survey.services(name))}.", yes)
+        if own:
+            say(f"{own.name} restarts empty, and its clients can reach it while the backup loads: stop them first")
+        meanwhile = "" if own else f" {_still(work.survey.services(name))}."
+        confirm(f"Replace {name} on {target.name} by the backup?{meanwhile}", yes)
         began = time.monotonic()
         with reading(file) as content:
             if own:

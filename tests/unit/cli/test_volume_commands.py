@@ -11,6 +11,7 @@ import pytest
 
 from fabfile.edge.consul import service_operations
 from fabfile.edge.ssh import fleet
+from fabfile.edge.volumes import backup_file
 from tests.support import odd_files
 from tests.support.script_host import tree
 from tests.support.typed import Typed
@@ -133,3 +134,12 @@ def test_saved_removed_and_restored(
     assert tree(hosts.folder("w2", "data")) == before
     (tmp_path / "data.tar.gz").write_bytes((tmp_path / "data.tar.gz").read_bytes()[:-1])
     assert "is no whole backup" in typed("volume.restore", "data", "data.tar.gz", "--yes")[2]
+
+
+def test_restoring_a_dump_warns_of_clients(hosts: VolumeHosts, typed: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The service does not stand still: it runs, with an empty volume."""
+    hosts.consul.put("nexus/wanted/services", {"services": {"db": DB}})
+    own = "services: {db: {image: x, volumes: ['data:/data'], backup: [dump], restore: [load]}}"
+    (hosts.fleet.cluster.source.parent / "services.yml").write_text(own)
+    monkeypatch.setattr(backup_file, "checked", lambda _: (1, "output"))
+    assert "db restarts empty, and its clients can reach it" in typed("volume.restore", "data", "dump")[2]
