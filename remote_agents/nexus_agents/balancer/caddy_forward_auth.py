@@ -37,7 +37,7 @@ def _spellings(name: str) -> list[str]:
 
 
 def forward_auth(route: Route, dials: list[str], proxies: Json) -> list[Json]:
-    """Handlers in front of all others. dials: ADDRESS:PORT of the login service's instances; proxies: further settings"""
+    """Handlers, behind `allow_from`. dials: ADDRESS:PORT of the login service's instances; proxies: further settings"""
     if (login := route.options.forward_auth) is None:
         return []
     if not dials:
