@@ -13,6 +13,7 @@ from .fault import Fault
 from .option_warnings import option_doubts
 from .service_texts import for_a_shell
 
+_NO_DATA = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/")
 _BIND = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
 _LOCAL = re.compile(r"unix:|(tcp://)?(127\.[\d.]+|localhost|\[?::1\]?)(:|$)")
 
@@ -80,11 +81,23 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
     if service.offered and not cluster.having("loadbalancer"):
         key = "domain" if service.domain else "routes"
         yield (key,), f"no host has the role loadbalancer, so nothing answers for {service.offered[0].domain}"
+    yield from _data_left_behind(service, fit)
     yield from _local_only(service)
     yield from _ways_around(service)
     yield from option_doubts(service, fit)
     if any(service.name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; to services, {service.name} is this service, wherever it runs"
+
+
+def _data_left_behind(service: Service, fit: int) -> Iterator[tuple[tuple[str, ...], str]]:
+    """It writes to a path of its host, and nothing keeps it on that host."""
+    if fit < 2 or service.replicas.all or any(volume.sticky for volume in service.volumes):
+        return
+    for volume in service.volumes:
+        if not (volume.shared or volume.read_only or f"{volume.source}/".startswith(_NO_DATA)):
+            yield ("volumes",), (f"{fit} workers may run it, and what it writes to {volume.source} stays behind when it "
+                                 "moves; use a named volume, labels that choose one host, :ro, or shared: true for a "
+                                 "mount that all have")  # fmt: skip
 
 
 def _local_only(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:

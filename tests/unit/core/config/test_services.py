@@ -652,3 +652,12 @@ def test_a_revision_is_equal_exactly_when_the_instances_are(a: dict[str, Any], b
 def test_arguments_that_miss_the_port_are_a_warning(own: str, told: str) -> None:
     found = warnings(parse(f"services: {{web: {{port: 3000, {own}}}}}"), cluster(w1={}))
     assert [told in line for line in found] == ([True] if told else [])
+
+
+@pytest.mark.parametrize(("own", "count"), [
+    ("['/srv/a:/a']", 1), ("['/srv/a:/a:ro']", 0), ("['/srv/a:/a', 'data:/b']", 0), ("['/srv/a:/a'], replicas: all", 0),
+    ("[{source: /srv/a, target: /a, shared: true}]", 0), ("['/run/a.sock:/a']", 0)])  # fmt: skip
+def test_a_writable_bind_mount_of_a_service_that_may_move_is_a_warning(own: str, count: int) -> None:
+    made = parse(f"services: {{web: {{image: x, volumes: {own}}}}}")
+    assert sum("stays behind" in line for line in warnings(made, cluster(w1={}, w2={}))) == count
+    assert warnings(made, cluster(w1={})) == ()
