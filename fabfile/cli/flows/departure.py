@@ -8,7 +8,7 @@ from ...core.errors import HostError, HostKeyError, Refused
 from ...core.judge.acl import token_names
 from ...core.judge.volumes import sources
 from ...core.model.cluster import Host
-from ...core.state.departure import Departure, check_departure, departure_lines
+from ...core.state.departure import LEAVES, Departure, check_departure, departure_lines
 from ...core.state.identity import identities
 from ...core.state.managers import running_managers
 from ...edge.consul import drains
@@ -68,7 +68,7 @@ def show(leaving: Departure) -> None:
 def take_out(fleet: Fleet, leaving: Departure, allow_downtime: bool, replaced: str = "") -> None:
     """Empties the host, takes it out of Consul, and cleans it. Each step finds what an earlier run has done. replaced: where
     another machine gets its name, for what reason it is drained"""
-    why, successor = replaced or "it leaves the cluster", bool(replaced)
+    why, successor = replaced or LEAVES, bool(replaced)
     name, what = leaving.host.name, leaving.again.removeprefix("inv ")
     others = fleet.of(h for h in fleet.cluster.having("manager") if h != leaving.host)
     drains.drain(fleet, name, why, allow_downtime or leaving.dead)
@@ -109,10 +109,11 @@ def _answering(remotes: list[Remote]) -> list[Remote]:
     return [remote for remote in remotes if answers(remote)]
 
 
-def is_known(fleet: Fleet, name: str) -> bool:
-    """Whether the cluster still has something of a host that hosts.yml does not name."""
+def traces_of(fleet: Fleet, name: str) -> tuple[bool | None, str | None]:
+    """Whether a host is alive (None: no member), and why it is drained (None: is not)."""
     servers = managers(fleet)
-    return drains.state_of(services_health(servers), name) is not None or name in first_answer(servers, members)
+    drained = drains.state_of(services_health(servers), name)
+    return first_answer(servers, members).get(name), drained.why if drained else None
 
 
 def forget(fleet: Fleet, name: str) -> None:

@@ -35,7 +35,7 @@ def remove(
     cluster, services = load_with_services(inventory_, warn=False)
     require_secrets(cluster, services)  # the deploy at the end needs them, and by then the host is gone
     if all(host.name != name for host in cluster.hosts):
-        _go_on(cluster, services, name)
+        _go_on(cluster, services, name, dry_run, yes)
         return
     host = cluster.host(name)
     with Fleet(cluster) as fleet:
@@ -52,17 +52,23 @@ def remove(
     _finish(*load_with_services(inventory_), name)
 
 
-def _go_on(cluster: Cluster, services: Services, name: str) -> None:
+def _go_on(cluster: Cluster, services: Services, name: str, dry_run: bool, yes: bool) -> None:
     """The removal of a host that hosts.yml does not name any more. InputError: the cluster does not know it, either."""
+    from ...core.state.departure import check_unlisted
     from ...edge.ssh.fleet import Fleet
-    from ..flows.departure import is_known
+    from ..flows.departure import traces_of
     from ..flows.drain import host_of
 
     with Fleet(cluster) as fleet:
-        known = is_known(fleet, name)
-    if not known:
+        alive, drained_for = traces_of(fleet, name)
+    if alive is None and drained_for is None:
         host_of(cluster, name)
+    check_unlisted(cluster, name, alive, drained_for)
     say(f"{name} is out of {cluster.source.name} already; the cluster still knows it")
+    say("left to do: a deploy of all others (inv plan shows it), then Consul forgets it. The machine is not touched")
+    if dry_run:
+        return
+    confirm(f"Deploy all hosts, and have {cluster.name} forget {name}?", yes)
     _finish(cluster, services, name)
 
 

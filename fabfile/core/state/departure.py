@@ -10,6 +10,8 @@ from ..model.cluster import Cluster, Host
 from .managers import reserve
 from .quorum import Quorum
 
+LEAVES = "it leaves the cluster"  # the reason of a removal's drain
+
 
 @dataclass(frozen=True, slots=True)
 class Departure:
@@ -72,6 +74,13 @@ def check_departure(leaving: Departure) -> None:
             else f"inv volume.move {min(leaving.volumes)} HOST"
         )
         raise Refused(f"{name} has the data of {what}", f"{way}; to do without them: --leave-volumes")
+
+
+def check_unlisted(cluster: Cluster, name: str, alive: bool | None, drained_for: str | None) -> None:
+    """Refused for a living member whose entry was deleted by hand: it would be shut out with all that runs on it."""
+    if alive and drained_for != LEAVES:
+        raise Refused(f"{name} is not in {cluster.source.name}, but is alive in the cluster and was not drained for removal",
+                      f"put its entry back, then: inv host.remove {name}")  # fmt: skip
 
 
 def _check_dead(leaving: Departure) -> None:

@@ -16,10 +16,11 @@ from fabfile.cli.tasks import host_removal
 from fabfile.core.errors import HostError
 from fabfile.core.judge.drained_hosts import DrainedHost, LeftService
 from fabfile.core.model.cluster import Cluster, Host
-from fabfile.core.state.departure import Departure
+from fabfile.core.state.departure import LEAVES, Departure
 from fabfile.core.state.quorum import Quorum
 from fabfile.edge.deploy.host_cleaning import Cleaned
 from fabfile.edge.ssh import fleet as fleets
+from tests.support.typed import Typed
 
 HOSTS = """cluster: c
 hosts:
@@ -86,7 +87,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(departure, "clean_host", made.step("clean", Cleaned(True, ())))
     monkeypatch.setattr(deploy, "run_deploy", made.step("deploy"))
     monkeypatch.setattr(departure, "forget", made.step("forget"))
-    monkeypatch.setattr(departure, "is_known", lambda *_: "forget" not in made.done)
+    monkeypatch.setattr(departure, "traces_of", lambda *_: (None, None if "forget" in made.done else LEAVES))
     return made
 
 
@@ -155,3 +156,15 @@ def test_a_secret_that_is_not_set_is_told_first(world: World, capsys: pytest.Cap
     assert remove() == 1
     assert "DB_PASSWORD" in capsys.readouterr().err
     assert (world.done, Path("hosts.yml").read_text()) == ([], HOSTS)
+
+
+@pytest.mark.parametrize(("traces", "words", "code", "done"), [
+    ((False, None), "--dry-run", 0, []), ((False, None), "", 1, []), ((False, None), "--yes", 0, STEPS[4:]),
+    ((True, None), "--yes", 1, []), ((True, "a new disk"), "--yes", 1, []), ((True, LEAVES), "--yes", 0, STEPS[4:]),
+])  # fmt: skip
+def test_a_host_that_only_consul_knows(
+    world: World, typed: Typed, monkeypatch: pytest.MonkeyPatch, traces: object, words: str, code: int, done: list[str]
+) -> None:
+    """Nothing changes in a dry run, without a yes, or while it is alive and in use."""
+    monkeypatch.setattr(departure, "traces_of", lambda *_: traces)
+    assert (typed("host.remove", "w9", *words.split())[0], world.done) == (code, done)
