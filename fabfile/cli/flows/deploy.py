@@ -17,6 +17,7 @@ from ...core.model.start_time import start_time
 from ...core.state.managers import running_managers
 from ...core.state.moves import Step
 from ...edge.consul.known_state import note_state, refuse_outdated
+from ...edge.deploy.consul_upgrade import check_consul_upgrade
 from ...edge.deploy.draft import Draft, draft
 from ...edge.deploy.image_sources import settle_images
 from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_if_busy, refuse_strays
@@ -46,6 +47,7 @@ class Options:
     new_sources: build and read the sources of services; else they stay as the cluster has them
     confirmed: called once the operator has said yes, before anything changes
     check:  raises where this draft is not to be carried out, before anybody is asked
+    upgrade: counts as an upgrade of Consul, even where the version stays
     """
 
     what: str
@@ -57,6 +59,7 @@ class Options:
     confirmed: Callable[[Fleet], None] = lambda _: None
     check: Callable[[Fleet, Draft], None] = lambda *_: None
     progress: Progress | None = None
+    upgrade: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +68,7 @@ class _Planned:
 
     selected:  the hosts that answered; services: with their sources and images settled
     published: the services that the cluster knows of; running: its managers
+    upgrade:   of Consul, which does not begin without a snapshot
     """
 
     draft: Draft
@@ -73,6 +77,7 @@ class _Planned:
     published: Mapping[str, Any] | None
     running: list[Remote]
     failed: FailedReleases
+    upgrade: bool
 
 
 def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: Options) -> bool:
@@ -121,7 +126,8 @@ def _plan(fleet: Fleet, services: Services, selected: tuple[Host, ...], options:
     drafted = replace(drafted, images=images)
     refuse_strays(fleet, facts, selected)
     options.check(fleet, drafted)
-    return _Planned(drafted, selected, services, published, running, FailedReleases(running, services))
+    upgrade = check_consul_upgrade(fleet, drafted, say) or options.upgrade
+    return _Planned(drafted, selected, services, published, running, FailedReleases(running, services), upgrade)
 
 
 def _change_nothing(fleet: Fleet, planned: _Planned, options: Options, progress: Progress) -> None:
@@ -141,6 +147,7 @@ def _change_nothing(fleet: Fleet, planned: _Planned, options: Options, progress:
 
 def _ask(fleet: Fleet, planned: _Planned, options: Options, progress: Progress) -> None:
     """Shows the plan. Returns only where the operator says yes."""
+    from ...edge.consul.snapshots import save_before
     from ...edge.deploy.rollout import refuse_foreign_primary  # a run with nothing to do need not load Consul's client
 
     refuse_foreign_primary(fleet, planned.draft)
@@ -149,6 +156,8 @@ def _ask(fleet: Fleet, planned: _Planned, options: Options, progress: Progress) 
     confirm(f"Change {what} of cluster {fleet.cluster.name}?", options.yes)
     # before the first change: whoever has not seen these secrets stays out from now on
     note_state(planned.running, fleet.cluster, anyhow=options.adopt)
+    if planned.upgrade:
+        say(f"the snapshot {save_before(fleet, 'upgrade')} has what the cluster knows now (inv snapshot.list)")
     options.confirmed(fleet)
 
 

@@ -6,18 +6,15 @@ import os
 from collections.abc import Collection
 from dataclasses import replace
 
-from ...core.errors import Refused
 from ...core.model.cluster import Binary, Cluster, Host
 from ...core.model.service import Services
 from ...core.state.artifacts import Program
-from ...core.state.upgrade_path import check_consul
+from ...core.state.upgrade_path import check_change
 from ...edge.artifacts import resolve as artifacts
-from ...edge.consul import snapshots
 from ...edge.consul.overview import consul_versions
 from ...edge.consul.service_operations import managers
 from ...edge.deploy.observe import observe
 from ...edge.disk.program_version import set_program, with_program
-from ...edge.disk.vault import Vault
 from ...edge.disk.yaml_edit import read
 from ...edge.ssh.fleet import Fleet
 from ..console.output import say
@@ -35,21 +32,9 @@ def check_upgrade(cluster: Cluster, program: Program, wanted: Binary, hosts: Col
         with_program(read(cluster.source, ""), cluster.source, program, wanted)  # what cannot be written is told now
         if program == "consul" and wanted.version:
             running = consul_versions(managers(fleet))
-            check_consul(running.values(), wanted.version, artifacts.load_pins(program).all_versions)
-            if {*running.values()} != {wanted.version}:
-                now = ", ".join(sorted({*running.values()}))
-                say(f"Consul is {now} now. From the first manager on, {wanted.version} writes its data, for ever: an older "
-                    "one may not read them")  # fmt: skip
+            servers = [host.name for host in cluster.having("manager")]
+            check_change(running, servers, wanted.version, artifacts.load_pins(program).all_versions)  # before any download
     return wanted
-
-
-def save_before(fleet: Fleet) -> str:
-    """The name of a snapshot of now. Unlike a deploy's own, it must be there: HostError, Refused."""
-    secrets = Vault(fleet.cluster.state).load()
-    if secrets is None:
-        raise Refused("this cluster has no secrets here", "inv secrets.import FILE")
-    servers = managers(fleet)
-    return snapshots.keep(servers, secrets, "upgrade", snapshots.take(servers))[0]
 
 
 def upgrade(
@@ -58,15 +43,13 @@ def upgrade(
     """hosts.yml names it once the operator has said yes. From then on every deploy ends an upgrade that was cut off."""
     source, named = cluster.source, False
 
-    def name_it(fleet: Fleet | None = None) -> None:
+    def name_it(_: Fleet | None = None) -> None:
         nonlocal named
-        if fleet and program == "consul":
-            say(f"the snapshot {save_before(fleet)} has what the cluster knows now (inv snapshot.list)")
         set_program(source, program, wanted)
         named = True
         say(f"{source.name} names {program} {wanted.version}")
 
-    options = Options(f"upgrade {program} {wanted.version}", yes, confirmed=name_it)
+    options = Options(f"upgrade {program} {wanted.version}", yes, confirmed=name_it, upgrade=program == "consul")
     run_deploy(cluster.with_program(program, wanted), services, hosts, options)
     if not named:  # all hosts had it already
         name_it()

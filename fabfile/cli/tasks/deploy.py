@@ -78,6 +78,7 @@ def plan(
     """Show what deploy would change, as diffs. Exit code 0: nothing, 2: changes, 1: error."""
     from ...core.state.managers import running_managers
     from ...edge.consul.known_state import refuse_outdated
+    from ...edge.deploy.consul_upgrade import check_consul_upgrade
     from ...edge.deploy.draft import draft
     from ...edge.deploy.image_sources import settle_images
     from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_strays
@@ -101,6 +102,7 @@ def plan(
         drafted = draft(cluster, services, selected, facts, faults, say, adopt, published=published, drift=drift)
         drafted = replace(drafted, images=images)
         refuse_strays(fleet, facts, selected)
+        check_consul_upgrade(fleet, drafted, say)
     if json:
         print_json(plan_json(drafted, not brief))
     else:

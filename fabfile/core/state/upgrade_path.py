@@ -6,13 +6,27 @@ Its documentation allows two minor versions a step. The steps that it describes 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from ..errors import Refused
 from .artifacts import version_numbers
 
 _LAST_OF_1 = 22  # 2.0 comes after 1.22
 _LONGEST = 2  # minor versions in one step
+
+
+def check_change(running: Mapping[str, str], servers: Collection[str], wanted: str, released: Collection[str]) -> str:
+    """What changes for ever where an upgrade begins, else empty. Refused as by `check_consul`. running: host -> version
+
+    The version of the newest server is always allowed: it ends an upgrade, or brings clients back to restored servers.
+    """
+    newest = max((version_numbers(running[name]) for name in servers if name in running), default=None)
+    if newest is None or newest == version_numbers(wanted):
+        return ""
+    versions = sorted({v for v in running.values() if version_numbers(v) <= newest}, key=version_numbers)
+    check_consul(versions, wanted, released)
+    return (f"Consul is {', '.join(versions)} now. From the first manager on, {wanted} writes its data, for ever: an older "
+            "one may not read them")  # fmt: skip
 
 
 def check_consul(running: Collection[str], wanted: str, released: Collection[str]) -> None:
@@ -22,7 +36,7 @@ def check_consul(running: Collection[str], wanted: str, released: Collection[str
     if version_numbers(wanted) < version_numbers(newest):
         hint = f"to end an upgrade that was cut off: inv upgrade consul {newest}"
         if newest == oldest:
-            hint = "the only way back is a snapshot of before: docs/SETUP_GUIDE.md, Upgrading Consul and Caddy"
+            hint = "the only way back is a snapshot of before: docs/SETUP_GUIDE.md, Back to an older Consul"
         raise Refused(f"Consul {newest} runs, and its servers do not go back: {wanted} may not read their data", hint)
     if _place(wanted) - _place(oldest) > _LONGEST:
         way = steps(oldest, wanted, released)

@@ -6,7 +6,7 @@ import http.client
 import time
 from collections.abc import Iterator, Sequence
 
-from ...core.errors import HostError, NexusError
+from ...core.errors import HostError, NexusError, Refused
 from ...core.foreign import understood
 from ...core.judge.restore import is_wish
 from ...core.model.secrets import Secrets
@@ -15,10 +15,12 @@ from ...core.state.scripts import script
 from ...core.text import file_timestamp
 from ..disk import snapshot_files
 from ..disk.snapshot_files import KEPT, SUFFIX, Kept
+from ..disk.vault import Vault
 from ..ssh.command_fault import command_fault
 from ..ssh.connection import Remote
 from ..ssh.exec_channel import Limit
 from ..ssh.fanout import UPLOADS, for_each_host
+from ..ssh.fleet import Fleet
 
 _API = "/v1/snapshot"
 # The snapshot comes on the same stdin, right behind the script: `head -c` reads not a byte more.
@@ -75,6 +77,15 @@ def keep(managers: Sequence[Remote], secrets: Secrets, why: str, archive: bytes)
             raise command_fault(remote.host, result)
 
     return name, for_each_host(managers, send, limit=UPLOADS)[1]
+
+
+def save_before(fleet: Fleet, why: str) -> str:
+    """The name of a snapshot of now. Unlike that of an ordinary deploy, it must be there: HostError, Refused."""
+    secrets = Vault(fleet.cluster.state).load()
+    if secrets is None:
+        raise Refused("this cluster has no secrets here", "inv secrets.import FILE")
+    servers = fleet.of(fleet.cluster.having("manager"))
+    return keep(servers, secrets, why, take(servers))[0]
 
 
 def _argv(verb: str, *args: str) -> list[str]:

@@ -24,13 +24,13 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     monkeypatch.setattr(flow, "managers", lambda _: [])
-    monkeypatch.setattr(flow, "save_before", lambda *_: "m1:/x")
     return load(None, {"HOME": "/"}, tmp_path)[0]
 
 
 def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, ends: Exception | None, says_yes: bool) -> None:
     def deploy(asked: Cluster, _: Any, __: Any, options: Any) -> None:
         assert asked.consul == Binary("1.22.7")
+        assert options.upgrade, "it needs a snapshot"
         if says_yes:
             options.confirmed(object())
         if ends:
@@ -55,16 +55,6 @@ def test_one_that_is_cut_off_is_ended_by_any_deploy(cluster: Cluster, monkeypatc
 def test_where_all_hosts_have_it_the_file_names_it(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     upgrade(cluster, monkeypatch, None, says_yes=False)
     assert cluster.source.read_text() == NAMED
-
-
-def test_without_a_snapshot_nothing_begins(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_: object) -> None:
-        raise HostError("m1", "no snapshot")
-
-    monkeypatch.setattr(flow, "save_before", fail)
-    with pytest.raises(HostError, match="no snapshot"):
-        upgrade(cluster, monkeypatch, None, says_yes=True)
-    assert cluster.source.read_text() == HOSTS
 
 
 @pytest.mark.parametrize(

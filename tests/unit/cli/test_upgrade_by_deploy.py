@@ -1,0 +1,72 @@
+"""Another version of Consul in hosts.yml: plan and deploy guard it as `inv upgrade` does."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from fabfile.cli.flows import deploy
+from fabfile.core.errors import HostError
+from fabfile.core.model.image import ServiceImages
+from fabfile.core.state.plan import diff
+from fabfile.edge.consul import known_state, overview, snapshots
+from fabfile.edge.deploy import draft, image_sources, observe, rollout
+from fabfile.edge.disk.state import State
+from fabfile.edge.ssh import fleet
+from tests.support.samples import CONTEXT, SECRETS, artifact, bare_facts, cluster_of, facts_of, wanted
+from tests.support.typed import Typed
+
+from .test_host_removal import HOSTS
+
+
+@pytest.fixture
+def seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """A cluster that is to get 1.21.0, and gives no snapshot."""
+    (tmp_path / "hosts.yml").write_text(HOSTS)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("NEXUS_HOSTS", raising=False)
+    made = Mock(facts={"m1": facts_of(wanted("m1", "1.20.0"))})
+    plans = {"m1": diff("m1", wanted("m1", "1.21.0"), made.facts["m1"])}
+    builds: Any = {"consul": {"amd64": artifact("consul", "1.21.0")}}
+    cluster = replace(cluster_of(m1="manager", m2="manager"), state=tmp_path)
+    drafted = draft.Draft(cluster, made.facts, (), CONTEXT.addresses, plans, builds, SECRETS, {}, (3,), False)
+    stand_ins = {
+        "Fleet": MagicMock(), "observe": lambda *_: (made.facts, ()), "draft": lambda *_, **__: drafted,
+        "settle_images": lambda _, services, *__: (services, ServiceImages()), "published_services": lambda *_: None,
+        "consul_versions": made.versions, "save_before": Mock(side_effect=HostError("m1", "no snapshot")),
+        "_carry_out": made.carry_out,
+        **dict.fromkeys(("refuse_outdated", "note_state", "acl_drift", "refuse_strays", "refuse_foreign_primary"), Mock()),
+        **dict.fromkeys(("FailedReleases", "_settle"), Mock()),
+    }  # fmt: skip
+    for module in (deploy, known_state, overview, snapshots, draft, image_sources, observe, rollout, fleet):
+        for name in stand_ins.keys() & vars(module).keys():
+            monkeypatch.setattr(module, name, stand_ins[name])
+    return made
+
+
+@pytest.mark.parametrize("words", ["plan", "deploy --yes"])
+@pytest.mark.parametrize(("has", "said"), [("1.17.0", "two minor"), ("1.22.7", "do not go back"), ("1.20.0", "for ever")])
+def test_nothing_begins_too_far_back_or_without_a_snapshot(
+    seen: Mock, typed: Typed, words: str, has: str, said: str
+) -> None:
+    seen.versions.return_value = {"m1": has}
+    assert said in " ".join(typed(*words.split())[2].split())
+    assert not seen.carry_out.called
+
+
+@pytest.mark.parametrize("running", [{"m1": "1.20.0", "m2": "1.21.0"}, {"m1": "1.21.0", "w1": "1.22.7", "w2": "1.8.7"}])
+def test_the_others_may_follow_the_newest_server(seen: Mock, typed: Typed, running: dict[str, str]) -> None:
+    seen.versions.return_value = running
+    assert typed("deploy", "--yes")[0] == 0
+
+
+def test_silent_servers_have_the_last_version_and_wiped_ones_none(seen: Mock, typed: Typed, tmp_path: Path) -> None:
+    State(tmp_path).keep_versions({"consul": "1.22.7"})
+    seen.versions.side_effect = HostError("m1", "no answer")
+    assert "do not go back" in typed("deploy", "--yes")[2]
+    seen.facts["m1"] = bare_facts()
+    assert typed("deploy", "--yes")[0] == 0
