@@ -53,6 +53,7 @@ def look(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str
         gate.settled_quorum_of(servers), volumes, leave_volumes,
         tuple(s.name for s in health.services if any(i.host == host.name for i in s.instances)),
         other_key or (host.name in facts and not is_it), drained.why if drained else "", command,
+        tuple(sorted({name for spec in specs for name in sources(spec, "each")})) if host.has("worker") else (),
     )  # fmt: skip
 
 

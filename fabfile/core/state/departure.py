@@ -25,6 +25,7 @@ class Departure:
     stranger: another machine is at its address: that has nothing of this cluster, or another SSH key
     drained_for: why it is drained already, in the operator's words; empty: it is not
     command: what takes it out, as it is typed; empty: host.remove
+    own_volumes: of services with `replicas: all`, where each worker has data of its own
     """
 
     cluster: Cluster
@@ -39,6 +40,7 @@ class Departure:
     stranger: bool = False
     drained_for: str = ""
     command: str = ""
+    own_volumes: tuple[str, ...] = ()
 
     @property
     def again(self) -> str:
@@ -136,8 +138,13 @@ def lines_of_roles(leaving: Departure) -> Iterator[tuple[str, str]]:
             "services",
             f"{there}: {'elsewhere already, or soon' if leaving.dead else 'up elsewhere before they stop here'}",
         )
+    fate = "is lost with it" if leaving.dead else "stays on its disk"
     for volume, users in sorted(leaving.volumes.items()):
-        yield "volume", f"{volume} {'is lost with it' if leaving.dead else 'stays on its disk'}; {_still(users)}"
+        yield "volume", f"{volume} {fate}; {_still(users)}"
+    for volume in leaving.own_volumes:
+        yield "volume", f"{volume} (replicas: all): what this host has in it {fate}, and no other host gets it"
+    if host.has("worker"):
+        yield "folders", "gone for good: the services' own folders on it, /var/lib/nexus-svc-*"
     if host.has("manager"):
         left = len(leaving.others)
         yield "managers", f"{left} {'is' if left == 1 else 'are'} left: {reserve(left)}"

@@ -80,3 +80,9 @@ def test_what_comes_of_it() -> None:
     assert lines["void"] == "its certificate, and its tokens (agent/lb1, balancer/lb1)"
     assert "it is the only one" in lines["users"]
     assert lines["volume"] == "data stays on its disk; db waits for it until: inv volume.restore"
+
+
+def test_data_that_do_not_move_are_named() -> None:
+    lines = dict(departure_lines(leaving("w1", own_volumes=("cache",)), (3, "w1: {}"), []))
+    assert "/var/lib/nexus-svc-*" in lines["folders"]
+    assert lines["volume"].startswith("cache (replicas: all): what this host has in it stays on its disk")
