@@ -10,6 +10,7 @@ from ..model.cluster import Cluster, Host
 from .managers import reserve
 from .quorum import Quorum
 
+STILL_VALID = "the old certificate: Consul revokes none. If somebody may have a copy: inv secrets.rotate certs"
 LEAVES = "it leaves the cluster"  # the reason of a removal's drain
 
 
@@ -107,7 +108,8 @@ def _check_quorum(leaving: Departure, quorum: Quorum) -> None:
 def departure_lines(leaving: Departure, entry: tuple[int, str], tokens: Collection[str]) -> Iterator[tuple[str, str]]:
     """What comes of it, for people: (what it is about, what happens). entry: its place in hosts.yml, line and text"""
     yield from lines_of_roles(leaving)
-    yield "void", f"its certificate, and its tokens ({', '.join(sorted(tokens))})"
+    yield "void", f"its tokens ({', '.join(sorted(tokens))})"
+    yield "valid", STILL_VALID
     line, text = entry
     yield leaving.cluster.source.name, f"line {line} goes: {' '.join(text.split())}"
     yield "deploy", "of all others then: it brings about what hosts.yml and services.yml say by now"

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ..errors import InputError, Refused
 from ..model.cluster import Host
-from .departure import Departure, lines_of_roles, what_a_disk_wants
+from .departure import STILL_VALID, Departure, lines_of_roles, what_a_disk_wants
 from .facts import Facts
 from .identity import Identity
 
@@ -68,6 +68,7 @@ def replacement_lines(
         yield about, f"{what}, until the new one votes" if about == "managers" else what
     yield "new one", f"{address}: deployed as {host.name}, a {' and '.join(host.roles)}"
     yield "void", f"the old tokens ({', '.join(sorted(tokens))}); the new machine gets its own, and a certificate"
+    yield "valid", STILL_VALID
     changes = ", ".join(f"{key}: {old} becomes {new}" for key, (old, new) in edits.items())
     yield cluster.source.name, f"line {line}: {changes}" if changes else "stays as it is"
     yield "deploy", "of all hosts then: it brings about what hosts.yml and services.yml say by now"

@@ -2,7 +2,7 @@
 
 One file can be replaced atomically, and shared with a second operator in one step. When it is lost, the deploy stops
 before it changes anything (`core.state.identity`): a running cluster never gets new secrets in its place. A host that is
-missing from hosts.yml may only be commented out for a moment, so its secrets stay until a deploy has made them void.
+missing from hosts.yml may only be commented out for a moment, so its secrets stay until a deploy has ended its tokens.
 """
 
 from __future__ import annotations
@@ -80,12 +80,15 @@ class Vault:
             return changed
 
     def forget_removed(self, cluster: Cluster) -> None:
-        """Drops the tokens and certificates that the cluster has no use for: a deploy has just made them void."""
+        """Drops the tokens and certificates that the cluster has no use for: a deploy has just made the tokens void."""
         wanted = {name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None)}
         self.update(lambda s: replace(s, tokens={n: t for n, t in s.tokens.items() if n in wanted}, spare={}))
 
     def renew(self, host: str) -> None:
-        """Has the next deploy give the host new tokens and a new certificate. Those that it had are void after that."""
+        """Has the next deploy give the host new tokens and a new certificate.
+
+        Its old tokens are void after that; its old certificate is valid until `secrets.rotate certs`.
+        """
 
         def without(secrets: Secrets) -> Secrets:
             tokens = {name: token for name, token in secrets.tokens.items() if name.partition("/")[2] != host}

@@ -77,7 +77,8 @@ def test_what_comes_of_it() -> None:
     """Every line that goes, and what is revoked."""
     lines = dict(departure_lines(leaving("lb1", volumes=DATA), (3, "lb1:\n  ssh: a"), ["balancer/lb1", "agent/lb1"]))
     assert lines["hosts.yml"] == "line 3 goes: lb1: ssh: a"
-    assert lines["void"] == "its certificate, and its tokens (agent/lb1, balancer/lb1)"
+    assert lines["void"] == "its tokens (agent/lb1, balancer/lb1)"
+    assert "inv secrets.rotate certs" in lines["valid"]
     assert "it is the only one" in lines["users"]
     assert lines["volume"] == "data stays on its disk; db waits for it until: inv volume.restore"
 
