@@ -24,6 +24,7 @@ from ...edge.disk.yaml_edit import read
 from ...edge.ssh.fleet import Fleet
 from ..console.output import say
 from .departure import take_out
+from .deploy import wait_for_services
 from .growth import as_option_faults
 from .host_keys import pin
 
@@ -79,7 +80,14 @@ def make_room(fleet: Fleet, leaving: Departure, new: Host, edits: Mapping[str, s
         say(f"{fleet.cluster.source.name}: {new.name} is at {new.ssh}")
 
 
-def take_into_use(cluster: Cluster, name: str) -> None:
-    """Ends the drain, and with it the replacement. What a volume's service waits for is told by `inv status`."""
+def take_into_use(cluster: Cluster, services: Services, old: Departure) -> None:
+    """Ends the drain, and with it the replacement. Waits for the services, but not for those whose data are away."""
+    name, left = old.host.name, {user for users in old.volumes.values() for user in users}
     with Fleet(cluster) as fleet:
         drains.undrain(fleet, name)
+        known = drains.wait_until_undrained(fleet, name).services
+        without_data = left | {service.name for service in known if service.waits}
+        if without_data:
+            say(f"not waited for, as their data are away: {', '.join(sorted(without_data))} (inv volume.list)")
+        if names := {service.name for service in known} - without_data:
+            wait_for_services(fleet, services, names)

@@ -44,7 +44,8 @@ def replace(
     new = with_changes(host, **edits)  # type: ignore[arg-type]
     command = " ".join(filter(None, ("host.replace", name, address)))
     with Fleet(cluster) as fleet:
-        leaving = as_replaced(look(fleet, host, dead, leave_volumes, command), new.ssh)
+        old = look(fleet, host, dead, leave_volumes, command)
+        leaving = as_replaced(old, new.ssh)
         if leaving:
             check_departure(leaving)
             flow.show(leaving, new, edits)
@@ -59,5 +60,5 @@ def replace(
     cluster, services = load_with_services(inventory_)
     options = Options(command, yes=True, needed=(cluster.host(name),), wait=False)
     run_deploy(cluster, services, cluster.hosts, options)
-    flow.take_into_use(cluster, name)
+    flow.take_into_use(cluster, services, old)
     say(f"{name} is {new.ssh} now, and in use")

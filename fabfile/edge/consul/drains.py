@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import getpass
+import json
 import socket
 import time
 from collections.abc import Callable
 
 from ...core.errors import HostError, Refused
-from ...core.judge.drained_hosts import HOSTS, DrainedHost
+from ...core.judge.drained_hosts import HEEDED, HOSTS, DrainedHost
 from ...core.judge.service_health import ServicesHealth
 from ..ssh.fleet import Fleet
+from .client import Consul
 from .overview import first_answer, services_health
 from .service_operations import managers, promote, readings
 
@@ -33,6 +35,20 @@ def drain(fleet: Fleet, host: str, why: str, downtime: bool) -> None:
 def undrain(fleet: Fleet, host: str) -> None:
     """The host gets what is missing, and one of what runs everywhere; what has moved stays where it is."""
     first_answer(managers(fleet), lambda consul: consul.request("DELETE", f"/v1/kv/{HOSTS}{host}/drained"))
+
+
+def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
+    """The services once the primary has seen the drain end, or has had its time: before, too few look like enough."""
+
+    def still_drained(consul: Consul) -> bool:
+        _, entry = consul.kv.get(HEEDED)
+        return bool(entry) and f"{host}/drained" in json.loads(entry["Value"])["hosts"]
+
+    until = time.monotonic() + HEEDED_WITHIN
+    for drained in readings(lambda: first_answer(managers(fleet), still_drained)):
+        if not drained or time.monotonic() > until:
+            break
+    return next(readings(lambda: services_health(managers(fleet))))
 
 
 def wait_until_empty(fleet: Fleet, host: str, say: Callable[[str], None]) -> DrainedHost:

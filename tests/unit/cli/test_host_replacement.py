@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace as replace_field
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from invoke.context import Context
@@ -14,6 +15,7 @@ from invoke.exceptions import Exit
 from fabfile.cli.flows import departure, deploy, replacement
 from fabfile.cli.tasks import host_replacement
 from fabfile.core.errors import NexusError
+from fabfile.core.judge.service_health import ServiceHealth, ServicesHealth
 from fabfile.core.model.cluster import Binary, Host
 from fabfile.core.model.service import Services
 from fabfile.core.state.departure import Departure
@@ -48,7 +50,7 @@ def machines(world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machines
             fleet.cluster, host, dead, "its key has CHANGED" if made.key_changed else "",
             host.ssh in made.deployed and not made.key_changed,
             Quorum(frozenset({"m1"}), {}), leave_volumes=leave, stranger=made.key_changed or host.ssh not in made.deployed,
-            drained_for=made.drained, command=command,
+            drained_for=made.drained, command=command, volumes={"data": ("db",)} if leave else {},
         )  # fmt: skip
 
     def then(step: str, change: Any, result: Any = None) -> Any:
@@ -72,6 +74,7 @@ def machines(world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machines
     monkeypatch.setattr(replacement.drains, "undrain", then("undrain", lambda *_: setattr(made, "drained", "")))
     monkeypatch.setattr(deploy, "run_deploy", then("deploy", lambda *_: made.deployed.add("192.0.2.9")))
     monkeypatch.setattr(replacement, "Fleet", Remotes)
+    monkeypatch.setattr(replacement.drains, "wait_until_undrained", lambda *_: ServicesHealth())
     Vault(Path(".nexus/c").absolute()).ensure(check(HOSTS, Path("hosts.yml")))
     return made  # type: ignore[return-value]
 
@@ -149,3 +152,16 @@ def test_bad_input_is_told_before_any_connection(typed: Typed, world: World, wor
     code, _, err = typed("host.replace", *words, "--yes")
     assert (code, world.done, Path("hosts.yml").read_text()) == (1, [], HOSTS)
     assert said in err
+
+
+def test_it_is_in_use_only_once_the_services_run(
+    machines: Machines, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """But for those whose data stayed behind, now or earlier."""
+    known = (ServiceHealth("web", 1, ()), ServiceHealth("db", 1, ()), ServiceHealth("old", 1, (), waits="waits for w9"))
+    wait = Mock(side_effect=Exit(code=1))
+    monkeypatch.setattr(replacement.drains, "wait_until_undrained", lambda *_: ServicesHealth(known))
+    monkeypatch.setattr(replacement, "wait_for_services", wait)
+    assert replace("192.0.2.9", leave_volumes=True) == 1
+    assert (wait.call_args.args[2], machines.drained) == ({"web"}, "")
+    assert "in use" not in capsys.readouterr().err
