@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 
 from ...core.model.cluster import Arch, Binary, Cluster, Host
 from ...core.state.artifacts import Artifact, Program
+from ...core.state.desired import CADDY
 from ...core.state.facts import Facts
 from ..artifacts import resolve as artifacts
 from ..disk.state import State
@@ -20,7 +21,7 @@ def resolve_binaries(
 ) -> Builds:
     """Each program in one version for all architectures among the hosts. A cluster keeps the version it got first.
 
-    Another one, which hosts.yml asks for, is the cluster's when a host has it: `keep_versions`. It may only be looked at.
+    Another one, which hosts.yml asks for, may only be looked at. Consul's is the cluster's when one host has it.
     """
     versions = state.versions()
     there = {file.sha256 for fact in facts.values() for file in fact.files.values()}
@@ -34,11 +35,20 @@ def resolve_binaries(
         builds[program] = artifacts.resolve(program, binary, arches, cache, versions.get(program), say)
     keep_versions(state, {
         program: build for program, build in builds.items()
-        if program not in versions or any(artifact.sha256 in there for artifact in build.values())
+        if program not in versions or (program == "consul" and any(artifact.sha256 in there for artifact in build.values()))
     })  # fmt: skip
+    keep_caddy_version(state, cluster, builds, facts)
     return builds
 
 
 def keep_versions(state: State, builds: Builds) -> None:
     """The cluster has these, or is about to get them."""
     state.keep_versions({program: next(iter(by_arch.values())).version_text for program, by_arch in builds.items()})
+
+
+def keep_caddy_version(state: State, cluster: Cluster, builds: Builds, facts: Mapping[str, Facts]) -> None:
+    """Only once all load balancers have it: `outdated` and `doctor` go by what is kept."""
+    sums = {artifact.sha256 for artifact in builds.get("caddy", {}).values()}
+    files = [facts[h.name].files.get(CADDY) if h.name in facts else None for h in cluster.having("loadbalancer")]
+    if sums and all(file and file.sha256 in sums for file in files):
+        keep_versions(state, {"caddy": builds["caddy"]})

@@ -154,7 +154,7 @@ def _certificates(facts: Mapping[str, Facts], vitals: Mapping[str, Vitals]) -> I
 
 
 def _versions(kept: Mapping[str, str], members: tuple[Member, ...] | None) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Consul's is that of the oldest member; where nobody tells, and of Caddy, the one that the last deploy chose."""
+    """Consul's is that of the oldest member; where nobody tells, and of Caddy, the one that the state folder keeps."""
     programs: tuple[Program, ...] = ("consul", "caddy")
     running = [m.version for m in members or () if re.match(r"\d+\.\d+\.\d+", m.version)]
     has = {**kept, **({"consul": min(running, key=version_numbers)} if running else {})}

@@ -26,7 +26,7 @@ from ..ssh.fanout import UPLOADS, for_each_host
 from ..ssh.fleet import Fleet
 from . import assets_on_hosts, container_engine, firewall_undo, gate, lock
 from .apply import apply_plan, upload_size
-from .binaries import keep_versions
+from .binaries import keep_caddy_version, keep_versions
 from .draft import Draft
 from .images_on_hosts import bring as bring_images
 from .images_on_hosts import tidy
@@ -72,7 +72,7 @@ def roll_out(fleet: Fleet, draft: Draft, what: str, progress: ProgressListener) 
     if running and any(not p.empty for n, p in draft.plans.items() if draft.cluster.host(n).has("manager")):
         leader = gate.leader_name(draft.cluster, draft.addresses_of, fleet.of(running))
     with lock.held(_hosts_to_lock(fleet, draft), what) as me:
-        keep_versions(State(draft.cluster.state), draft.builds)
+        keep_versions(State(draft.cluster.state), {name: build for name, build in draft.builds.items() if name == "consul"})
         if running:
             _keep_snapshot(fleet.of(running), draft, progress)
         elif epoch := give_epoch(fleet.of(draft.reachable_managers()), (fleet[name] for name in draft.facts)):
@@ -225,4 +225,6 @@ def _verify(fleet: Fleet, draft: Draft) -> None:
             lines = "\n".join(describe(left, diffs=False))
             hint = "deploy again; inv plan shows the difference"
             raise ApplyError(name, "after the deploy this still differs", hint, lines)
-    State(draft.cluster.state).keep_verified(time.time())
+    state = State(draft.cluster.state)
+    keep_caddy_version(state, draft.cluster, draft.builds, {**draft.facts, **facts})
+    state.keep_verified(time.time())
