@@ -28,6 +28,8 @@ def destroy(
     """Leave the hosts as they were before the first deploy. Cut off, or with a host that did not answer: run it again."""
     from ...core.state.destroying import check_quorum_stays, rest_of
     from ...core.state.identity import identities, settle_cluster_id
+    from ...core.state.managers import running_managers
+    from ...edge.consul.known_state import refuse_outdated
     from ...edge.deploy import destroy as edge
     from ...edge.deploy.observe import refuse_if_busy
     from ...edge.disk.state import State
@@ -44,6 +46,8 @@ def destroy(
         refuse_if_busy(facts)
         own = {name: identity for name, identity in identities(facts).items() if known.host(name) in selected}
         id_ = settle_cluster_id(known, State(known.state).cluster_id, own, adopt=True) or "-"
+        if servers := running_managers(known, facts):
+            refuse_outdated(fleet.of(servers), known)
         check_quorum_stays(known, facts, selected)
         rest = rest_of(known, facts, selected)
         found = edge.survey(fleet, selected, id_, unreachable)

@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.core.state import managers
 from fabfile.core.state.manifest import Folder, Manifest
 from fabfile.core.state.plan import diff
+from fabfile.edge.consul import known_state
+from fabfile.edge.disk.vault import Vault
 from fabfile.edge.ssh import fleet
 from tests.support.folder_hosts import FolderRemote, host_folder
+from tests.support.samples import SECRETS
 from tests.support.script_host import GROUP, USER, apply, file, paths_of, probe, tree, unpack
 from tests.support.typed import Typed
 
@@ -151,3 +155,16 @@ def test_without_a_state_folder_the_hosts_say_whose_they_are(site: Site, typed: 
     (site.state / "cluster.json").unlink()
     code, _, err = typed("destroy", *YES)
     assert (code, site.clean()) == (0, ["m1", "w1", "b1"]), err
+
+
+def test_a_stale_state_folder_is_refused_while_consul_tells(
+    site: Site, typed: Typed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its operator may not know all hosts, and would set the wrong secrets aside."""
+    Vault(site.state).save(SECRETS)
+    monkeypatch.setattr(managers, "_runs_consul", lambda _: True)
+    with monkeypatch.context() as answering:
+        answering.setattr(known_state, "_read", lambda _: {"id": "newer", "by": "bo@pc", "at": 1.7e9})
+        code, _, err = typed("destroy", *YES)
+    assert (code, "newer secrets" in err, site.clean()) == (1, True, [])
+    assert typed("destroy", *YES)[0] == 0
