@@ -15,6 +15,7 @@ from ...core.judge import acl
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
 from ..consul.client import Consul, ConsulApiError, members
+from ..consul.snapshots import save_before
 from ..disk.pki import issue, make_authority
 from ..disk.vault import Vault, gossip_key, new_token
 from ..ssh.connection import Remote
@@ -35,6 +36,7 @@ def gossip(cluster: Cluster, vault: Vault, deploy: Deploy, say: Say) -> None:
     with Fleet(cluster) as fleet:
         consul = Consul(_reachable_manager(fleet))
         _require_all_alive(fleet, consul)
+        save_before(fleet, "rotation")  # the deploy's own comes after the keyring has changed
         say("every agent learns the new key")
         _keyring(consul, "POST", new)
         say("every agent uses it")

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -61,6 +62,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Server:
     made = Server()
     monkeypatch.setattr(rotation, "Fleet", lambda cluster: nullcontext(SimpleNamespace(cluster=cluster)))
     monkeypatch.setattr(rotation, "_reachable_manager", lambda _: made)
+    monkeypatch.setattr(rotation, "save_before", nothing)
     return made
 
 
@@ -130,3 +132,11 @@ def test_an_odd_answer_is_the_syncs_error(server: Server, vault: Vault, end: str
     with pytest.raises(HostError, match="m1: what Consul answers about its ACLs cannot be read"):
         sync(servers, SMALL, vault.ensure(SMALL))
     assert server.tokens == before
+
+
+def test_the_keyring_waits_for_a_snapshot(server: Server, vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
+    server.odd["members"] = [{"Name": h.name, "Status": 1} for h in SMALL.hosts]
+    monkeypatch.setattr(rotation, "save_before", Mock(side_effect=HostError("m1", "no snapshot")))
+    monkeypatch.setattr(rotation, "_keyring", lambda *_: pytest.fail("the keyring was changed"))
+    with pytest.raises(HostError, match="no snapshot"):
+        rotation.gossip(SMALL, vault, nothing_at_all, nothing)
