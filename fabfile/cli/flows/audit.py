@@ -35,6 +35,7 @@ class Trail:
         self._record: Record | None = None
         self._kept: dict[str, Remote] = {}  # connections of fleets that are closed: the end is still to be written
         self._commit: str | None = None
+        self._journaled: Record | None = None
         self._writes = Lock()
         self._why = ""  # the last record is not in the cluster; empty when it is
 
@@ -91,16 +92,27 @@ class Trail:
         from ...edge.disk.unrecorded import Unrecorded
 
         waiting = Unrecorded(cluster.state)
-        if not waiting.add(self._complete(record, cluster)):
+        record = self._complete(record, cluster)
+        if not waiting.add(record):
             return ""
         records, remotes = waiting.all(), self._connected()
+        self._journal(record, remotes)
         if why := audit.write(remotes, records):
             return why
         waiting.forget(records)
-        with suppress(Exception):  # one copy is enough
-            audit.keep_to_journal(remotes[0], records[-1])
+        with suppress(Exception):  # a later command prunes
             audit.prune(remotes[0], records[-1])
         return ""
+
+    def _journal(self, record: Record, remotes: list[Remote]) -> None:
+        """Once, on the first host that answers. Before Consul is asked, which hangs where it has no leader."""
+        from ...edge.consul import audit
+
+        for remote in remotes:
+            if record != self._journaled:
+                with suppress(Exception):  # Consul may take it all the same
+                    audit.keep_to_journal(remote, record)
+                    self._journaled = record
 
     def _complete(self, record: Record, cluster: Cluster) -> Record:
         """With the commit and what was typed, without secrets."""
