@@ -14,7 +14,12 @@ from .invoke_hooks import Method
 from .output import print_error_json, show_errors
 
 # command -> how many words it always wants, and the option that one more stands for
-_OPTIONAL_WORDS = {"host.replace": (1, "--address"), "deploy": (0, "--plan")}
+_OPTIONAL_WORDS = {
+    "host.replace": (1, "--address"),
+    "deploy": (0, "--plan"),
+    "pause": (0, "--host"),
+    "resume": (0, "--host"),
+}
 
 
 def explain_parse_errors(method: Method, program: Program) -> None:
@@ -59,6 +64,8 @@ def _name_optional_word(program: Program) -> None:
     for command, (wanted, option) in _OPTIONAL_WORDS.items():
         if command not in words:
             continue
+        if any(word in contexts and contexts[word].positional_args for word in words[: words.index(command)][-1:]):
+            continue  # a name, as in `service.scale resume 3`
         flags, at, plain = contexts[command].flags, words.index(command) + 1, 0
         while at < len(words) and words[at] != "--" and words[at] not in contexts:  # Invoke takes several commands
             if not words[at].startswith("-"):

@@ -10,7 +10,7 @@ from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, say
 
-_HOST = "only on this host: what fails there is not moved elsewhere (default: the whole cluster)"
+_HOST = "only on this host: what fails there is not moved elsewhere (default: all); `pause NAME` is short"
 _LONGEST = 7 * 86400
 
 
