@@ -49,6 +49,7 @@ def test_a_drained_worker_is_empty_and_no_request_fails(drains: Lab) -> None:
     assert f"{host} is drained: a new disk" in lab.inv_ok("events")
     lab.inv_ok("host.undrain", host)
     eventually(lambda: lab.status()["drained"] == [], 10)
+    assert "PASS" in lab.inv_ok("verify", "--history")
 
 
 @pytest.mark.long
@@ -102,3 +103,4 @@ def test_a_drained_primary_hands_over_and_takes_nothing_back(drains: Lab) -> Non
     eventually(lambda: lab.status()["primary"] in ("m2", "m3"), 20)
     assert [d["host"] for d in lab.status()["drained"]] == ["m1"]
     assert units(lab, "m1") == []
+    assert "PASS" in lab.inv_ok("verify", "--history")

@@ -55,6 +55,7 @@ def test_a_balancer_joins_takes_another_role_and_leaves(services_lab: Lab) -> No
             lab.inv("host.remove", "lb2", "--yes", "--allow-downtime")
             lab.inventory.write_text(before)
     wait_until_well(lab)
+    assert "PASS" in lab.inv_ok("verify", "--history")
 
 
 def test_a_manager_and_a_worker_move_in_one_deploy(services_lab: Lab, tmp_path: Path) -> None:
@@ -89,3 +90,4 @@ def test_a_manager_and_a_worker_move_in_one_deploy(services_lab: Lab, tmp_path: 
         for host, (_, new) in moves.items():
             lab.run(host, f"ip addr del {new}/24 dev eth0", check=False)
     wait_until_well(lab)
+    assert "PASS" in lab.inv_ok("verify", "--history")
