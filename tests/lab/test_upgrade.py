@@ -15,7 +15,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
+from fabfile.edge.disk.state import State
 from fabfile.lab.compose import container
+from tests.support.real_caddy import caddy_of
 
 from .conftest import HOSTS, Lab, eventually, wipe
 
@@ -111,3 +113,28 @@ def test_what_is_behind_is_told(services_lab: Lab) -> None:
     if "1.8.7" in far.stderr:
         assert (far.returncode, "1.8.7 → 1.10 →" in far.stderr) == (1, True), far.stderr
         assert "consul:" not in lab.inventory.read_text()
+
+
+@pytest.mark.long
+def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) -> None:
+    """The only load balancer restarts: requests fail for a moment, and none afterwards."""
+    lab, newer, state = services_lab, "2.11.2", State(services_lab.state)
+    before, versions = lab.inventory.read_text(), state.versions()
+    if versions["caddy"] == newer:
+        pytest.skip(f"the lab has Caddy {newer} already")
+    program = caddy_of(newer, tmp_path)
+    try:
+        with Load(HELLO, rate=10) as during:
+            lab.inv_ok("upgrade", "caddy", program, "--yes")
+            time.sleep(2)  # the agent gives a new Caddy its routes within a second
+        with Load(HELLO, rate=10) as after:
+            assert newer in lab.run("lb1", "caddy version")
+            assert state.versions()["caddy"] == newer
+            assert "nothing to do" in lab.inv_ok("plan")
+        assert len(during.failed()) <= 50, during.failed()[:5]  # five seconds of them
+        assert not after.failed(), after.failed()[:5]
+    finally:
+        lab.inventory.write_text(before)
+        state.keep_versions(versions)  # else the cluster keeps the newer one
+        lab.deploy()
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
