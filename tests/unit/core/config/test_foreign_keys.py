@@ -36,6 +36,7 @@ def told(own: str) -> list[str]:
         ("group: www", "group: unknown key; write user: USER:GROUP"),
         ("security_opt: [a]", "security_opt: there is no such key"),
         ("mem_reservation: 1g", "mem_reservation: there is no such key"),
+        ("catch_up: true", "catch_up: unknown key; write schedule: {cron: …, catch_up: true}"),
         ("mem_limit: 1g", "mem_limit: unknown key; write memory"),
         ("host: a.b", "host: unknown key; write domain for a name at the load balancer, labels for the machines"),
         ("machines: [a]", "machines: unknown key; write labels"),
