@@ -17,6 +17,7 @@ _NEEDED = re.compile(r"\$\$|\$\{([A-Za-z_][A-Za-z0-9_]*)(?:\}|:?\?)")
 _SECRETS = re.compile(r"\$\$|\$\{secret:([A-Za-z_][A-Za-z0-9_]*)")
 _ALONE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::?[-?][^${}]*)?\}")
 _ADDRESS = re.compile(r"(.*_)?(HOST(NAME)?|SERVER|ADDR(ESS)?|ENDPOINT|URL|URI)S?", re.IGNORECASE)
+_BUILT_IN = re.compile(r"\s*(exit|test|\[|kill|command|:)(\s|$)")  # the shell's own: an image may lack such a program
 _TRUE = ("true", "yes", "on", "1")
 
 
@@ -88,7 +89,7 @@ def words(value: Any, for_shell: bool = False) -> list[str]:
     if isinstance(value, list):
         return with_one_line(["" if item is None else str(item) for item in value])
     text = one_line(str(value or "")) if for_shell else str(value or "")
-    if for_shell and shell_syntax(re.sub(r"\$\{[^}]*\}", "x", text)):
+    if for_shell and (_BUILT_IN.match(text) or shell_syntax(re.sub(r"\$\{[^}]*\}", "x", text))):
         return ["sh", "-c", text]
     try:
         return with_one_line(shlex.split(text))
