@@ -112,16 +112,23 @@ def _counts(seen: Seen) -> dict[str, tuple[int, int]]:
 
 
 def _due(seen: Seen, name: str, spec: Any) -> int:
-    """How many instances there should be. On every worker: as many as have it in their reports."""
+    """How many instances there should be."""
     if not isinstance(spec, dict) or spec.get("schedule") or not (spec.get("command") or spec.get("image")):
         return 0  # a job, or files that the balancers serve
     replicas = spec.get("replicas")
     if not isinstance(replicas, dict):
         return 0
     if replicas.get("all"):
-        return sum(name in _reported(report) for host, report in _reports(seen) if seen.alive.get(host))
+        return _due_everywhere(seen, name)
     count = seen.mapping(kv_schema.SCALES).get(name, replicas.get("min"))
     return count if type(count) is int else 0
+
+
+def _due_everywhere(seen: Seen, name: str) -> int:
+    """As many as live workers report it. Where none does, it is down, unless a drain has taken its last instance."""
+    hosts = [host for host, report in _reports(seen) if name in _reported(report)]
+    is_draining = any(key.endswith(f"/{kv_schema.DRAINED}") for key in seen.below(kv_schema.HOSTS))
+    return sum(seen.alive.get(host, False) for host in hosts) or len(hosts) or int(not is_draining)
 
 
 def _loops(seen: Seen, patience: float) -> Iterator[Condition]:
