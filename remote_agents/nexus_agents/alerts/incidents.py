@@ -44,13 +44,17 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class Incident:
-    """A condition through time. told: when it was last; level: as it was told then; gone: since when it is not seen"""
+    """A condition through time. told: when it was last; level: as it was told then; gone: since when it is not seen
+
+    owed: it has lasted long enough to be told, even if it ends before the next message may go
+    """
 
     condition: Condition
     since: float
     told: float | None = None
     level: int = 0
     gone: float | None = None
+    owed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,7 @@ def follow(
         old = before[name]
         if old.condition.once or is_hidden(old.condition):
             incidents[name] = old
-        elif old.told is not None:  # what nobody was told of ends without a word
+        elif old.told is not None or old.owed:  # what was brief, or muted, ends without a word
             incidents[name] = replace(old, gone=now if old.gone is None else old.gone)
     return incidents
 
@@ -87,6 +91,14 @@ def _not_ahead(old: Incident, now: float) -> Incident:
     """Where a clock that was ahead has written it, nobody would be told until all clocks are there."""
     told, gone = (None if at is None else min(at, now) for at in (old.told, old.gone))
     return replace(old, since=min(old.since, now), told=told, gone=gone)
+
+
+def mark_owed(incidents: Incidents, is_muted: Callable[[Condition], bool], now: float) -> dict[str, Incident]:
+    """The rate limit may put a message off, but must not drop it."""
+    return {
+        name: replace(i, owed=True) if now - i.since >= max(i.condition.patience, GROUP_WAIT) and not is_muted(i.condition)
+        else i for name, i in incidents.items()
+    }  # fmt: skip
 
 
 def due(
@@ -136,7 +148,8 @@ def load(stored: Any) -> dict[str, Incident]:
             own = value["condition"]
             condition = Condition(**{key: read(own[key]) for key, read in _KINDS.items() if key in own})
             times = {key: _moment(value[key]) for key in ("told", "gone")}
-            found[name] = Incident(condition, _number(value["since"]), level=int(value["level"]), **times)
+            owed = bool(value.get("owed"))
+            found[name] = Incident(condition, _number(value["since"]), level=int(value["level"]), owed=owed, **times)
         except (KeyError, TypeError, ValueError, AttributeError, OverflowError):
             continue
     return found

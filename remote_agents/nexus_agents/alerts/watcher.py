@@ -57,7 +57,7 @@ class Watcher:
         seen = replace(seen, alive={**seen.alive, **dict.fromkeys(struck_off, False)})
         is_muted = muted(seen, self._managers, at)
         found = [c for c in self._conditions(seen, told, before, at) if not (c.once and is_muted(c))]
-        incidents = i.follow(before, found, lambda c: _is_hidden(c, seen), at)
+        incidents = i.mark_owed(i.follow(before, found, lambda c: _is_hidden(c, seen), at), is_muted, at)
         gone = [kv_schema.FACTS + host for host in seen.below(kv_schema.FACTS) if host not in self._settings["hosts"]]
         operations = [{"Verb": "delete", "Key": key} for key in (*gone, *outbox.outdated(messages, at))[:20]]
         if notice := i.due(incidents, is_muted, sent, self._settings["repeat"], at):

@@ -42,7 +42,11 @@ def _trouble(incident: Incident) -> str:
 
 
 def _over(incident: Incident) -> str:
-    return incident.condition.over or f"no longer so: {incident.condition.text}"
+    condition = incident.condition
+    over = condition.over or f"no longer so: {condition.text}"
+    if incident.told is None and condition.over:  # nobody has heard what it was
+        return f"{over} (before, from {utc_text(incident.since)}: {condition.text})"
+    return over
 
 
 def length(seconds: float) -> str:

@@ -28,10 +28,15 @@ def night(
     sent: list[float] = []
     told = []
     now = 0.0
+
+    def is_muted(_: i.Condition) -> bool:
+        return muted[0] <= now < muted[1]
+
     while now <= until:
         found = [condition for condition, since, end in troubles if since <= now < end]
-        incidents = i.load(i.dump(i.follow(incidents, found, lambda _: False, now)))
-        notice = i.due(incidents, lambda _: muted[0] <= now < muted[1], sent, repeat, now)  # noqa: B023  called at once
+        incidents = i.mark_owed(i.follow(incidents, found, lambda _: False, now), is_muted, now)
+        incidents = i.load(i.dump(incidents))
+        notice = i.due(incidents, is_muted, sent, repeat, now)
         if notice:
             told.append((now, " ".join([*_ids("+", notice.new), *_ids("-", notice.over), *_ids("=", notice.lasting)])))
             incidents = i.after(incidents, notice, now)
@@ -60,6 +65,7 @@ def _ids(mark: str, incidents: Sequence[i.Incident]) -> list[str]:
         ([(DOWN, 0, 100), (SHORT, 100, 999)], [(60, "+service_short")]),  # better, and not over
         ([(DEAD, 0, 100), (DEAD, 110, 999)], [(12, "+host_dead")]),  # away for a moment: one trouble
         ([(DEAD, 0, 999), (FULL, 15, 999)], [(12, "+host_dead"), (72, "+disk")]),  # a minute between two messages
+        ([(FULL, 0, 999), (DEAD, 15, 45)], [(12, "+disk"), (72, "-host_dead")]),  # over within that minute: told as past
     ],
 )
 def test_what_is_told_when(troubles: list[Times], told: list[tuple[float, str]]) -> None:
@@ -126,3 +132,8 @@ def test_a_clock_that_was_ahead_keeps_nobody_waiting() -> None:
     told = i.after(ahead, i.Notice(new=tuple(ahead.values())), 9 * HOUR)
     over = i.follow(i.follow(told, [], lambda _: False, 9 * HOUR), [], lambda _: False, 1000)
     assert i.due(i.follow(over, [], lambda _: False, 1020), lambda _: False, [], 4 * HOUR, 1020)
+
+
+def test_a_trouble_that_is_told_as_past_says_what_it_was() -> None:
+    message = words.message("prod", i.Notice(over=(i.Incident(DEAD, 0.0, gone=40, owed=True),)), "m1", 70)
+    assert message["text"] == "Over: w1 is back (before, from 1970-01-01 00:00:00 UTC: w1 is dead). It lasted 40 s."
