@@ -54,17 +54,20 @@ class Courier(Thread):
             known = {str(e["Key"]): int(e["ModifyIndex"]) for e in entries}
             self._since = {k: s if (s := self._since.get(k, (0, at)))[0] == i else (i, at) for k, i in known.items()}
             found = [(str(e["Key"]), int(e["ModifyIndex"]), decode_entry(e)) for e in entries]
-            due = [one for one in found if self._is_due(one[0], one[2])]
+            found = [one for one in found if outbox.valid(one[2]) and outbox.is_open(one[2], wall_time())]
+            held = {key: outbox.held_channels(message, (one[2] for one in found)) for key, _, message in found}
+            due = [one for one in found if self._is_due(one[0], one[2], held[one[0]])]
             if due:  # one at a time: the others may have changed meanwhile
-                self._send(*min(due, key=lambda one: (one[0] not in self._outcomes, *outbox.rank(one[2]))))
+                key, index, message = min(due, key=lambda one: (one[0] not in self._outcomes, *outbox.rank(one[2])))
+                self._send(key, index, message, held[key])
 
-    def _is_due(self, key: str, message: Any) -> bool:
-        if not (outbox.valid(message) and outbox.is_open(message, wall_time())):
+    def _is_due(self, key: str, message: Mapping[str, Any], held: set[str]) -> bool:
+        if held.issuperset(message["left"]) and key not in self._outcomes:
             return False
         unchanged = now() - max(self._since[key][1], self._hears_since)
         return outbox.is_my_turn(message, self._settings["host"], self._settings["order"], unchanged)
 
-    def _send(self, key: str, index: int, message: Mapping[str, Any]) -> None:
+    def _send(self, key: str, index: int, message: Mapping[str, Any], held: set[str]) -> None:
         host = self._settings["host"]
         try:
             if key not in self._outcomes or message["trying"] != host:
@@ -72,7 +75,9 @@ class Courier(Thread):
                     message = outbox.addressed(message, list(self._settings["channels"]))
                 taken = outbox.taken(message, host, self._settings["order"])
                 index = self._write(key, index, taken)
-                faults = deliver(self._program, self._settings, taken)
+                free = [channel for channel in taken["left"] if channel not in held]
+                faults = deliver(self._program, self._settings, {**taken, "left": free})
+                faults |= dict.fromkeys(held, "waits for an earlier message")
                 self._outcomes[key] = outbox.sent(taken, host, faults, wall_time())
             self._write(key, index, self._outcomes[key])
             del self._outcomes[key]

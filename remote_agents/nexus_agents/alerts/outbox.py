@@ -6,7 +6,7 @@ host sends it. Where that host falls silent, or cannot reach the receiver, the n
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ..shared.kv_schema import LATEST
@@ -50,6 +50,18 @@ def rank(message: Message) -> tuple[bool, float]:
     return bool(message["failed"]), -message["at"]
 
 
+def held_channels(message: Message, others: Iterable[Message]) -> set[str]:
+    """Those that have yet to take an earlier message about one of its troubles. others: all that are open
+
+    What is urgent gets its first try at once: a receiver may refuse the earlier one for good.
+    """
+    if message.get("urgent") and not message["failed"]:
+        return set()
+    about = set(message.get("about", ()))
+    earlier = (other for other in others if other["at"] < message["at"] and about.intersection(other.get("about", ())))
+    return {channel for other in earlier for channel in other["left"]}
+
+
 def addressed(message: Message, channels: Sequence[str]) -> dict[str, Any]:
     """To those of its channels that there are still. Where none is left, and nobody was told, to all that there are now."""
     left = [channel for channel in message["left"] if channel in channels]
@@ -91,5 +103,9 @@ def valid(value: Any) -> bool:
         all(isinstance(value.get(key), str) for key in texts) and all(isinstance(value.get(key), dict) for key in mappings)
         and all(key in value and isinstance(value[key], (str, type(None))) for key in maybe)
         and isinstance(value.get("at"), (int, float)) and 0 <= value["at"] < LATEST and "done" in value
-        and isinstance(value.get("left"), list) and all(isinstance(channel, str) for channel in value["left"])
+        and _are_texts(value.get("left")) and _are_texts(value.get("about", []))
     )  # fmt: skip
+
+
+def _are_texts(value: Any) -> bool:
+    return isinstance(value, list) and all(isinstance(one, str) for one in value)

@@ -25,7 +25,7 @@ def message(cluster: str, notice: Notice, by: str, now: float) -> dict[str, Any]
     urgent = any(i.condition.urgent for i in notice.new)
     title = " ".join(f"{cluster}: {first}{more}".split())[:200]  # mail takes no subject of two lines
     return {"title": _sendable(title), "text": _sendable(text), "state": state, "urgent": urgent, "cluster": cluster,
-            "told_by": by}  # fmt: skip
+            "told_by": by, "about": [i.condition.id for i in told]}  # fmt: skip
 
 
 def _sendable(text: str) -> str:

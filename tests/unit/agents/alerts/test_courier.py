@@ -104,3 +104,16 @@ def test_a_message_for_a_receiver_that_is_gone_goes_to_the_new_one(consul: Consu
     until(lambda: all(decode_entry(entry)["done"] for entry in entries(consul)), update)
     assert [one["id"] for one in posted.json()] == ["1"]  # people know the other one
     assert message(consul, "1")["sent"] == {"webhook": "m1"}
+
+
+def test_resolved_follows_its_alert_on_each_channel(consul: Consul, posted: Posted, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The webhook was out when the alert went; Slack has it, and does not wait."""
+    monkeypatch.setattr(outbox, "SILENT_AFTER", 0.0)
+    at, failed = time.time(), {"m1": {"webhook": "503"}}
+    put(consul, "alert", at - 90, ["webhook"], about=["quorum"], failed=failed, sent={"slack": "m1"})
+    put(consul, "over", at, ["slack", "webhook"], about=["quorum"], state="resolved", urgent=False)
+    channels = {name: {"url": f"{posted.address}/{name}"} for name in ("slack", "webhook")}
+    until(lambda: message(consul, "over")["sent"], sender(consul, channels))
+    assert [path for path, _, _ in posted.requests] == ["/slack"]
+    until(lambda: message(consul, "over")["done"], sender(consul, channels, "m2"))
+    assert [one["id"] for one in posted.json("/webhook")] == ["alert", "over"]

@@ -42,7 +42,7 @@ def test_old_messages_and_tests_are_given_up() -> None:
 
 
 @pytest.mark.parametrize("change", [{"left": [[]]}, {"left": None}, {"only": []}, {"failed": []}, {"at": "x"}, {"title": 1},
-                                    {"at": 10**400}, {"at": float("inf")}])  # fmt: skip
+                                    {"about": [[]]}, {"at": 10**400}, {"at": float("inf")}])  # fmt: skip
 def test_what_is_no_message_is_left_alone(change: Any) -> None:
     assert outbox.valid(NEW)
     assert not outbox.valid({**NEW, **change})
