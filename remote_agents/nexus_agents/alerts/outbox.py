@@ -14,6 +14,7 @@ from ..shared.kv_schema import LATEST
 SILENT_AFTER = 20.0  # seconds without a word from the host whose turn it is; sending takes less (errand.LIMIT)
 NEW_ROUND = 300.0  # seconds after the last host has failed, until all try again
 GIVEN_UP, TEST_GIVEN_UP = 86400.0, 180.0  # seconds after which a message, or a test, is too old to be sent
+STUCK = 180.0  # seconds; while a message has reached nobody for longer, the heartbeat stands still
 KEPT = 50  # messages that are remembered
 Message = Mapping[str, Any]
 
@@ -86,6 +87,13 @@ def sent(message: Message, host: str, faults: Mapping[str, str], now: float) -> 
     failed = {**message["failed"], host: {channel: faults[channel] for channel in left}} if left else message["failed"]
     return {**message, "left": left, "sent": {**message["sent"], **arrived}, "failed": failed, "trying": None,
             "done": None if left else round(now, 1)}  # fmt: skip
+
+
+def is_stuck(messages: Sequence[Message], now: float) -> bool:
+    """Whether an alert has reached nobody. One that was given up counts until a later message arrives, be it a test."""
+    arrived = max((m["at"] for m in messages if m["sent"]), default=0.0)
+    unheard = (m for m in messages if not m["sent"] and m.get("state") != "test" and now - m["at"] > STUCK)
+    return any(is_open(m, now) or m["at"] > arrived for m in unheard)
 
 
 def outdated(messages: Mapping[str, Message], now: float) -> list[str]:

@@ -22,7 +22,6 @@ from .muting import muted
 
 BEAT = 4.0  # seconds between two writes when there is nothing new
 HEARTBEAT_EVERY = 60.0  # seconds between two calls of the heartbeat's address
-STUCK = 180.0  # seconds; while a message is on its way for longer, the heartbeat stands still
 MOST = 150  # conditions at a time
 _PART_OF_HOST = ("loop", "disk", "agent", "snapshot", "certificate", "drift")  # rules whose troubles a dead host hides
 
@@ -107,8 +106,7 @@ class Watcher:
 
     def _heartbeat(self, seen: Seen, messages: Mapping[str, Any], at: float) -> list[dict[str, Any]]:
         """All is well as long as somebody is primary, and messages reach people in one way at least."""
-        unheard = [m for m in messages.values() if not m["sent"] and m["left"] != [HEARTBEAT] and m.get("state") != "test"]
-        stuck = any(outbox.is_open(message, at) and at - message["at"] > STUCK for message in unheard)
+        stuck = outbox.is_stuck([m for key, m in messages.items() if key != kv_schema.OUTBOX + HEARTBEAT], at)
         if not self._settings["heartbeat"] or not seen.primary or stuck or now() - self._heartbeat_at < HEARTBEAT_EVERY:
             return []
         self._heartbeat_at = now()

@@ -76,3 +76,10 @@ def test_one_manager_looks_after_the_alerts() -> None:
     assert turns.is_mine("m1", 28.0)
     turns.heard("m1", 7, 30.0)
     assert not turns.is_mine("m1", 31.0)
+
+
+def test_a_message_that_was_given_up_stops_the_heartbeat_until_another_arrives() -> None:
+    assert [outbox.is_stuck([NEW], at) for at in (110, 400, 90000)] == [False, True, True]
+    test = outbox.sent({**NEW, "state": "test"}, "m1", {}, 0.0)
+    assert outbox.is_stuck([NEW, {**test, "at": 50}], 90000)
+    assert not outbox.is_stuck([NEW, {**test, "at": 89000}], 90000)
