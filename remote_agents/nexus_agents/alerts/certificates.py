@@ -3,18 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..shared import kv_schema
 from ..shared.consul_api import Consul, ConsulError
 from ..shared.runtime import Thread, sleep
 from . import errand
+from .served_certificates import NONE
 
 EVERY, RETRY = 3600.0, 60.0  # seconds between two looks; after one that Consul has not answered
+WHILE_MISSING = 300.0  # seconds between two looks while a domain has no certificate
 MOST = 200  # domains
-# "HOST DOMAIN" -> from when until when it counts, in unix seconds; None: that balancer has never answered
+
+
+class Certificate(NamedTuple):
+    """From when until when it counts, in unix seconds. own: the operator has brought it, and Caddy does not renew it"""
+
+    begin: int
+    end: int
+    own: bool = False
+
+    @property
+    def is_missing(self) -> bool:
+        return (self.begin, self.end) == NONE
+
+
+# "HOST DOMAIN" -> what is served there; None: that balancer has never answered
 # None in place of all: nobody has looked yet
-Served = Mapping[str, tuple[int, int] | None] | None
+Served = Mapping[str, Certificate | None] | None
 
 
 class CertificateLook(Thread):
@@ -34,25 +50,28 @@ class CertificateLook(Thread):
                 sleep(RETRY)
                 continue
             jobs = {
-                f"{host} {domain}": {"address": address, "port": 443, "domain": domain}
-                for domain in domains(routes)[:MOST] for host, address in self._balancers.items()
+                f"{host} {domain}": {"address": address, "port": 443, "domain": domain, "own": own}
+                for domain, own in sorted(domains(routes).items())[:MOST] for host, address in self._balancers.items()
             }  # fmt: skip
             self.look(jobs)
-            sleep(EVERY)
+            sleep(WHILE_MISSING if any(one and one.is_missing for one in (self.found or {}).values()) else EVERY)
 
     def look(self, jobs: Mapping[str, Mapping[str, Any]]) -> None:
-        """jobs: place -> of `served_certificates.ends`. A balancer that does not answer now has renewed nothing."""
+        """jobs: place -> of `served_certificates.ends`, and "own". A silent balancer has renewed nothing."""
         results = errand.run(self._program, "certificate", jobs) if jobs else {}
         times = {place: result.split() for place, result in results.items() if not errand.fault(result)}
         known = {place: (self.found or {}).get(place) for place in jobs}
-        self.found = {**known, **{place: (int(begin), int(end)) for place, (begin, end) in times.items()}}
+        for place, (begin, end) in times.items():
+            known[place] = Certificate(int(begin), int(end), bool(jobs[place].get("own")))
+        self.found = known
 
 
-def domains(routes: Any) -> list[str]:
-    """Those with a certificate: kv_schema.ROUTES."""
+def domains(routes: Any) -> dict[str, bool]:
+    """Those of kv_schema.ROUTES with a certificate -> whether it is the operator's own."""
     listed = routes.get("routes") if isinstance(routes, dict) else None
-    found = set[str]()
+    found: dict[str, bool] = {}
     for route in listed if isinstance(listed, list) else ():
         if isinstance(route, dict) and isinstance(route.get("domain"), str):
-            found.update([route["domain"], *(a for a in route.get("aliases") or () if isinstance(a, str))])
-    return sorted(domain for domain in found if domain and "*" not in domain)
+            for name in (route["domain"], *(a for a in route.get("aliases") or () if isinstance(a, str))):
+                found[name] = found.get(name) or bool(route.get("own_certificate"))
+    return {name: own for name, own in found.items() if name not in ("", "*")}

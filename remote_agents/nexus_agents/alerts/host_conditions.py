@@ -7,6 +7,7 @@ from typing import Any
 
 from ..shared import kv_schema
 from ..shared.runtime import utc_text
+from .certificates import Certificate
 from .cluster_state import Seen
 from .conditions import Rules
 from .incidents import Condition, Incidents
@@ -15,6 +16,7 @@ from .words import length, plain
 SERVED = "certificate:"  # begins the ids of conditions of certificates; then HOST:DOMAIN
 FULL, SLACK = 95, 3  # percent: told again from there on; a disk must have so much more room until it is over
 _SHARE = 6  # Caddy renews when a third of a certificate's time is left: with half of that gone it has failed
+_FIRST = 900.0  # seconds that Caddy may take to get the first certificate of a domain
 _YEAR_5000 = 95_617_584_000  # unix seconds
 _MISSED = 900.0  # seconds; a host writes its facts every 5 minutes at least
 
@@ -28,12 +30,9 @@ def of_hosts(seen: Seen, rules: Rules, before: Incidents, now: float) -> Iterato
         yield from _snapshots(host, own, rules, now)
         if "certificate" in rules and (end := _number(own, "certificate")) and end - now < rules["certificate"]:
             yield _certificate(host, f"Consul on {host}", end, now, "nobody renews it by itself", "inv secrets.rotate certs")
-    for place, counts in sorted((seen.certificates or {}).items()):
-        host, _, domain = place.partition(" ")
-        begin, end = counts or (0, _YEAR_5000)
-        if "certificate" in rules and end - now < min(rules["certificate"], (end - begin) / _SHARE):
-            yield _certificate(host, domain, end, now, "Caddy tries to renew it, and has not succeeded yet",
-                               "docs/RUNBOOK.md, Certificate problems")  # fmt: skip
+    for place, served in sorted((seen.certificates or {}).items()):
+        if served and "certificate" in rules:
+            yield from _served(place, served, rules["certificate"], now)
     yield from _checks(seen, rules)
     yield from _drills(seen, rules)
 
@@ -73,6 +72,23 @@ def _snapshots(host: str, own: Mapping[str, Any], rules: Rules, now: float) -> I
             f"{host} takes snapshots again", "it tries again by its timer",
             f"inv host.logs {host} --unit nexus-snapshot", host,
         )  # fmt: skip
+
+
+def _served(place: str, served: Certificate, warning: float, now: float) -> Iterator[Condition]:
+    """warning: how many seconds before its end a certificate is told of"""
+    host, _, domain = place.partition(" ")
+    runbook, left = "docs/RUNBOOK.md, Certificate problems", served.end - now
+    if served.is_missing:
+        yield Condition(
+            f"{SERVED}{host}:{domain}", "certificate", f"{host} has no certificate for {domain}",
+            f"{host} no longer lacks a certificate for {domain}", "HTTPS to that name fails there", runbook, host, _FIRST,
+            level=1,
+        )  # fmt: skip
+    elif served.own and left < warning:
+        yield _certificate(host, domain, served.end, now, "it is your own: nobody renews it by itself",
+                           "replace what `tls` in services.yml names; inv service.deploy")  # fmt: skip
+    elif left < min(warning, (served.end - served.begin) / _SHARE):
+        yield _certificate(host, domain, served.end, now, "Caddy tries to renew it, and has not succeeded yet", runbook)
 
 
 def _certificate(host: str, what: str, end: float, now: float, action: str, next_: str) -> Condition:

@@ -13,19 +13,30 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 TIMEOUT = 5.0  # seconds
+NONE = (0, 0)  # in place of the times, where a balancer answers and has no certificate
 _UTC_TIME, _GENERALIZED_TIME, _SEQUENCE = 0x17, 0x18, 0x30
 
 
 def ends(job: Mapping[str, Any]) -> str:
-    """job: {"address", "port", "domain"}. `BEGIN END` in unix seconds. OSError where nobody serves it."""
+    """job: {"address", "port", "domain"}. `BEGIN END` in unix seconds. OSError where the balancer does not say."""
+    try:
+        begin, end = validity(_served(job))
+    except ssl.SSLError as error:
+        is_address = re.fullmatch(r"[0-9.]+|.*:.*", job["domain"])  # a handshake cannot ask for one
+        if error.reason != "TLSV1_ALERT_INTERNAL_ERROR" or is_address:  # how Caddy says that it has none
+            raise
+        begin, end = NONE
+    return f"{begin} {end}"
+
+
+def _served(job: Mapping[str, Any]) -> bytes:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with (
         socket.create_connection((job["address"], job["port"]), TIMEOUT) as plain,
-        context.wrap_socket(plain, server_hostname=job["domain"]) as secured,
+        context.wrap_socket(plain, server_hostname=job["domain"].replace("*", "nexus-any-name")) as secured,
     ):
-        begin, end = validity(secured.getpeercert(binary_form=True) or b"")
-    return f"{begin} {end}"
+        return secured.getpeercert(binary_form=True) or b""
 
 
 def validity(der: bytes) -> tuple[int, int]:

@@ -6,10 +6,13 @@ from typing import Any
 
 import pytest
 
+from remote_agents.nexus_agents.alerts.certificates import Certificate
 from remote_agents.nexus_agents.alerts.cluster_state import Seen
 from remote_agents.nexus_agents.alerts.conditions import of_services
+from remote_agents.nexus_agents.alerts.host_conditions import of_hosts
 from remote_agents.nexus_agents.shared import kv_schema
 
+DAY = 86400
 REPORTS = {kv_schema.report_key(host): {"services": {"web": {"state": "running"}}} for host in ("w1", "w2")}
 
 
@@ -26,3 +29,19 @@ def test_a_service_on_every_worker_is_down_without_workers(values: dict[str, Any
     wanted = {"services": {"web": {"command": ["x"], "replicas": {"all": True}}}}
     seen = Seen({kv_schema.WANTED: wanted, **values}, alive={"w1": bool(living), "w2": False}, passing={"web": living})
     assert [one.text for one in of_services(seen, {"service_short": 60}, ["web"])] == told
+
+
+@pytest.mark.parametrize(
+    ("served", "told"),
+    [
+        (None, []),
+        (Certificate(0, 60 * DAY), []),  # Caddy has time yet
+        (Certificate(0, 50 * DAY), ["Caddy tries to renew it, and has not succeeded yet"]),
+        (Certificate(0, 60 * DAY, own=True), ["it is your own: nobody renews it by itself"]),
+        (Certificate(0, 70 * DAY, own=True), []),
+        (Certificate(0, 0), ["HTTPS to that name fails there"]),
+    ],
+)
+def test_certificates_that_end_or_are_missing(served: Certificate | None, told: list[str]) -> None:
+    found = of_hosts(Seen(certificates={"lb1 a.org": served}), {"certificate": 14 * DAY}, {}, 48 * DAY)
+    assert [one.action for one in found] == told

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from remote_agents.nexus_agents.alerts import incidents
-from remote_agents.nexus_agents.alerts.certificates import CertificateLook, Served
+from remote_agents.nexus_agents.alerts.certificates import Certificate, CertificateLook, Served, domains
 from remote_agents.nexus_agents.alerts.watcher import Watcher
 from remote_agents.nexus_agents.shared.consul_api import Consul
 from tests.support.real_api import real_consul
@@ -30,7 +32,7 @@ def test_an_agent_that_has_just_started_tells_nobody_of_a_renewal(tmp_path: Path
             cluster.watchers["m1"].turn({}, served)
 
         place, day = "m1 shop.example.org", 86400.0
-        until(cluster.messages, lambda: turn({place: (int(time.time() - 80 * day), int(time.time() + 3600))}))
+        until(cluster.messages, lambda: turn({place: Certificate(int(time.time() - 80 * day), int(time.time() + 3600))}))
         cluster.watchers["m1"] = Watcher(cluster.api.clone(), cluster.settings("m1"), ["m1", "m2", "m3"])
         for served in (None, {place: None}):
             for _ in range(10):
@@ -47,3 +49,20 @@ def test_a_balancer_that_never_answered_is_no_balancer_without_certificates() ->
     look.look({"lb1 a.example": {"address": "127.0.0.1", "port": 1, "domain": "a.example"}})
     assert look.found == {"lb1 a.example": None}
     assert CertificateLook(Consul(None), {"balancers": {}}, PROGRAM).found == {}  # there is nothing to wait for
+
+
+def test_wildcards_and_own_certificates_are_looked_at() -> None:
+    routes = [{"domain": "*.a.org", "own_certificate": True}, {"domain": "*.a.org"}, {"domain": "b.org"}, {"domain": "*"}]
+    assert domains({"routes": routes}) == {"*.a.org": True, "b.org": False}
+
+
+@pytest.mark.parametrize(("domain", "found"), [("*.a.org", Certificate(0, 0)), ("192.0.2.1", None)])
+def test_a_balancer_that_refuses_a_name_has_no_certificate_for_it(domain: str, found: Certificate | None) -> None:
+    look = CertificateLook(Consul(None), {"balancers": {}}, PROGRAM)
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        server.settimeout(20)
+        pool.submit(look.look, {"place": {"address": "127.0.0.1", "port": server.getsockname()[1], "domain": domain}})
+        with server.accept()[0] as client:
+            assert b"*.a.org" not in client.recv(65536)
+            client.sendall(bytes.fromhex("15030300020250"))  # TLS alert: internal error
+    assert look.found == {"place": found}
