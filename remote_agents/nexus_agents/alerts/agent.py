@@ -49,6 +49,7 @@ class Alerts:
         self._looked_at = self._noted_at = self._tried_at = float("-inf")
         self._noted: Mapping[str, Any] = {}
         self._asked = Seen()  # what operators do not want to hear, and on which hosts they work, when it was last known
+        self._unsent: outbox.Message | None = None  # told without the cluster, and not taken by every channel yet
         self._stopped = Event()
 
     def run(self) -> None:
@@ -64,6 +65,7 @@ class Alerts:
                 with suppress(ConsulError):  # the unit's status tells what fails
                     self._with_cluster()
             self._without_cluster(is_led)
+            self._retry(is_led)
             self._stopped.wait(TURN)
         log("stopped")
 
@@ -110,7 +112,6 @@ class Alerts:
         incidents = i.follow(before, found, lambda _: not is_led, at)
         notice = i.due(incidents, muted(self._asked, frozenset(), at), [], self._settings["repeat"], at)
         if notice and now() - self._tried_at >= RETRY:
-            self._tried_at = now()
             incidents = i.after(incidents, notice, at) if self._tell(notice, at) else incidents
         if incidents != before:
             self._save({**self._alone, "incidents": i.dump(incidents)})
@@ -135,9 +136,28 @@ class Alerts:
         """Whether it has reached anybody."""
         host = self._settings["host"]
         message = {**words.message(self._settings["cluster"], notice, host, at), "id": f"{host}-{at:.0f}"}
-        faults = deliver(self._program, self._settings, outbox.new(message, list(self._settings["channels"]), host, at))
-        log(f"{message['title']}: told without the cluster" if not all(faults.values()) else "nobody could be told")
-        return not all(faults.values())
+        is_told = self._send(outbox.new(message, list(self._settings["channels"]), host, at))
+        log(f"{message['title']}: told without the cluster" if is_told else "nobody could be told")
+        return is_told
+
+    def _send(self, message: outbox.Message) -> bool:
+        """To the channels that are left. Whether any has it by now."""
+        self._tried_at = now()
+        after = outbox.sent(message, self._settings["host"], deliver(self._program, self._settings, message), wall_time())
+        self._unsent = after if after["sent"] and after["left"] else None
+        return bool(after["sent"])
+
+    def _retry(self, is_led: bool) -> None:
+        """Tries the channels that have failed, for as long as the message is true. With a cluster, its couriers do."""
+        message = self._unsent
+        if message is None or is_led != (message["state"] == "resolved"):
+            return
+        if is_led:
+            with suppress(ConsulError):
+                self._consul.put(f"/v1/kv/{kv_schema.OUTBOX}{message['id']}?cas=0", message)
+                self._unsent = None
+        elif now() - self._tried_at >= outbox.NEW_ROUND:
+            self._send(message)
 
     def _load(self) -> dict[str, Any]:
         try:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from fabfile.core.judge import acl
-from remote_agents.nexus_agents.alerts import agent, host_facts, incidents, without_cluster
+from remote_agents.nexus_agents.alerts import agent, host_facts, incidents, outbox, without_cluster
 from remote_agents.nexus_agents.shared import kv_schema
 from remote_agents.nexus_agents.shared.consul_api import Consul, ConsulError
 from tests.sim.real_consul import RealConsul
@@ -53,10 +53,10 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Iterator[Posted]:
         yield found
 
 
-def start(host: str, server: RealConsul, posted: Posted, folder: Path) -> agent.Alerts:
+def start(host: str, server: RealConsul, posted: Posted, folder: Path, **channels: Any) -> agent.Alerts:
     settings: dict[str, Any] = {
         "host": host, "cluster": "prod", "hosts": {name: HOSTS[name] for name in TOKENS}, "order": list(TOKENS),
-        "rules": RULES, "repeat": 14400.0, "channels": {"webhook": {"url": posted.address}}, "heartbeat": None,
+        "rules": RULES, "repeat": 14400.0, "channels": {"webhook": {"url": posted.address}, **channels}, "heartbeat": None,
         "balancers": {}, "units": [], "snapshots": False, "certificate": "", "state": str(folder),
     }  # fmt: skip
     found = agent.Alerts(Consul(TOKENS[host], f"127.0.0.1:{server.port}"), settings, PROGRAM)
@@ -97,6 +97,23 @@ def test_who_loses_the_cluster_says_so_once_and_when_it_is_back(server: RealCons
     until(lambda: len(posted.requests) == 2)
     assert posted.json()[1]["state"] == "resolved"
     again._stopped.set()
+
+
+def test_without_the_cluster_only_the_channel_that_failed_is_tried_again(
+    server: RealConsul, posted: Posted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(outbox, "NEW_ROUND", 0.5)
+    monkeypatch.setattr(outbox, "SILENT_AFTER", 0.5)
+    with http_receiver() as slack:
+        slack.answer = 503
+        found = start("m1", server, posted, tmp_path, slack={"url": slack.address})
+        until(lambda: found._alone["joined"])
+        server.stop()
+        until(lambda: len(slack.requests) >= 2)
+        server._start()
+        until(lambda: [entry for entry in found._courier._entries if "/m1-" in entry["Key"]])  # "resolved", for the others
+        found._stopped.set()
+    assert [m["state"] for m in posted.json()] == ["firing", "resolved"]
 
 
 @pytest.mark.parametrize(
