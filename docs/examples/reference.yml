@@ -67,7 +67,7 @@ alerts:
     user: nexus
     password: ${secret:SMTP_PASSWORD}
     tls: true                  # false: a server beside the hosts that knows none
-  heartbeat: https://hc-ping.com/${secret:PING}   # called every minute while all is well
+  heartbeat: https://hc-ping.com/${secret:PING}   # called every minute while there is a primary and alerts get through
   repeat: 4h                   # until what lasts is told again
   # Of what; left out: of all of it, with these numbers. `false` turns one off.
   rules:

@@ -99,7 +99,13 @@ _DEFAULTS: Mapping[str, float] = {
 _SNAPSHOTS_MISSED = 3
 _KEYS = (
     *_KINDS,
-    Key("heartbeat", v.url, "is called every minute while all is well: who watches it notices when nobody can tell", "none"),
+    Key(
+        "heartbeat",
+        v.url,
+        "is called every minute while there is a primary and alerts get through, whatever else is wrong: "
+        "who watches it notices when nobody can tell",
+        "none",
+    ),
     Key("repeat", duration(600, 7 * 86400), "until what lasts is told again", "4 h"),
     Key("rules", fields(_RULES), "what is told", "all of it", keys=_RULES),
 )

@@ -90,7 +90,8 @@ class Alerts:
     """Who is told when something is wrong. Texts may hold `${secret:NAME}`.
 
     channels: webhook, ntfy, slack, telegram or email -> its own keys
-    heartbeat: an address that is called while all is well; repeat: seconds until what lasts is told again
+    heartbeat: an address that is called while there is a primary and alerts get through
+    repeat: seconds until what lasts is told again
     rules: what is told -> seconds, or percent; one that is not there is off
     """
 
