@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 from email.message import EmailMessage
+from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -27,6 +29,11 @@ alerts:
   heartbeat: "{http}/${{secret:PING}}"
   rules: {{disk: false}}                # the lab's disk is that of this machine
 """
+NO_WAY_OUT = f"""
+add table inet nexus_fault_alerts
+add chain inet nexus_fault_alerts out {{ type filter hook output priority 0; }}
+add rule inet nexus_fault_alerts out ip daddr {OPERATOR} tcp flags & (syn | ack) == syn drop
+"""
 
 
 class Told:
@@ -38,6 +45,15 @@ class Told:
     def about(self, words: str) -> list[str]:
         """The titles of all messages that say so."""
         return [m["title"] for m in self.posted.json("/hook") if words in f"{m['title']}\n{m['text']}"]
+
+    def mailed(self, words: str) -> int:
+        """How many mails say so."""
+        return sum(words in mail.get_content() for mail in self.mails)
+
+    def is_sending(self, host: str, words: str) -> bool:
+        """Whether the host has taken a message that says so, and has no answer yet."""
+        lines = self.lab.consul(host, f"kv get -recurse {kv_schema.OUTBOX}").splitlines()
+        return any(json.loads(line.partition(":")[2])["trying"] == host for line in lines if words in line)
 
     def await_all(self, *words: str) -> None:
         """Until each of them was told."""
@@ -98,14 +114,33 @@ def test_a_test_reaches_every_receiver_from_every_host(told: Told) -> None:
     assert told.lab.run("w1", "stat -c '%a %U' /etc/nexus/secret-alerts.json").strip() == "600 nexus-alerts"
 
 
+def kill_while_sending(told: Told, power: LabPower, host: str) -> str:
+    """Cuts its power while it connects to the receivers, with an alert of an edited file. Returns that alert's words."""
+    lab, words = told.lab, "w2 is not as it was deployed"
+    lab.run("w2", "echo >>/etc/nexus/worker.json")
+    try:
+        lab.run(host, "nft -f -", stdin=NO_WAY_OUT)  # goes with the power
+        lab.run("w2", "systemctl start nexus-check")
+        eventually(lambda: told.is_sending(host, words), 90, lambda: told.posted.json("/hook"))
+        assert not told.about(words)
+    finally:
+        power.off(host)
+        lab.run("w2", "truncate -s -1 /etc/nexus/worker.json")
+    return words
+
+
 @pytest.mark.long
 def test_the_death_of_the_primary_is_one_message(told: Told, power: LabPower) -> None:
-    """Failover, dead host and thin quorum together; then one that it is over."""
+    """What it was about to send arrives once. Failover, dead host and thin quorum together; then one that it is over."""
     primary = str(told.lab.status()["primary"])
-    power.off(primary)
-    eventually(lambda: bool(told.about(f"{primary} is dead")), 60, lambda: told.posted.json("/hook"))
+    unsent = kill_while_sending(told, power, primary)
+    try:
+        told.await_all(unsent, f"{primary} is dead")
+    finally:
+        told.lab.run("w2", "systemctl start nexus-check")  # the file is as it was
     time.sleep(30)  # a second one would have come by now
-    assert len(told.about(f"{primary} is dead")) == 1
+    for words in (unsent, f"{primary} is dead", f"has taken over from {primary}"):
+        assert (len(told.about(words)), told.mailed(words)) == (1, 1), words
     assert told.about(f"{primary} is dead") == told.about("2 of 3 managers are left")
     power.on(primary)
     eventually(lambda: bool(told.about(f"{primary} is back")), 180, lambda: told.posted.json("/hook"))
@@ -129,7 +164,7 @@ def test_each_trouble_is_told_by_its_fault(told: Told) -> None:
     """A crash loop, a release that fails, a certificate that ends, no snapshots, a file that somebody edited, no primary."""
     lab, folder = told.lab, told.lab.inventory.parent
     file, before = folder / "services.yml", (folder / "services.yml").read_text()
-    for name, text in zip(("dated.pem", "dated.key"), ending_certificate("dated.lab.test", 5), strict=True):
+    for name, text in zip(("dated.pem", "dated.key"), ending_certificate("dated.lab.test", 12), strict=True):
         (folder / name).write_text(text)
     wrong = {
         "looping": {"command": ["sh", "-c", "exit 3"]},
@@ -163,13 +198,17 @@ def test_each_trouble_is_told_by_its_fault(told: Told) -> None:
 
 @pytest.mark.long
 def test_a_silenced_trouble_is_told_afterwards(told: Told) -> None:
-    """An agent that does not run, on a host of which nobody wants to hear."""
+    """An agent that does not run, on a host of which nobody wants to hear. A service that is short is told."""
     lab = told.lab
+    eventually(lambda: "hello" in json.loads(lab.consul("m1", f"kv get {kv_schema.TOLD}"))["whole"], 60)
+    short = "service hello: 1 of 2 instances pass"
+    earlier = len(told.about(short))
     lab.inv_ok("alerts.silence", "--host", "w2", "--for", "10m", "--yes")
     try:
-        lab.run("w2", "systemctl stop nexus-worker")
+        lab.run("w2", "systemctl stop nexus-worker; systemctl stop nexus-svc-hello")
         eventually(lambda: "nexus-worker on w2" in lab.inv_ok("alerts.list"), 90)
         time.sleep(70)
+        eventually(lambda: len(told.about(short)) > earlier, 60, lambda: told.posted.json("/hook"))
         assert not told.about("nexus-worker on w2")
         lab.inv_ok("alerts.silence", "--host", "w2", "--end")
         eventually(lambda: bool(told.about("nexus-worker on w2 is inactive")), 90)
@@ -191,3 +230,28 @@ def test_without_managers_a_worker_tells_and_the_heartbeat_stops(told: Told, pow
         power.on(host)
     eventually(lambda: bool(told.about("w1 hears the cluster's leader again")), 240, lambda: told.posted.json("/hook"))
     eventually(lambda: told.beats > beats, 240)
+
+
+@pytest.mark.long
+def test_a_disk_over_its_limit_and_a_failed_drill_are_told(told: Told, tmp_path: Path) -> None:
+    """The disk is this machine's, so the limit comes down to it. The primary takes longer to stop than is promised."""
+    drills = 'drills: {schedule: "Sun 04:00", only: [stop-primary]}'
+    lab = told.lab.variant(tmp_path, "{disk: false}", f"{{disk: 1}}\n{drills}")
+    folder = "/run/systemd/system/nexus-orchestrator.service.d"
+    try:
+        lab.deploy()
+        told.await_all("the disk / of ")
+        eventually(lambda: lab.status()["healthy"], 60)
+        primary = str(lab.status()["primary"])
+        lab.consul("m1", f"kv delete {kv_schema.DRILL_TURN}")
+        slow = "[Service]\nExecStop=/bin/sleep 4\n"
+        lab.run(primary, f"mkdir -p {folder}; cat >{folder}/slow.conf; systemctl daemon-reload", stdin=slow)
+        assert "FAIL" in lab.run(primary, "systemctl start nexus-drill; journalctl --sync; journalctl -u nexus-drill -n 9")
+        told.await_all("the drill stop-primary has failed")
+    finally:
+        for host in MANAGERS:
+            undo = f"rm {folder}/slow.conf && rmdir {folder}; systemctl daemon-reload; systemctl reset-failed nexus-drill"
+            lab.run(host, undo, check=False)
+        for key in (kv_schema.DRILL_TURN, kv_schema.DRILL_RUNS):
+            lab.consul("m1", f"kv delete -recurse {key}")
+        told.lab.deploy()
