@@ -28,7 +28,7 @@ from ..edge.ssh.connection import Remote
 from ..edge.ssh.fanout import for_each_host
 from ..edge.ssh.fleet import Fleet
 from .board import Board
-from .past import days_of, drills_in, records_of
+from .past import bring_scheduled, days_of, drills_in, records_of
 from .watch import CHECKS, changes, new_events
 
 _EVENTS = 500  # the newest that the page may use
@@ -176,10 +176,12 @@ class Feed:
     def _look_once(self) -> None:
         files, stale = self._files()
         seen, records, days = examine(self._fleet, files), records_of(self._fleet), days_of(self._fleet)
-        drills = drills_in(self._fleet.cluster.state / "drills")
+        folder = self._fleet.cluster.state / "drills"
+        failed, drills = bring_scheduled(self._fleet, folder), drills_in(folder)
         looked: dict[str, Any] = {"seen": seen, "drills": drills, "stale": stale}
         # what nobody can tell now is as it was
         looked |= {name: value for name, value in (("audit", records), ("days", days)) if value}
+        looked |= {} if failed is None else {"failed_drills": failed}
         self._board.update(lambda known: replace(known, **looked))
 
 

@@ -9,7 +9,9 @@ from ..core.dashboard.observed import DrillRun
 from ..core.errors import NexusError
 from ..core.judge.audit import Record
 from ..drills.report import store
+from ..drills.verdict.record_schema import readable_records
 from ..edge.consul import audit
+from ..edge.consul.drill_runs import scheduled_runs
 from ..edge.consul.service_operations import managers
 from ..edge.disk.unrecorded import Unrecorded
 from ..edge.ssh.fleet import Fleet
@@ -25,6 +27,24 @@ def records_of(fleet: Fleet) -> tuple[Record, ...] | None:
     except NexusError:
         return None
     return tuple({record.id: record for record in (*kept, *Unrecorded(fleet.cluster.state).all())}.values())
+
+
+def bring_scheduled(fleet: Fleet, folder: Path) -> dict[str, float] | None:
+    """Adds the cluster's own drills to the folder. Returns drill -> unix s, of those that failed there and have not passed
+    since, by schedule or by hand; None: nobody can tell now."""
+    if fleet.cluster.drills is None:
+        return {}
+    try:
+        records = readable_records(scheduled_runs(fleet))
+    except NexusError:
+        return None
+    store.add_missing(folder, records)
+    failed = {r.drill: r.began for r in sorted(records, key=lambda r: r.began) if r.verdict == "FAIL"}
+    return {drill: at for drill, at in failed.items() if not _passed_since(folder, drill, at)}
+
+
+def _passed_since(folder: Path, drill: str, at: float) -> bool:
+    return any(record.verdict == "PASS" and record.began > at for _, record in store.kept_runs(folder, drill))
 
 
 def drills_in(folder: Path) -> tuple[DrillRun, ...]:

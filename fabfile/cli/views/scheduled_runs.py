@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ...core.errors import InputError, NexusError
+from ...core.errors import NexusError
 from ..console.output import say
 from . import drill_view
 
@@ -18,7 +17,7 @@ def bring(cluster: Cluster) -> None:
     if cluster.drills is None:
         return
     from ...drills.report import store
-    from ...drills.verdict.record_schema import read_record
+    from ...drills.verdict.record_schema import readable_records
     from ...edge.consul.drill_runs import scheduled_runs
     from ...edge.ssh.fleet import Fleet
 
@@ -28,9 +27,5 @@ def bring(cluster: Cluster) -> None:
     except NexusError as error:
         say(f"note: without the drills that {cluster.name} did by itself: {error.first_line}")
         return
-    records = []
-    for value in values:
-        with suppress(InputError):  # of another version
-            records.append(read_record(value))
-    if new := store.add_missing(drill_view.records_folder(cluster), records):
+    if new := store.add_missing(drill_view.records_folder(cluster), readable_records(values)):
         say(f"{new} new, of drills that {cluster.name} did by itself")

@@ -60,6 +60,7 @@ class Observed:
     answers: by host; events: as `read_event` gives them, oldest first; audit: commands that changed something
     traffic: by service; None: nobody measures it; days: host -> how busy it was, in percent, the newest last
     stale: hosts.yml has changed since the dashboard began
+    failed_drills: scheduled ones that have not passed since -> when, unix s
     """
 
     cluster: Cluster
@@ -75,6 +76,7 @@ class Observed:
     traffic: Mapping[str, Traffic] | None = None
     days: Mapping[str, tuple[float | None, ...]] = field(default_factory=dict)
     stale: bool = False
+    failed_drills: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def consul(self) -> ConsulStatus | None:

@@ -58,7 +58,7 @@ def page_of(observed: Observed, now: float) -> Page:
     diagnosis = diagnose(seen) if seen else None
     judged = Judged(observed, now, seen, diagnosis)
     hosts, services, history = host_cards(judged), service_rows(judged), timeline(observed, now)
-    faults = diagnosis.faults if diagnosis else ()
+    faults = (*diagnosis.faults, *_own_faults(judged)) if diagnosis else ()
     empty = bool(faults) and all(f.check == "deployed" for f in faults)
     level, headline = _headline(judged, hosts, services, faults, empty)
     return Page(
@@ -67,6 +67,13 @@ def page_of(observed: Observed, now: float) -> Page:
         hosts, services, history, tuple(sorted(observed.drills, key=lambda run: -run.began)),
         judged.services_at, observed.traffic is not None, empty,
     )  # fmt: skip
+
+
+def _own_faults(judged: Judged) -> Iterator[Finding]:
+    """What `inv doctor` does not know of."""
+    for drill, at in judged.observed.failed_drills.items():
+        mend = (f"inv chaos.report --drill {drill}", f"once it is mended: inv chaos.{drill}")
+        yield Finding("scheduled drill", Harm.SOON, f"the scheduled drill {drill} has failed", mend, since=at)
 
 
 def _headline(

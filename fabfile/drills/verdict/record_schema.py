@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from voluptuous import REMOVE_EXTRA, Invalid, MultipleInvalid, Optional, Required, Schema
@@ -170,3 +171,12 @@ def _checked(value: object) -> dict[str, Any]:
 def _path(error: Invalid) -> str:
     """`record.timeline[3].at_s`"""
     return "record" + "".join(f"[{p}]" if isinstance(p, int) else f".{p}" for p in error.path)
+
+
+def readable_records(values: Iterable[Any]) -> list[Record]:
+    """Without those that are damaged, or of another version."""
+    records = []
+    for value in values:
+        with suppress(InputError):
+            records.append(read_record(value))
+    return records

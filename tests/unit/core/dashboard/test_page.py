@@ -144,3 +144,9 @@ def test_a_pause_is_no_trouble() -> None:
     assert isinstance(health, ServicesHealth)
     found = page_of(replace(paused, status=replace(paused.status, services_health=health)), NOW)
     assert (found.level, found.notes) == ("ok", ("placement is paused until 14:00; inv resume",))
+
+
+def test_not_all_is_well_after_a_scheduled_drill_has_failed() -> None:
+    """Nobody was there to see it."""
+    found = page_of(replace(six(NOW), failed_drills={"kill-primary": NOW - 60}), NOW)
+    assert (found.level, found.headline) == ("warn", "the scheduled drill kill-primary has failed")
