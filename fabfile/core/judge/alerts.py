@@ -14,6 +14,7 @@ from ..text import visible
 ALERTS = "nexus/alerts/"
 TOLD, OUTBOX, SILENCE = f"{ALERTS}told", f"{ALERTS}outbox/", f"{ALERTS}silence/"
 _LATE = 60.0  # seconds; it says something every few, and another manager takes over within 20
+STUCK, GIVEN_UP = 180.0, 86_400.0  # seconds until a message is overdue, and until no agent tries any more
 _HEARTBEAT = "heartbeat"  # a call of an address, and no message
 
 
@@ -39,6 +40,10 @@ class Sent:
     sent: Mapping[str, str]
     left: tuple[str, ...]
     failed: Mapping[str, str]
+
+    def is_stuck(self, now: float) -> bool:
+        """Whether it should have arrived long ago. A test is not: who asked for it was told."""
+        return bool(self.left) and "-test-" not in self.id and STUCK < now - self.at < GIVEN_UP
 
 
 @dataclass(frozen=True, slots=True)

@@ -121,6 +121,12 @@ def _no_snapshot(seen: Seen) -> Iterator[Case]:
                 yield Case((name,), since=newest or at_work)
 
 
+def _undelivered(seen: Seen) -> Iterator[Case]:
+    for message in seen.messages:
+        if message.is_stuck(seen.now):
+            yield from (Case((), {"channel": channel}, since=message.at) for channel in message.left)
+
+
 CHECKS: tuple[Check[Seen], ...] = (
     Check("Consul", "Consul can be asked", Harm.UNKNOWN,
           "members, instances and ACLs are not known: no Consul server answers", "inv status", _silent),
@@ -143,6 +149,8 @@ CHECKS: tuple[Check[Seen], ...] = (
     Check("snapshots", "each manager takes snapshots of what the cluster knows", Harm.BROKEN,
           "no new snapshot is taken there", "inv deploy --hosts {hosts}\ninv host.logs {hosts} --unit nexus-snapshot",
           _no_snapshot),
+    Check("alerts", "alerts are delivered within three minutes", Harm.BROKEN, "alerts are not delivered by {channel}",
+          "inv alerts.list\ninv alerts.test", _undelivered),
     Check("changed by hand", "no unit, user or package of ours was changed by hand", Harm.RISK, "{what}",
           "inv deploy --hosts {hosts}\na drop-in is yours to remove there, before systemctl daemon-reload", _changed),
     Check("daily check", "each host has looked at itself within two days", Harm.RISK,

@@ -9,6 +9,7 @@ from typing import Any, Literal
 from ..state.facts import Facts
 from ..state.topology import Address
 from ..state.vitals import Vitals
+from .alerts import Sent
 from .health import Health
 
 CertificateKind = Literal["agent", "authority", "own", "users"]
@@ -73,6 +74,7 @@ class Seen:
     versions: program -> (the one that the cluster has, the one that the toolkit brings)
     agents: the sum of the agents' program as the toolkit has it; empty: not known
     unusable: what is wrong in services.yml or the state folder, so that a deploy refuses it; warnings: what it takes
+    messages: of the alerts' outbox
     """
 
     health: Health
@@ -93,3 +95,4 @@ class Seen:
     upkeep: Upkeep = Upkeep()
     unusable: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    messages: tuple[Sent, ...] = ()

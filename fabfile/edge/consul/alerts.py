@@ -29,6 +29,11 @@ def told(fleet: Fleet) -> Told:
     return first_answer(servers, lambda consul: read(_values(consul), now))
 
 
+def messages(consul: Consul) -> tuple[Sent, ...]:
+    """The outbox, the newest first. HostError."""
+    return read(_values(consul), time.time()).sent
+
+
 def resting(fleet: Fleet) -> dict[str, str]:
     """Host, or `all` -> why nobody is told of its troubles: somebody works there."""
     health = services_health(managers(fleet))

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from ...core.errors import HostError, NexusError
 from ...core.foreign import understood
+from ...core.judge.alerts import Sent
 from ...core.judge.health import Health
 from ...core.judge.seen import Certificate, CertificateKind, Clock, Member, Seen
 from ...core.model.service import Services
@@ -26,6 +27,7 @@ from ...core.state.scripts import script
 from ...core.state.vitals import Vitals, read_vitals
 from ..artifacts import agents_zipapp
 from ..artifacts.resolve import cache_dir, load_pins
+from ..consul.alerts import messages
 from ..consul.client import Consul
 from ..consul.overview import assess_probed
 from ..consul.published_services import ROUTES, read_published
@@ -68,7 +70,7 @@ def examine(fleet: Fleet, files: OperatorFiles) -> Seen:
         _readable(state.addresses, {}), tuple(_certificates(facts, {name: v for name, (v, _) in answers.items()})),
         {fact.lock.id for fact in facts.values() if fact.lock and is_dead(fact.lock)},
         dict(_versions(_readable(state.versions, {}), members)), _readable(_own_agents, ""), upkeep,
-        (*files.unusable, *([fault] if fault else ())), files.warnings,
+        (*files.unusable, *([fault] if fault else ())), files.warnings, _messages(fleet, health),
     )  # fmt: skip
 
 
@@ -116,6 +118,14 @@ def _members(fleet: Fleet, health: Health) -> tuple[Member, ...] | None:
             for m in pool if m["Status"] != _LEFT
         )  # fmt: skip
     return None
+
+
+def _messages(fleet: Fleet, health: Health) -> tuple[Sent, ...]:
+    """None without `alerts` in hosts.yml: what is left from before is nobody's to send."""
+    if fleet.cluster.alerts is not None and health.consul.server and health.consul.leader:
+        with suppress(HostError), understood(health.consul.server, "the alerts' outbox"):
+            return messages(Consul(fleet[health.consul.server]))
+    return ()
 
 
 def _services(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.core.judge.alerts import Sent
 from fabfile.core.judge.daily_checks import DailyCheck
 from fabfile.core.judge.doctor import CHECKS, diagnose
 from fabfile.core.judge.findings import Harm, Remedy
@@ -24,6 +25,7 @@ from tests.support.samples import active, bare_facts, cluster_of, facts_of, want
 
 DAY = 86_400
 ELSEWHERE = Host("w3", "192.0.2.33", ("worker",), labels={"zone": "b"})
+UNSENT = Sent("1-a", NOW - 200, "w1 is dead", {}, ("slack",), {})
 LOCK = LockFact("a1", "ann@laptop", "deploy --hosts all", "laptop:b:1", int(NOW - 60), int(NOW + 1740))
 
 
@@ -87,63 +89,127 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ({"consul": ConsulStatus(), "members": None}, "Consul", "unknown", "members, instances and ACLs are not known: no"),
     ({"consul": status(services_health=ServicesHealth())}, "primary", "down", "no orchestrator is primary: nothing"),
     (services(ServiceHealth("web", 2, ())), "service down", "down", "service web: none of 2 passes"),
-    (services(ServiceHealth("web", 2, (Instance("w1", "running", True, True),))), "service short", "broken",
-     "service web: 1 of 2 instances pass"),
-    (services(ServiceHealth("web", 0, (Instance("w1", "looping", False, True, "crashed 5 times"),))), "instance", "broken",
-     "service web on w1: crashed 5 times"),
-    (services(ServiceHealth("db", 0, (), waits="waits for w1, which has its data")), "waiting service", "broken",
-     "service db waits for w1, which has its data"),
+    (
+        services(ServiceHealth("web", 2, (Instance("w1", "running", True, True),))),
+        "service short",
+        "broken",
+        "service web: 1 of 2 instances pass",
+    ),
+    (
+        services(ServiceHealth("web", 0, (Instance("w1", "looping", False, True, "crashed 5 times"),))),
+        "instance",
+        "broken",
+        "service web on w1: crashed 5 times",
+    ),
+    (
+        services(ServiceHealth("db", 0, (), waits="waits for w1, which has its data")),
+        "waiting service",
+        "broken",
+        "service db waits for w1, which has its data",
+    ),
     (services(half=("db",)), "half a restore", "broken", "volume db is being restored, or its restore was cut off"),
     ({"consul": status(voters=("m1", "m2"))}, "voters", "broken", "2 of 3 managers vote in the raft quorum (not m3)"),
     ({"consul": status(voters=("m1", "m2", "m3", "old"))}, "foreign voters", "broken", "old votes, and is no manager of"),
     ({"consul": status(members={h.name: h.name != "w2" for h in CLUSTER.hosts})}, "member", "broken", "w2: Consul is"),
     ({"consul": status(acls=("+ token worker/w1",))}, "ACLs", "broken", "Consul's ACLs: + token worker/w1"),
     ({"consul": status(reserved={"w1": ("a", "b")})}, "node id", "broken", "w1: Consul runs as node a and cannot write"),
-    ({"facts": {"w1": None}, "errors": {"w1": "w1: 192.0.2.4:22 is closed"}}, "host", "broken",
-     "w1: 192.0.2.4:22 is closed; Consul calls it alive"),
+    (
+        {"facts": {"w1": None}, "errors": {"w1": "w1: 192.0.2.4:22 is closed"}},
+        "host",
+        "broken",
+        "w1: 192.0.2.4:22 is closed; Consul calls it alive",
+    ),
     ({"unasked": {"w1": "gave up"}}, "unasked", "unknown", "w1: room, memory, clock and units are not known: gave up"),
     (unit_failed("consul.service"), "unit", "broken", "w1: consul.service is failed"),
-    ({"facts": {"w1": replace(facts_of(wanted("w1"), rules=RulesFact("f", "a", None)), units=UNITS)}}, "in force", "broken",
-     "w1: the firewall: its rules are not in force"),
-    ({"facts": {"w1": replace(FACTS, faults=(LeftoverFault("a", "fill-disk", "lost", 5),))}}, "drill's fault", "broken",
-     "w1: a drill's fault is left: fill-disk (its own undo was lost"),
-    ({"facts": {"w1": replace(FACTS, faults=(LeftoverFault("a", "fill-disk", "injected", 5),))}}, "drill", "risk",
-     "w1: a drill is under way: fill-disk, until its own undo in 5 s"),
-    ({"facts": {"w1": replace(FACTS, said={"nexus-worker.service": "cannot read x since y: 403 ACL not found"})}},
-     "deaf agent", "broken", "w1: nexus-worker cannot read x since y: 403 ACL not found"),
-    ({"facts": {"w1": replace(FACTS, other_firewalls=(OtherFirewall("iptables", True),))}}, "other firewall", "risk",
-     "w1: iptables there refuses what it does not let in"),
+    (
+        {"facts": {"w1": replace(facts_of(wanted("w1"), rules=RulesFact("f", "a", None)), units=UNITS)}},
+        "in force",
+        "broken",
+        "w1: the firewall: its rules are not in force",
+    ),
+    (
+        {"facts": {"w1": replace(FACTS, faults=(LeftoverFault("a", "fill-disk", "lost", 5),))}},
+        "drill's fault",
+        "broken",
+        "w1: a drill's fault is left: fill-disk (its own undo was lost",
+    ),
+    (
+        {"facts": {"w1": replace(FACTS, faults=(LeftoverFault("a", "fill-disk", "injected", 5),))}},
+        "drill",
+        "risk",
+        "w1: a drill is under way: fill-disk, until its own undo in 5 s",
+    ),
+    (
+        {"facts": {"w1": replace(FACTS, said={"nexus-worker.service": "cannot read x since y: 403 ACL not found"})}},
+        "deaf agent",
+        "broken",
+        "w1: nexus-worker cannot read x since y: 403 ACL not found",
+    ),
+    (
+        {"facts": {"w1": replace(FACTS, other_firewalls=(OtherFirewall("iptables", True),))}},
+        "other firewall",
+        "risk",
+        "w1: iptables there refuses what it does not let in",
+    ),
     ({"failed": {"the API answers on every manager": "m2: Consul refused /v1: 500"}}, "API", "broken", "m2: Consul refused"),
-    ({"failed": {"the hosts reach each other's ports": "w2 could not be reached; w1 does not answer lb1 on 8080"}}, "ports",
-     "broken", "w1 does not answer lb1 on 8080"),
+    (
+        {"failed": {"the hosts reach each other's ports": "w2 could not be reached; w1 does not answer lb1 on 8080"}},
+        "ports",
+        "broken",
+        "w1 does not answer lb1 on 8080",
+    ),
     ({"failed": {"no errors in the units' logs since the deploy": "3 lines"}}, "logs", "risk", "errors since the last"),
-    ({"failed": {"the hosts reach each other's ports": "the address of m1, m2 is not known: inv plan finds it"}}, "address",
-     "unknown", "which ports answer is not known: nor is the address of m1, m2"),
+    (
+        {"failed": {"the hosts reach each other's ports": "the address of m1, m2 is not known: inv plan finds it"}},
+        "address",
+        "unknown",
+        "which ports answer is not known: nor is the address of m1, m2",
+    ),
     ({"failed": {"something new": "is odd"}}, "status", "broken", "something new: is odd"),
     ({"facts": {"w1": replace(FACTS, current=None)}}, "deployed", "broken", "w1: never deployed"),
     ({"facts": {"w1": replace(FACTS, pending="g2")}}, "cut off", "soon", "w1: a deploy was cut off here"),
-    ({"facts": {"w1": replace(FACTS, manifest=Manifest(files=(File("/etc/a", "s", "0644"),)))}}, "edited files", "soon",
-     "w1: changed since the deploy: /etc/a"),
+    (
+        {"facts": {"w1": replace(FACTS, manifest=Manifest(files=(File("/etc/a", "s", "0644"),)))}},
+        "edited files",
+        "soon",
+        "w1: changed since the deploy: /etc/a",
+    ),
     (disk(100 * GB, 9 * GB), "disk", "soon", "w1: / has 9.0 GB of 100 GB left"),
     (disk(100 * GB, GB // 10), "disk", "broken", "w1: / has 100 MB of 100 GB left"),
     (disk(100 * GB, 90 * GB, 1000, 50), "inodes", "soon", "w1: / has 5 % of its inodes left"),
     (disk(100 * GB, 90 * GB, 1000, 5), "inodes", "broken", "w1: / has 0 % of its inodes left"),
     (disk(100 * GB, 90 * GB, read_only=True), "read-only disk", "broken", "w1: / is read-only"),
     ({"vitals": {"w1": replace(VITALS, available=GB // 10)}}, "memory", "soon", "w1: 100 MB of 4.0 GB of memory are free"),
-    ({"vitals": {"w1": replace(VITALS, units={"cron.service": ("failed", 5.0)})}}, "host's unit", "risk",
-     "w1: cron.service has failed"),
+    (
+        {"vitals": {"w1": replace(VITALS, units={"cron.service": ("failed", 5.0)})}},
+        "host's unit",
+        "risk",
+        "w1: cron.service has failed",
+    ),
     ({"vitals": {"w1": replace(VITALS, units={"docker.service": ("failed", 5.0)})}}, "host's unit", "broken", "w1: docker"),
     ({"vitals": {"m1": replace(VITALS, snapshot=(NOW - 9000, NOW - DAY))}}, "snapshots", "broken", "m1: no new snapshot is"),
     ({"consul": looked("/etc/x was edited", "a.service is masked")}, "changed by hand", "risk", "w1: a.service is masked"),
     ({"consul": looked(ago=3 * DAY)}, "daily check", "risk", "w1: no daily check for two days"),
-    ({"vitals": {"w1": replace(VITALS, reboot=5.0, reboot_for="libc6 ")}}, "reboot", "risk",
-     "w1: a reboot is due: an update wants it (libc6)"),
-    ({"vitals": {"w1": replace(VITALS, stale=("cron.service", "nexus-svc-web.service"))}}, "old files", "risk",
-     "w1: an update has replaced files that these still run: cron.service"),
+    (
+        {"vitals": {"w1": replace(VITALS, reboot=5.0, reboot_for="libc6 ")}},
+        "reboot",
+        "risk",
+        "w1: a reboot is due: an update wants it (libc6)",
+    ),
+    (
+        {"vitals": {"w1": replace(VITALS, stale=("cron.service", "nexus-svc-web.service"))}},
+        "old files",
+        "risk",
+        "w1: an update has replaced files that these still run: cron.service",
+    ),
     ({"vitals": {"w1": replace(VITALS, no_udp=("w2",))}}, "no UDP", "soon", "w1: Consul reaches w2 by TCP alone"),
     ({"vitals": {"w1": replace(VITALS, mute=("10.0.0.2",))}}, "name server", "risk", "w1: the name server 10.0.0.2 "),
-    ({"vitals": {"w1": replace(VITALS, names={"api": {"web": frozenset({"10.9.9.9"})}})}}, "names", "broken",
-     "w1: for api, these names lead to nobody who passes: web"),
+    (
+        {"vitals": {"w1": replace(VITALS, names={"api": {"web": frozenset({"10.9.9.9"})}})}},
+        "names",
+        "broken",
+        "w1: for api, these names lead to nobody who passes: web",
+    ),
     ({"clocks": {"m1": Clock(0, 0.1), "m2": Clock(0, 0.1), "w1": Clock(12, 0.1)}}, "clock", "soon", "w1: its clock is 12 s"),
     ({"clocks": {"m1": Clock(0, 0.1), "m2": Clock(0, 0.1), "w1": Clock(-90, 0.1)}}, "clock", "broken", "w1: its clock is"),
     ({"clocks": {n: Clock(9, 0.1) for n in ("m1", "m2", "w1")}}, "clock", "risk", "this machine's clock is 9 s behind"),
@@ -151,12 +217,27 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (members(Member("odd", "10.0.0.9", False, "1.22.7")), "members gone", "risk", "odd is dead, not in hosts.yml"),
     (members(Member("w1", "10.0.0.9", True, "1.21.0")), "mixed versions", "risk", "Consul is 1.21.0 on w1; 1.22.7 on m1"),
     ({"consul": status(foreign_services={"nexus-verify-a1b2c3": (1, 1)})}, "test service", "risk", "a test service"),
+    ({"messages": (UNSENT,)}, "alerts", "broken", "alerts are not delivered by slack"),
     ({"versions": {"consul": ("1.8.7", "1.22.7")}}, "versions", "risk", "Consul is 1.8.7; 1.22.7 is there"),
-    ({"agents": "new", "facts": {"w1": replace(FACTS, files={"/usr/local/lib/nexus/nexus-agents.pyz":
-                                                                FileFact("old", "0755", "root", "root", 1)})}},
-     "agents", "risk", "w1: the agents are of another version"),
-    ({"facts": {"w1": replace(FACTS, lock=LOCK)}, "dead_locks": {"a1"}}, "lock left", "soon",
-     "w1: a dead command still holds the cluster (ann@laptop: deploy --hosts all)"),
+    (
+        {
+            "agents": "new",
+            "facts": {
+                "w1": replace(
+                    FACTS, files={"/usr/local/lib/nexus/nexus-agents.pyz": FileFact("old", "0755", "root", "root", 1)}
+                )
+            },
+        },
+        "agents",
+        "risk",
+        "w1: the agents are of another version",
+    ),
+    (
+        {"facts": {"w1": replace(FACTS, lock=LOCK)}, "dead_locks": {"a1"}},
+        "lock left",
+        "soon",
+        "w1: a dead command still holds the cluster (ann@laptop: deploy --hosts all)",
+    ),
     ({"facts": {"w1": replace(FACTS, lock=LOCK)}}, "at work", "risk", "somebody is at work, which may explain the rest"),
     (certificate("agent", 59), "certificates", "soon", "lb1: the certificate of Consul there ends on"),
     (certificate("agent", -1), "certificates", "down", "lb1: the certificate of Consul there ends on"),
@@ -171,12 +252,20 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (spec(replicas={"all": False, "min": 1, "max": 1}), "one instance", "risk", "services with one instance: web"),
     (services(replace(WEB, unkept=("/data", "/logs"))), "data in containers", "risk", "web keeps data in /data, /logs"),
     (spec(check={"kind": "ttl"}), "no check", "risk", "services whose port nobody asks"),
-    ({"cluster": replace(labelled(w1="a", w2="a"), hosts=(*labelled(w1="a", w2="a").hosts, ELSEWHERE))}, "one place", "risk",
-     "all instances of web are in zone a"),
+    (
+        {"cluster": replace(labelled(w1="a", w2="a"), hosts=(*labelled(w1="a", w2="a").hosts, ELSEWHERE))},
+        "one place",
+        "risk",
+        "all instances of web are in zone a",
+    ),
     ({"cluster": labelled(m1="a", m2="a", m3="a", w1="b")}, "one place", "risk", "all managers are in zone a"),
     ({"cluster": cluster_of(m1="manager", w1="worker", w2="worker")}, "one manager", "risk", "m1: the only manager"),
-    ({"cluster": cluster_of(m1="manager worker", m2="manager", m3="manager", lb1="loadbalancer")}, "one balancer", "risk",
-     "lb1: the only load balancer"),
+    (
+        {"cluster": cluster_of(m1="manager worker", m2="manager", m3="manager", lb1="loadbalancer")},
+        "one balancer",
+        "risk",
+        "lb1: the only load balancer",
+    ),
     ({"unusable": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
     ({"warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),
 ]
@@ -285,3 +374,9 @@ def test_the_worst_comes_first_and_its_cause_before_what_follows() -> None:
     harms = [finding.harm for finding in diagnose(look).findings]
     assert harms == sorted(harms)
     assert harms[-1] is Harm.RISK
+
+
+@pytest.mark.parametrize("other", [{"left": ()}, {"at": NOW - 60}, {"at": NOW - 2 * DAY}, {"id": "1-test-a"}])
+def test_a_message_that_is_not_stuck(other: dict[str, Any]) -> None:
+    """Delivered, just on its way, given up long ago, or a test."""
+    assert found(seen(messages=(replace(UNSENT, **other),))) == {}
