@@ -169,7 +169,12 @@ class Feed:
         while not self._over.is_set():
             self._look.clear()
             self._take_token()
-            self._look_once()
+            try:
+                self._look_once()
+            except Exception as error:
+                why = error.first_line if isinstance(error, NexusError) else f"{type(error).__name__}: {error}"
+                self._board.update(partial(replace, look_error=why))
+                raise
             self._over.wait(_SETTLES)  # while a deploy is at work, something changes all the time
             self._look.wait(_WHOLE)
 
@@ -178,7 +183,7 @@ class Feed:
         seen, records, days = examine(self._fleet, files), records_of(self._fleet), days_of(self._fleet)
         folder = self._fleet.cluster.state / "drills"
         failed, drills = bring_scheduled(self._fleet, folder), drills_in(folder)
-        looked: dict[str, Any] = {"seen": seen, "drills": drills, "stale": stale}
+        looked: dict[str, Any] = {"seen": seen, "drills": drills, "stale": stale, "look_error": ""}
         # what nobody can tell now is as it was
         looked |= {name: value for name, value in (("audit", records), ("days", days)) if value}
         looked |= {} if failed is None else {"failed_drills": failed}

@@ -61,6 +61,7 @@ class Observed:
     traffic: by service; None: nobody measures it; days: host -> how busy it was, in percent, the newest last
     stale: hosts.yml has changed since the dashboard began
     failed_drills: scheduled ones that have not passed since -> when, unix s
+    look_error: why the last whole look failed; empty: it did not
     """
 
     cluster: Cluster
@@ -76,6 +77,7 @@ class Observed:
     traffic: Mapping[str, Traffic] | None = None
     days: Mapping[str, tuple[float | None, ...]] = field(default_factory=dict)
     stale: bool = False
+    look_error: str = ""
     failed_drills: Mapping[str, float] = field(default_factory=dict)
 
     @property

@@ -14,6 +14,7 @@ from .services import ServiceRow, service_rows
 from .timeline import Timeline, timeline
 
 _DAY = 86_400
+_OLD = 180.0  # seconds after which a whole look is overdue: there is one a minute
 _NAMED = 3  # names that the headline has room for
 
 
@@ -74,6 +75,9 @@ def _own_faults(judged: Judged) -> Iterator[Finding]:
     for drill, at in judged.observed.failed_drills.items():
         mend = (f"inv chaos.report --drill {drill}", f"once it is mended: inv chaos.{drill}")
         yield Finding("scheduled drill", Harm.SOON, f"the scheduled drill {drill} has failed", mend, since=at)
+    if (seen := judged.observed.seen) and (age := judged.now - seen.now) > _OLD:
+        text = f"findings may be out of date: the last full check was {age // 60:.0f} minutes ago"
+        yield Finding("full check", Harm.UNKNOWN, text, ("inv doctor",))
 
 
 def _headline(
@@ -113,6 +117,8 @@ def _listed(names: list[str]) -> str:
 
 
 def _notes(judged: Judged) -> Iterator[str]:
+    if judged.observed.look_error:
+        yield f"the full check failed ({judged.observed.look_error}): inv doctor --debug shows where"
     if judged.observed.stale:
         yield "hosts.yml has changed since: start inv dashboard anew to see it"
     if judged.seen:

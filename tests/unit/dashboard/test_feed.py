@@ -157,3 +157,12 @@ def test_even_traffic_is_never_shown_as_none(monkeypatch: pytest.MonkeyPatch) ->
 
     feed._measure(exported)
     assert min(shown) > 0
+
+
+def test_a_look_that_fails_says_why(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
+    """Until one succeeds."""
+    with monkeypatch.context() as patch:
+        patch.setattr("fabfile.dashboard.feed.examine", lambda *_: 1 / 0)
+        board = request.getfixturevalue("board")
+        until(board, lambda known: "ZeroDivisionError" in known.look_error, 30)
+    until(board, lambda known: known.seen and not known.look_error, 60)

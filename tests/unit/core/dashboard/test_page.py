@@ -150,3 +150,11 @@ def test_not_all_is_well_after_a_scheduled_drill_has_failed() -> None:
     """Nobody was there to see it."""
     found = page_of(replace(six(NOW), failed_drills={"kill-primary": NOW - 60}), NOW)
     assert (found.level, found.headline) == ("warn", "the scheduled drill kill-primary has failed")
+
+
+def test_old_findings_are_not_shown_as_fresh() -> None:
+    """Though Consul and the hosts go on answering."""
+    old = replace(six(NOW), seen=six(NOW - 240).seen, look_error="no space left")
+    found = page_of(old, NOW)
+    assert (found.level, found.headline) == ("warn", "findings may be out of date: the last full check was 4 minutes ago")
+    assert "no space left" in found.notes[0]
