@@ -21,6 +21,9 @@ def test_the_cluster_does_one_drill_by_itself(services_lab: Lab, tmp_path: Path)
     lab.deploy()
     before = lab.status()
     try:
+        for one in before["hosts"]:
+            if (one.get("check") or {}).get("differs"):  # of an earlier test, and mended since: it would bar the drill
+                lab.run(one["name"], "systemctl start nexus-check.service")
         assert "04:00:00 UTC" in lab.run(before["primary"], "systemctl list-timers --all nexus-drill.timer; "
                                          "systemctl show -P TimersCalendar nexus-drill.timer")  # fmt: skip
         lab.inv_ok("chaos.hold", "a test")

@@ -27,6 +27,7 @@ KEPT_RUNS = 50
 PREFIXES = (
     kv_schema.PRIMARY, kv_schema.EPOCH, kv_schema.WANTED, kv_schema.PLACEMENT, kv_schema.REPORTS, kv_schema.SCALES,
     kv_schema.WAITING, kv_schema.RELEASES, kv_schema.HOSTS, kv_schema.VOLUMES, kv_schema.HOLD, kv_schema.DRILL_RUNS,
+    kv_schema.CHECKS, kv_schema.TOLD,
 )  # fmt: skip
 
 

@@ -12,6 +12,7 @@ from ..shared import kv_schema
 
 Values = Mapping[str, Any]  # of Consul's KV store, by key
 Checks = Sequence[Mapping[str, Any]]  # all of Consul's health checks
+_TOLD_LASTS = 60.0  # seconds; the alert agents write every few. Older: left from when hosts.yml had `alerts`
 _ORCHESTRATOR = "nexus-orchestrator"
 
 
@@ -29,6 +30,21 @@ def barred(values: Values, checks: Checks, now: float) -> Iterator[str]:
         if key.startswith(kv_schema.VOLUMES) and (_mapping(value).get("hold") or _mapping(value).get("restoring")):
             yield f"an operator is at work on the volume {key.removeprefix(kv_schema.VOLUMES)}"
     yield from wrong(values, checks)
+    for host in sorted({check["Node"] for check in checks}):  # the record of a host that was removed does not count
+        if _mapping(values.get(kv_schema.CHECKS + host)).get("differs"):
+            yield f"{host} is not as it was deployed"
+    yield from _open_alerts(_mapping(values.get(kv_schema.TOLD)), now)
+
+
+def _open_alerts(told: Mapping[str, Any], now: float) -> Iterator[str]:
+    """But for that of a failed drill, which only another drill can end."""
+    beat = told.get("beat")
+    if not isinstance(beat, (int, float)) or now - beat > _TOLD_LASTS:
+        return
+    for incident in map(_mapping, _mapping(told.get("incidents")).values()):
+        condition = _mapping(incident.get("condition"))
+        if not incident.get("gone") and not condition.get("once") and condition.get("rule") != "drill":
+            yield f"an alert is open: {condition.get('text', '')}"
 
 
 def can_take_over(checks: Checks, host: str) -> bool:

@@ -174,3 +174,14 @@ def test_a_fault_that_was_left_bars_the_next(managed: Managed) -> None:
 def test_a_service_without_another_instance_is_spared(managed: Managed) -> None:
     """Where nothing is left that hurts nobody, it says so."""
     assert "no service on m1 has an instance elsewhere" in managed.drill("kill-service")
+
+
+def test_drift_and_open_alerts_bar_it(managed: Managed) -> None:
+    """Not what is over, a failed drill, or records that nobody keeps up any more."""
+    for host in ("m-a", "removed"):
+        managed.consul.call("PUT", f"/v1/kv/nexus/checks/{host}", {"differs": ["a file was edited"]})
+    disk = {"condition": {"rule": "disk", "text": "a disk is full"}}
+    incidents = {"a": disk, "b": {"gone": 1}, "c": {"condition": {"rule": "drill"}}, "d": {"condition": {"once": True}}}
+    for age, more in ((0, "; an alert is open: a disk is full"), (3600, "")):
+        managed.consul.call("PUT", "/v1/kv/nexus/alerts/told", {"beat": time.time() - age, "incidents": incidents})
+        assert managed.drill("kill-primary") == f"no drill: m-a is not as it was deployed{more}"
