@@ -28,7 +28,7 @@ class Caddy:
         self.upstreams: Mapping[str, frozenset[str]] | None = None
         self.has_served = False  # whether it ever had a configuration
         self.up_since = self.refused_at = self.refuses_until = float("-inf")  # true time
-        self._config_id = ""
+        self._config_id, self._config = "", b""
         self._open: list[tuple[Task, int]] = []  # who waits for an answer
         self.process: Process | None = None
         self.start()
@@ -70,6 +70,8 @@ class Caddy:
     def _answer(self, task: Task, turn: int, path: str, body: bytes) -> None:
         if path == "/load":
             code, text = self._load(body.decode())
+        elif path == "/config/":
+            code, text = 200, self._config if self._config_id else b"{}"
         else:
             code, text = (200 if path == f"/id/{self._config_id}" else 404), b""
         self.hub.wake(task, turn, (code, text))
@@ -79,7 +81,7 @@ class Caddy:
             self.refused_at = self.hub.now
             return 400, b'{"error": "it cannot be loaded"}'
         config = json.loads(text)
-        before = self.upstreams
+        before, self._config = self.upstreams, text.encode()
         self._config_id, self.upstreams, self.has_served = config["admin"]["@id"], _upstreams(config), True
         self.host.world.reloaded(self, before)
         return 200, b""

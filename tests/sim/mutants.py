@@ -106,7 +106,7 @@ MUTANTS = (
     Mutant("the last good input is not kept", BALANCER, "LastGoodInput.save",
            "write_atomically(self._file, text, 0o600)", "pass", ("P9",), workers=True, balancer=True),
     Mutant("a Caddy that has forgotten all is not noticed", PUBLISHER, "Publisher.publish",
-           " or not self._caddy.runs(config_id)", "", ("P9", "P8"), workers=True, balancer=True),
+           " or not self._still_runs(now)", "", ("P9", "P8"), workers=True, balancer=True),
     Mutant("an instance that is gone stays an upstream", PUBLISHER, "choose_upstreams", "if i in instances and", "if",
            ("P8",), workers=True, balancer=True),
     Mutant("a version does not wait for its release", "orchestrator.releases", "is_ready", "return any(",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -29,6 +30,7 @@ class Proxy(Protocol):
         """Whether it was taken."""
         ...
 
+    def configuration(self) -> Any: ...
     def restart(self) -> None: ...
     def stop(self) -> None: ...
 
@@ -61,6 +63,9 @@ class RealCaddy:
     def runs(self, config_id: str) -> bool:
         return self._caddy.runs(config_id)
 
+    def configuration(self) -> Any:
+        return self._caddy.configuration()
+
     def load(self, config: bytes) -> bool:
         try:
             self._caddy.load(config)
@@ -92,6 +97,9 @@ class ModelCaddy:
 
     def runs(self, config_id: str) -> bool:
         return bool(self._ask(lambda: self._caddy.runs(config_id)))
+
+    def configuration(self) -> Any:
+        return self._ask(self._caddy.configuration)
 
     def load(self, config: bytes) -> bool:
         def load() -> bool:
@@ -133,5 +141,7 @@ def test_it_goes_on_with_what_it_had_and_forgets_it_with_a_restart(caddy: Proxy,
     (good, text), (bad, refused) = config(), config(domain=REFUSED, check_path="/%zz")
     assert [caddy.runs(good), caddy.load(text), caddy.runs(good)] == [False, True, True]
     assert [caddy.load(refused), caddy.runs(bad), caddy.runs(good)] == [False, False, True]
+    assert caddy.configuration() == json.loads(text)
     caddy.restart()
+    assert caddy.configuration() != json.loads(text)
     assert [caddy.runs(good), caddy.load(text), caddy.runs(good)] == [False, True, True]

@@ -43,6 +43,9 @@ class _Answer(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
+        if self.path == "/config/":
+            self._reply(200, self.server.running)
+            return
         self._reply(200 if self.path == f"/id/{self.server.running.get('admin', {}).get('@id')}" else 404, {})
 
     def do_POST(self) -> None:

@@ -8,6 +8,8 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
 
 from ..shared.unix_http import UnixConnection
 from .caddy_config import encode
@@ -35,6 +37,14 @@ class Caddy:
     def runs(self, config_id: str) -> bool:
         """Whether Caddy runs the configuration with this id. CaddyUnreachable."""
         return self._request("GET", f"/id/{config_id}")[0] == 200
+
+    def configuration(self) -> Any:
+        """All that Caddy runs, as it was given it. CaddyUnreachable, also where it does not say."""
+        code, body = self._request("GET", "/config/")
+        if code == 200:
+            with suppress(ValueError):
+                return json.loads(body)
+        raise CaddyUnreachable(f"{self._admin}: its configuration cannot be read (HTTP {code})")
 
     def metrics(self) -> str:
         """What Caddy counts, in Prometheus' text. Empty where it does not say; CaddyUnreachable."""

@@ -77,7 +77,7 @@ def build_validation_config(
 
 
 def with_id(config: Json) -> tuple[str, bytes]:
-    """(id, bytes to load). `GET /id/ID` at Caddy's API then tells whether it runs exactly this configuration."""
+    """(id, bytes to load). `GET /id/ID` at Caddy's API then tells whether it was given this configuration."""
     config_id = "nexus-" + hashlib.sha256(encode(config)).hexdigest()[:24]
     return config_id, encode({**config, "admin": {"@id": config_id, **config["admin"]}})
 

@@ -4,6 +4,7 @@ leaves out the services that Caddy refuses."""
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ from .own_certificates import FOLDER, own_certificates
 from .static_files import BROUGHT, StaticFiles
 from .upstreams import Instance, choose_upstreams, served
 
+COMPARE_EVERY = 60.0  # seconds between two looks at all of Caddy's configuration; between them its id has to do
 REFUSAL_PAUSE = 10.0  # seconds until a configuration that Caddy refused, through no fault of a service, is loaded again
 
 
@@ -62,6 +64,7 @@ class Publisher:
         self._static = StaticFiles(Path(settings.get("static") or STATIC), Path(settings.get("static_brought") or BROUGHT))
         self._alone: set[str] = set()  # services that are files and nothing else
         self._config_id, self._config = "", b""  # that Caddy accepted last
+        self._compared_at = float("-inf")
         self._upstreams: dict[str, list[Instance]] = {}  # in that configuration
         self._failing_since: dict[tuple[str, Instance], float] = {}
         self._refused: dict[str, tuple[bytes, str]] = {}  # service -> (its routes, Caddy's reason)
@@ -84,7 +87,7 @@ class Publisher:
         if config_id == self._paused[0] and now < self._paused[1]:
             return None
         try:
-            if config_id != self._config_id or not self._caddy.runs(config_id):
+            if config_id != self._config_id or not self._still_runs(now):
                 self._load(config_id, config, upstreams)
         except CaddyUnreachable as error:
             self._log_once("caddy", f"Caddy does not answer: {error}")
@@ -98,6 +101,18 @@ class Publisher:
             return None
         self._log_once("caddy", "")
         return BalancerInput(routes, {s: served(found, upstreams.get(s, ())) for s, found in desired.instances.items()})
+
+    def _still_runs(self, now: float) -> bool:
+        """Whether Caddy runs what it accepted last. An edit through its admin API leaves the id as it was."""
+        if now - self._compared_at < COMPARE_EVERY:
+            return self._caddy.runs(self._config_id)
+        self._compared_at = now
+        if self._caddy.configuration() == json.loads(self._config):
+            return True
+        if self._caddy.runs(self._config_id):
+            log("Caddy's configuration was edited through its admin API; the edit is undone")
+            self._config_id = ""  # users are being served: it is loaded as a new one is, after a drain
+        return False
 
     def _switch_files(self, routes: Sequence[Any]) -> None:
         """Before Caddy hears of them: a new route finds its files."""

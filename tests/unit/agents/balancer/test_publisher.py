@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 
 from remote_agents.nexus_agents.balancer import upstreams as instances
 from remote_agents.nexus_agents.balancer.faulty_services import faulty_services
+from remote_agents.nexus_agents.balancer.publisher import COMPARE_EVERY, BalancerInput
 from tests.support.caddy_reader import route
 from tests.support.fake_caddy import BAD, BOTH, World, entry
+from tests.support.running_caddy import Balancer
 
 
 def test_only_the_refused_service_is_left_out(world: World, capsys: pytest.CaptureFixture[str]) -> None:
@@ -138,3 +140,20 @@ def test_if_caddy_refuses_everything_no_service_is_faulty() -> None:
 def test_of_two_that_clash_one_is_left_out() -> None:
     """Of services that Caddy refuses only together, as few as possible are left out."""
     assert len(faulty_services(["a", "b", "c"], lambda tried: "clash" if {"a", "c"} <= set(tried) else None)) == 1
+
+
+def test_an_edit_through_the_admin_api_is_undone(balancer: Balancer, capsys: pytest.CaptureFixture[str]) -> None:
+    """With a real Caddy: once, and never without an edit."""
+    wanted = BalancerInput([route()], {"web": {("127.0.0.1", 1): True, ("127.0.0.1", 2): True}})
+    caddy = balancer.publisher._caddy
+
+    def said_at(look: int) -> str:
+        assert balancer.publisher.publish(wanted, look * COMPARE_EVERY)
+        return capsys.readouterr().out
+
+    said_at(0)
+    ours = caddy.configuration()
+    assert said_at(1) == ""
+    assert caddy._request("PATCH", "/config/apps/http/grace_period", b'"3s"')[0] == 200
+    assert "was edited" in said_at(2)
+    assert (caddy.configuration(), said_at(3)) == (ours, "")
