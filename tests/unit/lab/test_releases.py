@@ -14,7 +14,7 @@ from invoke.exceptions import Exit
 
 from fabfile.cli.tasks import lab
 from fabfile.core.errors import InputError
-from fabfile.lab import compose, debian_packages, nodes, releases, shipped_secret
+from fabfile.lab import compose, debian_packages, nodes, releases, service_image, shipped_secret
 from fabfile.lab import node_image as image
 from fabfile.lab.releases import OWN, Releases
 
@@ -133,7 +133,16 @@ def test_the_compose_file_says_which_debian_is_there(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> list[Releases]:
+def given_the_image(monkeypatch: pytest.MonkeyPatch) -> list[list[str]]:
+    """The nodes that `lab.up` brings the services' image to, instead of reaching into a lab that runs here."""
+    calls: list[list[str]] = []
+    monkeypatch.setattr(service_image, "workers", lambda: ["w1"])
+    monkeypatch.setattr(service_image, "ensure", calls.append)
+    return calls
+
+
+@pytest.fixture
+def asked(monkeypatch: pytest.MonkeyPatch, given_the_image: list[list[str]]) -> list[Releases]:
     """What `lab.up` brings up on a Debian 12 whose lab is of Debian 12, instead of doing it."""
     calls: list[Releases] = []
     monkeypatch.setattr(nodes, "up", lambda _, wanted: calls.append(wanted))
@@ -163,9 +172,12 @@ def test_no_node_that_is_there_is_replaced_unasked(
     assert asked == []
 
 
-def test_a_spare_of_another_release_beside_the_lab(asked: list[Releases], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_spare_of_another_release_beside_the_lab(
+    asked: list[Releases], given_the_image: list[list[str]], capsys: pytest.CaptureFixture[str]
+) -> None:
     """By --yes; and what the lab has already is no change."""
     lab.up(Context(), debian="12")
     lab.up(Context(), spare_debian="13", yes=True)
     assert asked == [Releases(), Releases(OWN, "13")]
+    assert given_the_image == [["w1"], ["w1"]]
     assert "spare (127.0.7.7), Debian 13, to grow by" in capsys.readouterr().err
