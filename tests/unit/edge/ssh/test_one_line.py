@@ -13,12 +13,14 @@ from fabfile.edge.ssh.login_shell import one_line
 from tests.support.loopback_sshd import remote_of, sshd
 
 ODD = ["a\nb\n", "it's", 'q"q', "!x", "back\\slash \\n \\0101", "ü $HOME `id`", "%s %b", "", "-n"]
-SHELLS = [shell for shell in ("sh", "dash", "bash", "tcsh", "csh", "fish") if shutil.which(shell)]
+SHELLS = ("sh", "dash", "bash", "tcsh", "csh", "fish")
 
 
 @pytest.mark.parametrize("shell", SHELLS)
 def test_every_argument_arrives(shell: str) -> None:
     """Under each login shell that is here, byte for byte, with stdin untouched."""
+    if not shutil.which(shell):
+        pytest.skip(f"{shell} is not installed")
     script = 'cat\nfor word in "$@"; do printf "%s|" "$word"; done'
     line = one_line("exec " + shlex.join(["sh", "-c", script, "nexus", *ODD]))
     assert not set("\n!") & set(line)
