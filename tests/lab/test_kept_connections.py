@@ -111,9 +111,6 @@ def _repeat(act: Callable[[], None], done: Callable[[], bool]) -> None:
 @pytest.fixture
 def echo_lab(services_lab: Lab) -> Iterator[Lab]:
     """The lab with a service of WebSockets and slow answers, echo.lab.test."""
-    version = services_lab.run("lb1", "/usr/local/bin/caddy version").strip()
-    if version_numbers(version) < STREAMS_SINCE:
-        pytest.skip(f"lb1 has Caddy {version}, whose reload ends every WebSocket; from 2.7 on they live")
     file = services_lab.inventory.parent / "services.yml"
     before = file.read_text()
     try:
@@ -145,13 +142,17 @@ def answers(target: LoadTarget) -> bool:
 
 def test_streams_and_downloads_outlive_changes(echo_lab: Lab) -> None:
     """One WebSocket that is in use, one that is idle, and a download go on through a scale up and a restart of another
-    service and through a new route, and are there when Caddy's time to end the old configuration is over."""
+    service and through a new route, and are there when Caddy's time to end the old configuration is over.
+
+    Before Caddy 2.7 a reload ends every WebSocket: there only the download has to go on.
+    """
+    keeps_streams = version_numbers(echo_lab.run("lb1", "/usr/local/bin/caddy version").strip()) >= STREAMS_SINCE
     before = caddy_reloads(echo_lab)
     long = round(600 / PACE)  # longer than all that follows
     with closing(EchoSocket(ECHO)) as used, closing(EchoSocket(ECHO)) as idle, SlowDownload(ECHO, long) as download:
 
         def still_there(after: str) -> None:
-            assert used.echoes(after), f"the WebSocket ended with {after}"
+            assert not keeps_streams or used.echoes(after), f"the WebSocket ended with {after}"
             assert download.goes_on(), f"the download ended with {after}: {download.error}"
 
         still_there("nothing")
@@ -166,5 +167,5 @@ def test_streams_and_downloads_outlive_changes(echo_lab: Lab) -> None:
         still_there("a new route")
         time.sleep(GRACE + 2)
         still_there("the end of the grace period")
-        assert idle.echoes("still here"), "the WebSocket that was idle has ended"
+        assert not keeps_streams or idle.echoes("still here"), "the WebSocket that was idle has ended"
     assert caddy_reloads(echo_lab) - before >= 1, "Caddy has reloaded for nothing of this"
