@@ -18,7 +18,7 @@ def _lines(promise: ClusterPromise) -> Iterator[str]:
     yield f"- **Looked for in each simulated night** by {_listed(promise.simulated)} (`tests/sim/promises.py`)."
     yield f"- **Mutants that break it**, each of which must be found: {'; '.join(promise.mutants)}."
     yield f"- **Drills meant to break it**: {_listed(f'chaos.{drill}' for drill in promise.drills)}."
-    judged = "judged by `inv verify --history`, and by the trace of every drill and gameday"
+    judged = "judged by `inv verify --history`, and by the trace of each drill and gameday that an operator runs"
     yield f"- **On a running cluster**: {judged if promise.id in JUDGED else 'not on record'}."
     if promise.checked_by:
         yield f"- **Where**: {_listed(promise.checked_by)}."
