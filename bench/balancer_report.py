@@ -37,16 +37,6 @@ Everything runs on one machine and shares its cores; with real hosts the instanc
   bare Caddy's list of upstreams stays as it was: what it loses is what nobody told it.
 - *lost*: no answer, one of 400 and above, or none within 15 s, of all rounds. p50 and p99 are medians of the rounds'.
 """
-_BY_HAND = """Not measured by this command yet. Measured by hand before it was written, without changes: ours answered
-0.44 to 0.65 of the requests of a bare Caddy with kept upstream connections, and 0.91 of those of one without.
-
-- MISSED: ours ÷ bare Caddy (at least 0.95): 0.44 to 0.65 with kept upstream connections, 0.91 without
-"""
-
-
-def unmeasured() -> list[str]:
-    """The section before the first run."""
-    return [_BY_HAND, NOTES]
 
 
 def results_table(results: Results) -> str:
