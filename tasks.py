@@ -20,7 +20,7 @@ sys.meta_path.insert(0, OurPackages)
 sys.path[:] = [path for path in sys.path if path and realpath(path) != HERE]
 
 if __name__ == "__main__":
-    from fabfile.cli.program import main
+    from fabfile.cli.start import main
 
     main("inv")
 else:

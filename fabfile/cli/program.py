@@ -18,6 +18,7 @@ from invoke.program import Program
 from ..core.version import VERSION
 from .console import inputs, output
 from .console.closed_pipes import end_quietly
+from .console.signals import ctrl_c_raised
 from .console.terminal import guard_output
 from .flows import sudo_password
 from .namespace import namespace
@@ -55,16 +56,17 @@ class _Program(Program):
 
     def execute(self) -> None:
         """Runs the commands; asks for sudo's password before."""
-        if self.args["ask-sudo-pass"].value:
-            sudo_password.ask()
-        super().execute()
+        with ctrl_c_raised():
+            if self.args["ask-sudo-pass"].value:
+                sudo_password.ask()
+            super().execute()
 
     def update_config(self, merge: bool = True) -> None:
         """The options that would change it are not there."""
 
 
 def main(name: str = "nexus") -> None:
-    """The entry point. Without arguments it lists the commands."""
+    """Called by `start`. Without arguments it lists the commands."""
     output.program = name
     words: dict[str, Any] = {"name": "Nexus Ops", "binary": name, "binary_names": [name], "version": VERSION}
     for stream in (sys.stdout, sys.stderr):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
 _WORDS = {signal.SIGTERM: "told to end (SIGTERM)", signal.SIGHUP: "the terminal was closed"}
+_ONE_PRESS = 1.0  # seconds within which Ctrl-C, pressed again, is the same wish
 _DEFERRED = (signal.SIGINT, *_WORDS)
 
 
@@ -29,18 +31,42 @@ def signals_raised() -> Iterator[None]:
     """
 
     def raise_once(number: int, _: FrameType | None) -> None:
-        for other in before:
-            signal.signal(other, lambda *_: None)  # a closed terminal sends more than one
+        for other in _WORDS:
+            if signal.getsignal(other) is raise_once:
+                signal.signal(other, lambda *_: None)  # a closed terminal sends more than one
         raise Terminated(number)
 
-    before = _handlers(*_WORDS)
+    with _handled(raise_once, *_WORDS):
+        yield
+
+
+@contextmanager
+def _handled(new: Callable[[int, FrameType | None], None], *numbers: signal.Signals) -> Iterator[None]:
+    """Within the block `new` handles those of the signals that are not ignored."""
+    before = _handlers(*numbers)
     before = {number: handler for number, handler in before.items() if handler != signal.SIG_IGN}
     for number in before:
-        signal.signal(number, raise_once)
+        signal.signal(number, new)
     try:
         yield
     finally:
         _restore(before)
+
+
+@contextmanager
+def ctrl_c_raised() -> Iterator[None]:
+    """Within the block Ctrl-C raises KeyboardInterrupt, unless it is ignored. Several in quick succession count as one, and
+    do not disturb what is put back; a later one ends a clean-up that hangs."""
+    raised_at = float("-inf")
+
+    def interrupt(*_: object) -> None:
+        nonlocal raised_at
+        if time.monotonic() - raised_at >= _ONE_PRESS:
+            raised_at = time.monotonic()
+            raise KeyboardInterrupt
+
+    with _handled(interrupt, signal.SIGINT):
+        yield
 
 
 @contextmanager

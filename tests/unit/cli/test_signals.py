@@ -40,7 +40,7 @@ def started(folder: Path, file: str, *words: str) -> subprocess.Popen[bytes]:
     env = {k: v for k, v in os.environ.items() if not k.startswith("NEXUS_")}
     env |= {"PYTHONPATH": str(ROOT), "HOME": str(folder)}
     before = (folder / file).read_text()
-    argv = [sys.executable, "-m", "fabfile.cli.program", *words]
+    argv = [sys.executable, "-m", "fabfile.cli.start", *words]
     run = subprocess.Popen(argv, cwd=folder, env=env, stderr=subprocess.PIPE, preexec_fn=_heed_all)
     until = time.monotonic() + 60
     while (folder / file).read_text() == before:
@@ -126,3 +126,26 @@ def test_a_deferred_signal_comes_at_the_end() -> None:
     with pytest.raises(Terminated), signals_raised():
         interrupted()
     assert done == [1]
+
+
+@pytest.mark.parametrize("module", ["invoke", "fabfile.drills"])
+def test_an_early_ctrl_c_ends_it_without_a_word(module: str) -> None:
+    """While the program is still being imported."""
+    press = f"lambda event, args: event == 'import' and args[0].startswith({module!r}) and signal.raise_signal(2)"
+    code = f"import runpy, signal, sys; sys.addaudithook({press}); runpy.run_path('tasks.py', run_name='__main__')"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, preexec_fn=_heed_all, check=False)
+    assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
+
+
+@pytest.mark.parametrize("pause", [0.001, 0.02, 0.2])
+def test_ctrl_c_thrice_is_as_once(folder: Path, pause: float) -> None:
+    """The file is put back, and that is told."""
+    run = started(folder, "services.yml", "service.scale", "web", "3", "--yes")
+    for _ in range(3):
+        run.send_signal(signal.SIGINT)
+        time.sleep(pause)
+    said = run.communicate(timeout=60)[1].decode()
+    assert (folder / "services.yml").read_text() == SERVICES
+    assert run.returncode in (130, -signal.SIGINT)
+    assert "services.yml is as it was" in said
+    assert "Traceback" not in said
