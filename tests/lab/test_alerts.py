@@ -19,6 +19,7 @@ from remote_agents.nexus_agents.shared import kv_schema
 from tests.support.receivers import Posted, http_receiver, mail_receiver
 
 from .conftest import MANAGERS, Lab, eventually, lines_of
+from .footprint import AGENTS, footprints
 
 pytestmark = pytest.mark.lab
 OPERATOR = "198.18.7.1"  # this machine, as the hosts reach it
@@ -127,6 +128,15 @@ def kill_while_sending(told: Told, power: LabPower, host: str) -> str:
         power.off(host)
         lab.run("w2", "truncate -s -1 /etc/nexus/worker.json")
     return words
+
+
+@pytest.mark.long
+def test_all_agents_stay_small_at_rest(told: Told) -> None:
+    """Only with alerts do all of them run. The aim is 1 % of a core; a busy machine counts more for the same work."""
+    found = footprints(told.lab, 30)
+    print(*sorted(found.items()), sep="\n")
+    assert {agent for agent, _ in found} == set(AGENTS)
+    assert {where: own for where, own in found.items() if own.megabytes >= 30 or own.percent_of_core >= 3} == {}
 
 
 @pytest.mark.long
