@@ -42,19 +42,16 @@ def _check_state_stays_out(state: Path, context: Path, dockerfile: str, tag: str
     """NexusError: a `COPY . .` would put the cluster's secrets into the image."""
     if not state.is_relative_to(context):
         return
-    own = context / f"{dockerfile}.dockerignore"  # where there is one, BuildKit reads no other
-    file = own if own.exists() else context / ".dockerignore"
-    try:
-        text = file.read_text(encoding="utf-8-sig", errors="replace")
-    except OSError:
-        text = ""
     inside = state.relative_to(context)
-    if not excludes(text, inside.parts):
-        line = inside.parent if inside.parent.name == ".nexus" else inside  # other clusters have theirs beside it
-        raise NexusError(
-            f"the image {tag} is not built: its build context holds {display_path(state)}, with the cluster's secrets",
-            f"add the line {line} at the end of {display_path(file)}" if inside.parts else "build from another folder",
-        )
+    line = inside.parent if inside.parent.name == ".nexus" else inside  # other clusters have theirs beside it
+    own = context / f"{dockerfile}.dockerignore"  # BuildKit reads it in place of the other; the legacy builder never does
+    for file in (context / ".dockerignore", *([own] if own.exists() else [])):
+        text = file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
+        if not excludes(text, inside.parts):
+            raise NexusError(
+                f"the image {tag} is not built: its build context holds {display_path(state)}, with the cluster's secrets",
+                f"add the line {line} at the end of {display_path(file)}" if inside.parts else "build from another folder",
+            )
 
 
 def _follow(argv: Sequence[str], tag: str, say: Say) -> None:

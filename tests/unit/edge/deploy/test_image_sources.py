@@ -172,7 +172,7 @@ def test_a_moving_tag_is_one_digest_for_all(sides: Sides, monkeypatch: pytest.Mo
 
 
 def test_no_image_is_built_with_the_state_folder_in_reach(sides: Sides) -> None:
-    """The Dockerfile's own ignore file takes the place of the context's."""
+    """The Dockerfile's own ignore file is not enough: not every builder reads it."""
     above, own = sides.ours.parent.parent, "build: {context: ../.., dockerfile: %s/Dockerfile}"
     state = sides.fleet.cluster.state.relative_to(above)
     with pytest.raises(NexusError, match="with the cluster's secrets") as caught:
@@ -180,4 +180,7 @@ def test_no_image_is_built_with_the_state_folder_in_reach(sides: Sides) -> None:
     assert caught.value.hint.startswith(f"add the line {state} ")
     assert log(sides.ours) == []
     (above / state / "Dockerfile.dockerignore").write_text(f"{state}\n")
+    with pytest.raises(NexusError, match="with the cluster's secrets"):
+        sides.settle(own % state, machine="x86_64")
+    (above / ".dockerignore").write_text(f"{state}\n")
     assert sides.settle(own % state, machine="x86_64")[1].found
