@@ -142,8 +142,8 @@ def _key_fault(host: Host, error: KeyRefused, server: _Server) -> HostKeyError:
             f"if only its key is new: inv trust --hosts {host.name} --replace",
         )  # fmt: skip
     hint = f"compare the fingerprint with the host's console, then pin it: inv trust --hosts {host.name}"
-    if isinstance(error, UnknownKey) and error.by_authority:
-        hint = f"certificates of hosts (@cert-authority) are not read here; {hint}"
+    if isinstance(error, UnknownKey) and error.uncertified:
+        hint = f"a line with @cert-authority names the host, but {error.uncertified}; {hint}"
     if isinstance(error, UnknownKey) and error.unreadable:
         hint = f"{error.unreadable} names it, with a key that cannot be read; {hint}"
     return HostKeyError(host.name, f"{whose} is unknown ({offered})", hint)

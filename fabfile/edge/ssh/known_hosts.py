@@ -6,6 +6,7 @@ import base64
 import hashlib
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,8 @@ from .known_hosts_file import AUTHORITY, REVOKED, Entry, read
 
 if TYPE_CHECKING:  # paramiko costs 80 ms, which bad input need not wait for
     from paramiko import PKey, SSHClient, Transport
+
+    from .transport import OrderedTransport
 
 _RSA = ("rsa-sha2-512", "rsa-sha2-256")  # what a key of kind ssh-rsa signs with
 _BINARY = b"SSHKRL\n\0"  # a list of revoked keys that only ssh-keygen reads
@@ -30,11 +33,11 @@ class KeyRefused(Exception):
 
 
 class UnknownKey(KeyRefused):
-    """No known_hosts file names it. by_authority: one vouches for the host by a certificate authority."""
+    """No known_hosts file names it. uncertified: why the authority that one of them names does not vouch for it."""
 
-    def __init__(self, hostname: str, key: Any, by_authority: bool = False, unreadable: str = "") -> None:
+    def __init__(self, hostname: str, key: Any, uncertified: str = "", unreadable: str = "") -> None:
         super().__init__(hostname, key)
-        self.by_authority, self.unreadable = by_authority, unreadable
+        self.uncertified, self.unreadable = uncertified, unreadable
 
 
 class ChangedKey(KeyRefused):
@@ -79,7 +82,7 @@ class Pinned:
     keys: list[tuple[str, bytes]] = field(default_factory=list)
     loose: list[tuple[str, bytes]] = field(default_factory=list)
     revoked: list[tuple[bytes, str]] = field(default_factory=list)
-    by_authority: bool = False
+    authorities: list[bytes] = field(default_factory=list)
     unreadable: str = ""
     revoked_file: Path | None = None
 
@@ -87,17 +90,17 @@ class Pinned:
         """Sorts the entries of a file in; those without a marker into `keys`."""
         for entry in entries:
             blob = entry.blob
-            if entry.marker == AUTHORITY:
-                self.by_authority = True
-            elif blob is None:
+            if blob is None:
                 self.unreadable = self.unreadable or f"{file}:{entry.number}"
+            elif entry.marker == AUTHORITY:
+                self.authorities.append(blob)
             elif entry.marker == REVOKED:
                 self.revoked.append((blob, f"{file}:{entry.number}"))
             else:
                 keys.append((entry.kind, blob))
 
     def check(self, key: Any) -> None:
-        """KeyRefused unless the key is pinned, and not revoked."""
+        """KeyRefused unless the key is pinned or certified, and not revoked."""
         self.refuse_revoked(key)
         blob = key.asbytes()
         if any(blob == known for _, known in self.keys or self.loose):
@@ -105,16 +108,28 @@ class Pinned:
         if self.keys:
             alike = [known for kind, known in self.keys if kind == key.get_name()]
             raise ChangedKey(self.name, key, fingerprint((alike or [self.keys[0][1]])[0]))
-        raise UnknownKey(self.name, key, self.by_authority, self.unreadable)
+        if not (self.authorities and key.public_blob):
+            raise UnknownKey(self.name, key, "it shows no certificate" if self.authorities else "", self.unreadable)
+        self._check_certificate(key)
 
-    def refuse_revoked(self, key: Any) -> None:
-        """RevokedKey for one that a file revokes."""
-        blob = key.asbytes()
-        for known, where in self.revoked:
-            if blob == known:
+    def _check_certificate(self, key: Any) -> None:
+        from .host_certificates import vouching_authority
+
+        certificate = f"{key.public_blob.key_type} {base64.b64encode(key.public_blob.key_blob).decode()}"
+        host = self.name[1:].rpartition("]")[0] if self.name.startswith("[") else self.name
+        try:
+            authority = vouching_authority(certificate, host, self.authorities, time.time())
+        except ValueError as error:
+            raise UnknownKey(self.name, key, f"its certificate {error}", self.unreadable) from None
+        self.refuse_revoked(key, certificate, authority)
+
+    def refuse_revoked(self, key: Any, *vouching: str) -> None:
+        """RevokedKey where a file revokes it, or what vouches for it: lines as in a .pub file."""
+        for line in (f"{key.get_name()} {key.get_base64()}", *vouching):
+            if where := dict(self.revoked).get(base64.b64decode(line.split()[1])):
                 raise RevokedKey(self.name, key, f"revoked by {where}")
-        if self.revoked_file and (why := _revoked_by(self.revoked_file, key)):
-            raise RevokedKey(self.name, key, why)
+            if self.revoked_file and (why := _revoked_by(self.revoked_file, line)):
+                raise RevokedKey(self.name, key, why)
 
     @property
     def algorithms(self) -> list[str]:
@@ -148,7 +163,8 @@ def pin(connection: Any, named: Path | None) -> None:
     plain = connection.connect_kwargs["transport_factory"]
 
     def prefer_pinned(sock: Any, **settings: Any) -> Transport:
-        transport: Transport = plain(sock, **settings)
+        transport: OrderedTransport = plain(sock, **settings)
+        transport.certificates_first = bool(own.authorities) and not own.algorithms
         options = transport.get_security_options()
         options.key_types = sorted(options.key_types, key=lambda kind: kind not in own.algorithms)
         return transport
@@ -156,7 +172,7 @@ def pin(connection: Any, named: Path | None) -> None:
     connection.connect_kwargs["transport_factory"] = prefer_pinned
 
 
-def _revoked_by(file: Path, key: Any) -> str:
+def _revoked_by(file: Path, key: str) -> str:
     """Why the key is not to be trusted, by a file of RevokedHostKeys; "" where it is. ssh trusts none without the file."""
     try:
         content = file.read_bytes()
@@ -164,9 +180,9 @@ def _revoked_by(file: Path, key: Any) -> str:
         return f"RevokedHostKeys {file} cannot be read ({(error.strerror or str(error)).lower()}), so ssh trusts no key"
     if not content.startswith(_BINARY):
         words = [line.split() for line in content.decode("utf-8", "replace").splitlines()]
-        return f"revoked by {file}" if any(key.get_base64() in line for line in words) else ""
+        return f"revoked by {file}" if any(key.split()[1] in line for line in words) else ""
     with tempfile.NamedTemporaryFile("w", suffix=".pub") as public:
-        public.write(f"{key.get_name()} {key.get_base64()}\n")
+        public.write(f"{key}\n")
         public.flush()
         done = subprocess.run(
             ["ssh-keygen", "-Q", "-f", str(file), public.name], capture_output=True, text=True, timeout=10, check=False

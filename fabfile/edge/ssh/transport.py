@@ -87,11 +87,17 @@ class _UnderWay:
 class OrderedTransport(Transport):
     """Prefers AES-GCM: a fifth faster than paramiko's own first choice, which needs a separate MAC."""
 
+    certificates_first = False  # a server shows its certificate only to a client that prefers it to the plain key
+
     def __init__(self, sock: Any, **settings: Any) -> None:
         super().__init__(sock, **settings)
         options = self.get_security_options()
         options.ciphers = sorted(options.ciphers, key=lambda name: "gcm" not in name)
         self.sock.settimeout(_IDLE)
+
+    @property
+    def preferred_keys(self) -> list[str]:
+        return sorted(super().preferred_keys, key=lambda kind: ("-cert-" in kind) != self.certificates_first)
 
     def stop_thread(self) -> None:
         self.active = False

@@ -61,7 +61,7 @@ def test_a_pinned_key_is_accepted(server: Sshd, tmp_path: Path, known: str) -> N
         (f"[127.0.0.1]:PORT {OTHER}\n", "has CHANGED"), (f"127.0.0.1 {OTHER}\n", "is unknown"), ("", "is unknown"),
         ("!127.0.0.1,![127.0.0.1]:*,* {}\n", "is unknown"), ("other {}\n", "is unknown"),
         ("[127.0.0.1]:PORT {}\n@revoked * {}\n", "is refused: revoked by .*known_hosts:2"),
-        (f"@cert-authority * {OTHER}\n", "certificates of hosts .* are not read here"),
+        (f"@cert-authority * {OTHER}\n", "@cert-authority names the host, but it shows no certificate"),
         ("[127.0.0.1]:PORT ecdsa-sha2-nistp256 AAAA\n", "known_hosts:1 names it, with a key that cannot be read"),
     ],
 )  # fmt: skip
