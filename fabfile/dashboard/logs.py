@@ -16,12 +16,17 @@ _PAUSE = 1.0  # seconds between two looks
 _OVERLAP = 3.0  # seconds that a look reaches back beyond the one before: its own time, and more
 _BALANCER = ("caddy", "nexus-balancer")  # what serves files: they have no unit of their own
 _UNITS = ("consul", "caddy", "nexus-*")  # what keeps the cluster on a host
+SINGLE_UNITS = (
+    "consul", "caddy", "docker", "nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-alerts", "nexus-metrics",
+    "nexus-firewall", "nexus-snapshot", "nexus-check", "nexus-drill",
+)  # fmt: skip
 
 
 def source_of(fleet: Fleet, health: ServicesHealth, kind: str, name: str) -> tuple[list[Remote], Sequence[str]]:
-    """Hosts and units of a service, or of a host. InputError: there is none of that name."""
-    if kind == "host" and name in fleet.remotes:
-        return [fleet[name]], _UNITS
+    """Hosts and units of a service, or of a host: NAME, or NAME/UNIT. InputError: there is none of that name."""
+    host, _, unit = name.partition("/")
+    if kind == "host" and host in fleet.remotes and unit in ("", *SINGLE_UNITS):
+        return [fleet[host]], (unit,) if unit else _UNITS
     service = next((s for s in health.services if s.name == name), None) if kind == "service" else None
     if service is None:
         raise InputError([f"{name}: nothing of that name has a log"], "load the page again")

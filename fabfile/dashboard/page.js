@@ -97,7 +97,7 @@ function openPanel(words) {
   $("panel-title").textContent = words;
   $("output").textContent = "";
   $("outcome").textContent = "";
-  for (const id of ["count", "answer", "stop"]) $(id).hidden = true;
+  for (const id of ["count", "units", "answer", "stop"]) $(id).hidden = true;
   if (!$("panel").open) $("panel").showModal();
 }
 
@@ -156,10 +156,13 @@ function answer(text) {
   post("answer", { number: shown, text });
 }
 
-function showLog(kind, name) {
+function showLog(kind, name, unit = "") {
   openPanel(kind === "host" ? `Logs of ${name}` : `Logs of service ${name}`);
+  $("units").hidden = kind !== "host";
+  $("units").dataset.name = name;
+  $("unit").value = unit;
   $("outcome").textContent = "reading …";
-  log = new EventSource(`logs?kind=${kind}&name=${encodeURIComponent(name)}`);
+  log = new EventSource(`logs?kind=${kind}&name=${encodeURIComponent(unit ? `${name}/${unit}` : name)}`);
   log.addEventListener("lines", (event) => {
     const lines = JSON.parse(event.data);
     if (lines.length) write(`${lines.join("\n")}\n`);
@@ -181,6 +184,7 @@ document.addEventListener("click", (event) => {
   $("instances").focus();
 });
 
+$("unit").addEventListener("change", () => showLog("host", $("units").dataset.name, $("unit").value));
 $("count").addEventListener("submit", (event) => {
   event.preventDefault();
   $("count").hidden = true;

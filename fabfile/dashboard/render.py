@@ -15,6 +15,7 @@ from ..core import text
 from ..core.dashboard.metrics import line_of
 from ..core.dashboard.page import Page
 from ..core.dashboard.timeline import LANES
+from .logs import SINGLE_UNITS
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -34,7 +35,7 @@ def parts_of(page: Page, read_only: bool) -> dict[str, str]:
 def whole_page(page: Page, read_only: bool, drills: tuple[str, ...]) -> str:
     """drills: those that can be chosen"""
     html: str = _environment().get_template("page.html.j2").render(
-        page=page, parts=parts_of(page, read_only), read_only=read_only, drills=drills
+        page=page, parts=parts_of(page, read_only), read_only=read_only, drills=drills, units=SINGLE_UNITS
     )  # fmt: skip
     return html
 

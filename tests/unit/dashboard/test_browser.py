@@ -127,6 +127,18 @@ def test_a_question_finds_whoever_has_closed_the_panel(browser: Any, run_dashboa
     browser.find_element(By.ID, "panel-close").click()
 
 
+def test_the_log_of_one_unit_is_chosen_by_keyboard(browser: Any, run_dashboard: Start) -> None:
+    show(browser, run_dashboard())
+    browser.find_element(By.CSS_SELECTOR, "#host-w1 summary").send_keys(Keys.ENTER)
+    browser.find_element(By.ID, "log-host-w1").send_keys(Keys.ENTER)
+    until(lambda: "host w1" in text(browser, "#output"))
+    browser.find_element(By.ID, "unit").send_keys(Keys.DOWN)
+    until(lambda: "host w1/consul" in text(browser, "#output"))
+    assert browser.switch_to.active_element.get_attribute("id") == "unit"
+    keep_picture(browser, "unit-log")
+    browser.find_element(By.ID, "panel-close").click()
+
+
 def test_a_log_can_be_read_while_a_command_runs(browser: Any, run_dashboard: Start) -> None:
     """And the command is found again, with the way to stop it, by whoever wants to start another one."""
     talks = "import time\nfor n in range(60_000): print(n, flush=True); time.sleep(0.01)"

@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from fabfile.core.errors import HostError
+from fabfile.core.errors import HostError, InputError
 from fabfile.core.judge.service_health import ServiceHealth, ServicesHealth
 from fabfile.dashboard import logs
 from fabfile.edge.ssh.exec_channel import Result
+from fabfile.edge.ssh.fleet import Fleet
 from tests.support.samples import cluster_of
 
 
@@ -59,3 +60,10 @@ def test_whatever_the_page_has_a_log_of_some_host(name: str) -> None:
     remotes, units = logs.source_of(fleet, health, "service", name)
     assert [remote.host.name for remote in remotes] == (["b1"] if name == "site" else ["w1"])
     assert units
+
+
+def test_of_a_hosts_units_only_the_listed_ones_can_be_read() -> None:
+    fleet = Fleet(cluster_of(w1="worker"))
+    assert logs.source_of(fleet, ServicesHealth(), "host", "w1/consul") == ([fleet["w1"]], ("consul",))
+    with pytest.raises(InputError):
+        logs.source_of(fleet, ServicesHealth(), "host", "w1/ssh")
