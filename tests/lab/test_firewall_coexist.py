@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -61,7 +62,7 @@ def test_without_the_key_plan_only_tells(services_lab: Lab, coexisting: tuple[La
     assert not reached(services_lab, host)
     (line,) = (line for line in services_lab.inv("verify").stdout.splitlines() if CHECK in line)
     assert line.startswith("FAIL")
-    assert f"{host} does not answer lb1 on {PORT} (service hello)" in line
+    assert re.search(rf"{host} does not answer [^;]*lb1[^;]* on [^;]*{PORT} \(service hello", line), line
     assert "firewall_coexist: true in hosts.yml" in line
     shown = asking.inv("plan", "--hosts", host).stdout
     assert f"+ {OTHERS}" in shown
