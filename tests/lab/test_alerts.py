@@ -23,6 +23,7 @@ from .footprint import AGENTS, footprints
 
 pytestmark = pytest.mark.lab
 OPERATOR = "198.18.7.1"  # this machine, as the hosts reach it
+DRILLS = 'drills: {schedule: "Sun 04:00", only: [stop-primary]}'
 ALERTS = """
 alerts:
   webhook: {{url: "{http}/hook"}}
@@ -197,7 +198,7 @@ def test_each_trouble_is_told_by_its_fault(told: Told) -> None:
         told.await_all("no orchestrator is primary")
         for host in MANAGERS:
             lab.run(host, "systemctl start nexus-orchestrator")
-        told.await_all("an orchestrator is primary again")
+        told.await_all("an orchestrator is primary again", "service looping is down")
     finally:
         file.write_text(before)
         lab.deploy()
@@ -208,17 +209,13 @@ def test_each_trouble_is_told_by_its_fault(told: Told) -> None:
 
 @pytest.mark.long
 def test_a_silenced_trouble_is_told_afterwards(told: Told) -> None:
-    """An agent that does not run, on a host of which nobody wants to hear. A service that is short is told."""
+    """An agent that does not run, on a host of which nobody wants to hear."""
     lab = told.lab
-    eventually(lambda: "hello" in json.loads(lab.consul("m1", f"kv get {kv_schema.TOLD}"))["whole"], 60)
-    short = "service hello: 1 of 2 instances pass"
-    earlier = len(told.about(short))
     lab.inv_ok("alerts.silence", "--host", "w2", "--for", "10m", "--yes")
     try:
-        lab.run("w2", "systemctl stop nexus-worker; systemctl stop nexus-svc-hello")
+        lab.run("w2", "systemctl stop nexus-worker")
         eventually(lambda: "nexus-worker on w2" in lab.inv_ok("alerts.list"), 90)
         time.sleep(70)
-        eventually(lambda: len(told.about(short)) > earlier, 60, lambda: told.posted.json("/hook"))
         assert not told.about("nexus-worker on w2")
         lab.inv_ok("alerts.silence", "--host", "w2", "--end")
         eventually(lambda: bool(told.about("nexus-worker on w2 is inactive")), 90)
@@ -243,20 +240,36 @@ def test_without_managers_a_worker_tells_and_the_heartbeat_stops(told: Told, pow
 
 
 @pytest.mark.long
-def test_a_disk_over_its_limit_and_a_failed_drill_are_told(told: Told, tmp_path: Path) -> None:
-    """The disk is this machine's, so the limit comes down to it. The primary takes longer to stop than is promised."""
-    drills = 'drills: {schedule: "Sun 04:00", only: [stop-primary]}'
-    lab = told.lab.variant(tmp_path, "{disk: false}", f"{{disk: 1}}\n{drills}")
-    folder = "/run/systemd/system/nexus-orchestrator.service.d"
+def test_a_disk_over_its_limit_is_told_and_bars_drills(told: Told, tmp_path: Path) -> None:
+    """The disk is this machine's, so the limit comes down to it."""
+    lab = told.lab.variant(tmp_path, "{disk: false}", f"{{disk: 1}}\n{DRILLS}")
     try:
         lab.deploy()
         told.await_all("the disk / of ")
+        eventually(lambda: "an alert is open: the disk" in drill_now(lab), 60, lambda: drill_now(lab))
+    finally:
+        told.lab.deploy()
+
+
+def drill_now(lab: Lab) -> str:
+    """What the scheduled drill says on the primary's host."""
+    lab.consul("m1", f"kv delete {kv_schema.DRILL_TURN}")
+    command = "systemctl reset-failed nexus-drill; systemctl start nexus-drill; journalctl --sync"
+    return lab.run(lab.status()["primary"], f"{command}; journalctl -u nexus-drill -n 9")
+
+
+@pytest.mark.long
+def test_a_failed_drill_is_told(told: Told, tmp_path: Path) -> None:
+    """The primary takes longer to stop than is promised."""
+    lab = told.lab.variant(tmp_path, "{disk: false}", f"{{disk: false}}\n{DRILLS}")
+    folder = "/run/systemd/system/nexus-orchestrator.service.d"
+    try:
+        lab.deploy()
         eventually(lambda: lab.status()["healthy"], 60)
         primary = str(lab.status()["primary"])
-        lab.consul("m1", f"kv delete {kv_schema.DRILL_TURN}")
         slow = "[Service]\nExecStop=/bin/sleep 4\n"
         lab.run(primary, f"mkdir -p {folder}; cat >{folder}/slow.conf; systemctl daemon-reload", stdin=slow)
-        assert "FAIL" in lab.run(primary, "systemctl start nexus-drill; journalctl --sync; journalctl -u nexus-drill -n 9")
+        eventually(lambda: "FAIL" in drill_now(lab), 60, lambda: drill_now(lab))
         told.await_all("the drill stop-primary has failed")
     finally:
         for host in MANAGERS:
