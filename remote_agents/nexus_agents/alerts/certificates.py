@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 from ..shared import kv_schema
 from ..shared.consul_api import Consul, ConsulError
-from ..shared.runtime import Thread, sleep
+from ..shared.runtime import Thread, sleep, wall_time
 from . import errand
 from .served_certificates import NONE
 
 EVERY, RETRY = 3600.0, 60.0  # seconds between two looks; after one that Consul has not answered
-WHILE_MISSING = 300.0  # seconds between two looks while a domain has no certificate
+WHILE_WRONG = 300.0  # seconds between two looks while an operator may be mending one: its alert is to end soon after
 MOST = 200  # domains
 
 
@@ -40,6 +40,7 @@ class CertificateLook(Thread):
         super().__init__(name="certificates", daemon=True)
         self._consul, self._program = consul.clone(), program
         self._balancers: Mapping[str, str] = settings["balancers"]  # name -> address
+        self._warning: float = settings.get("rules", {}).get("certificate", 0.0)
         self.found: Served = None if self._balancers else {}
 
     def run(self) -> None:
@@ -54,7 +55,7 @@ class CertificateLook(Thread):
                 for domain, own in sorted(domains(routes).items())[:MOST] for host, address in self._balancers.items()
             }  # fmt: skip
             self.look(jobs)
-            sleep(WHILE_MISSING if any(one and one.is_missing for one in (self.found or {}).values()) else EVERY)
+            sleep(pause(self.found, self._warning, wall_time()))
 
     def look(self, jobs: Mapping[str, Mapping[str, Any]]) -> None:
         """jobs: place -> of `served_certificates.ends`, and "own". A silent balancer has renewed nothing."""
@@ -64,6 +65,12 @@ class CertificateLook(Thread):
         for place, (begin, end) in times.items():
             known[place] = Certificate(int(begin), int(end), bool(jobs[place].get("own")))
         self.found = known
+
+
+def pause(found: Served, warning: float, now: float) -> float:
+    """Seconds until the next look. warning: how many seconds before its end a certificate is told of"""
+    served = filter(None, (found or {}).values())
+    return WHILE_WRONG if any(one.is_missing or (one.own and one.end - now < warning) for one in served) else EVERY
 
 
 def domains(routes: Any) -> dict[str, bool]:

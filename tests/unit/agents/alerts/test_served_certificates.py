@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from remote_agents.nexus_agents.alerts import incidents
-from remote_agents.nexus_agents.alerts.certificates import Certificate, CertificateLook, Served, domains
+from remote_agents.nexus_agents.alerts.certificates import Certificate, CertificateLook, Served, domains, pause
 from remote_agents.nexus_agents.alerts.watcher import Watcher
 from remote_agents.nexus_agents.shared.consul_api import Consul
 from tests.support.real_api import real_consul
@@ -66,3 +66,11 @@ def test_a_balancer_that_refuses_a_name_has_no_certificate_for_it(domain: str, f
             assert b"*.a.org" not in client.recv(65536)
             client.sendall(bytes.fromhex("15030300020250"))  # TLS alert: internal error
     assert look.found == {"place": found}
+
+
+@pytest.mark.parametrize(
+    ("served", "seconds"),
+    [(Certificate(0, 0), 300), (Certificate(1, 150, own=True), 300), (Certificate(1, 900, own=True), 3600), (None, 3600)],
+)
+def test_what_an_operator_has_to_mend_is_looked_at_again_soon(served: Certificate | None, seconds: int) -> None:
+    assert pause({"lb1 a.org": served}, warning=100, now=100) == seconds
