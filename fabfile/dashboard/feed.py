@@ -2,7 +2,7 @@
 
 managers  each one is asked by a thread of its own, which waits there for a change: one that is dead holds up no other
 hosts     each one tells every few seconds how it does
-whole     the look of `inv doctor`: a moment after things have changed, else once a minute
+whole     the look of `inv doctor`: a moment after things have changed or it has found a new fault, else once a minute
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any
 from ..core.dashboard.metrics import Counts, counts_of, traffic_between
 from ..core.dashboard.observed import Answer, Traffic
 from ..core.errors import HostError, NexusError
+from ..core.judge.doctor import diagnose
 from ..core.judge.health import ConsulStatus
 from ..edge.consul.overview import consul_status
 from ..edge.consul.service_operations import managers
@@ -41,6 +42,7 @@ _SETTLES = 4.0  # seconds from a change to the next whole look, which would else
 _AT_ONCE = 0.2  # seconds between two questions to a manager, however much happens
 _AGAIN = 3.0  # seconds until a source that did not answer is asked again
 _OLD = 15.0  # seconds after which a manager's word gives way to one that knows no leader
+Faults = set[tuple[str, str]]  # check and host
 
 
 class Feed:
@@ -166,19 +168,22 @@ class Feed:
         self._board.update(lambda known: replace(known, traffic=traffic))
 
     def _look_at_all(self) -> None:
+        before: Faults = set()
         while not self._over.is_set():
             self._look.clear()
             self._take_token()
             try:
-                self._look_once()
+                found = self._look_once()
             except Exception as error:
                 why = error.first_line if isinstance(error, NexusError) else f"{type(error).__name__}: {error}"
                 self._board.update(partial(replace, look_error=why))
                 raise
             self._over.wait(_SETTLES)  # while a deploy is at work, something changes all the time
-            self._look.wait(_WHOLE)
+            if found <= before:  # a new fault may be one of a moment, such as a unit that starts
+                self._look.wait(_WHOLE)
+            before = found
 
-    def _look_once(self) -> None:
+    def _look_once(self) -> Faults:
         files, stale = self._files()
         seen, records, days = examine(self._fleet, files), records_of(self._fleet), days_of(self._fleet)
         folder = self._fleet.cluster.state / "drills"
@@ -188,6 +193,7 @@ class Feed:
         looked |= {name: value for name, value in (("audit", records), ("days", days)) if value}
         looked |= {} if failed is None else {"failed_drills": failed}
         self._board.update(lambda known: replace(known, **looked))
+        return {(fault.check, host) for fault in diagnose(seen).faults for host in fault.hosts or ("",)}
 
 
 def best_word(words: Mapping[str, tuple[float, ConsulStatus]], now: float) -> tuple[float, ConsulStatus]:

@@ -166,3 +166,14 @@ def test_a_look_that_fails_says_why(monkeypatch: pytest.MonkeyPatch, request: py
         board = request.getfixturevalue("board")
         until(board, lambda known: "ZeroDivisionError" in known.look_error, 30)
     until(board, lambda known: known.seen and not known.look_error, 60)
+
+
+def test_a_new_fault_is_looked_at_once_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else a unit that was just starting is a fault on the page for a minute. One that stays costs no more looks."""
+    monkeypatch.setattr("fabfile.dashboard.feed._SETTLES", 0.0)
+    cluster, looks = cluster_of(m1="manager"), [{("units", "m1")}] * 3
+    feed = Feed(Fleet(cluster), Board(Observed(cluster)), lambda: (OperatorFiles(), False))
+    monkeypatch.setattr(feed, "_look_once", looks.pop)
+    monkeypatch.setattr(feed._look, "wait", lambda _: feed.stop())
+    feed._look_at_all()
+    assert len(looks) == 1
