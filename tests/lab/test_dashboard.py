@@ -154,6 +154,7 @@ def test_a_failover_in_a_browser(link: str, services_lab: Lab) -> None:
         try:
             browser.until(lambda: newest_epoch(browser.text(page, "#history")) > before["epoch"], 60)
             browser.until(lambda: "does not answer" in browser.text(page, "#headline"), 60)
+            browser.until(lambda: not re.search(rf"epoch {before['epoch']}\b", browser.text(page, "#figures")), 60)
             browser.until(lambda: "No primary" not in browser.text(page, "#headline"), 60)
             browser.keep_drawing(page, "failover")
             assert drill.wait(240) == 0

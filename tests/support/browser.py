@@ -100,5 +100,5 @@ def drawing(browser: Any) -> str:
 def keep_drawing(browser: Any, name: str) -> None:
     """In the folder NEXUS_DRAWINGS, for the docs: without the names of this machine and its folders."""
     if folder := os.environ.get("NEXUS_DRAWINGS"):
-        drawn = re.sub(r"--search-root \S+ |(?<=--file )\S*/", "", drawing(browser))
+        drawn = re.sub(r"--search-root \S+ |(?<=--file )[^\s<]*/", "", drawing(browser))
         (Path(folder) / f"{name}.svg").write_text(drawn.replace(f"@{socket.gethostname()}", "@laptop"), encoding="utf-8")

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 from selenium.webdriver.common.by import By
@@ -191,3 +192,9 @@ def test_a_log_that_is_open_for_days_does_not_fill_the_browser(browser: Any, run
     browser.execute_script("for (let line = 1; line <= 5000; line++) write(`${line}\\n`)")
     kept = text(browser, "#output").split()
     assert (len(kept), kept[-1]) == (1000, "5000")
+
+
+@pytest.mark.parametrize("file", sorted((ROOT / "docs/images").glob("*.svg")), ids=lambda file: file.name)
+def test_the_pictures_of_the_docs_are_well_formed(file: Path) -> None:
+    """A browser shows nothing of an image that is not."""
+    ElementTree.parse(file)  # noqa: S314  our own file
