@@ -6,9 +6,12 @@ import json
 import time
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 import pytest
+
+from fabfile.lab.service_image import IMAGE
 
 from .conftest import MANAGERS, Lab, eventually, lines_of, more_services, services
 
@@ -54,6 +57,19 @@ def test_a_job_by_hand_ends_as_its_run_does(timed: Lab) -> None:
     assert "no room" in timed.inv_ok("service.logs", "failing")
     assert "failing failed on" in timed.inv_ok("events")
     assert "failing" in timed.inv("status").stderr
+
+
+@pytest.mark.long
+def test_a_secret_among_the_last_words_does_not_reach_consul(timed: Lab, tmp_path: Path) -> None:
+    """Of a job in a container."""
+    (tmp_path / "value").write_text("hush-51d0")
+    script = "echo wrong password $PRINTED; /bin/busybox sleep 1; exit 3"
+    job = {"image": IMAGE, "args": ["/bin/busybox", "sh", "-c", script], "schedule": "0 0 29 2 *", "secrets": ["PRINTED"]}
+    timed.inv_ok("secrets.set", "PRINTED", "--file", str(tmp_path / "value"))
+    with more_services(timed, lines_of({"printing": job})):
+        assert "wrong password ***" in timed.inv("service.start", "printing").stderr
+        assert "hush-51d0" not in timed.consul("m1", "kv get -recurse nexus/")
+    timed.inv_ok("secrets.unset", "PRINTED")
 
 
 def test_what_is_no_job_is_not_started(timed: Lab) -> None:
