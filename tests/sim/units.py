@@ -10,8 +10,8 @@ from remote_agents.nexus_agents.worker.instance_steps import Unit
 from . import runtime
 
 __all__ = [
-    "SystemdError", "end_pull", "host_is_stopping", "kill", "missing_volumes", "pause", "pulls", "run_properties", "start",
-    "start_pull", "stop", "units",
+    "SystemdError", "end_pull", "has_process", "host_is_stopping", "kill", "missing_volumes", "pause", "pulls",
+    "run_properties", "start", "start_pull", "stop", "units",
 ]  # fmt: skip
 STARTS_IN = 0.5  # seconds until a started instance answers
 RUN_TAKES = 5.0  # seconds that a job's run takes
@@ -43,8 +43,17 @@ def units() -> tuple[dict[str, Unit], dict[str, int]]:
     found = {}
     for name, unit in _host().units.items():
         active = "activating" if unit.active == "active" and now < unit.answers_from - STARTS_IN else unit.active
-        found[name] = Unit(unit.revision, active, unit.restarts, 1)
+        found[name] = Unit(unit.revision, active, unit.restarts, _pid(name, unit))
     return found, {}
+
+
+def _pid(name: str, unit: Instance) -> int:
+    """Another one after each start."""
+    return hash((name, unit.since, unit.restarts))
+
+
+def has_process(pid: int) -> bool:
+    return any(unit.active == "active" and _pid(name, unit) == pid for name, unit in _host().units.items())
 
 
 def pulls() -> dict[str, Any]:

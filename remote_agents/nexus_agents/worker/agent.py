@@ -27,6 +27,7 @@ from .job_runs import JobRuns
 from .releases import Releases
 from .reports import Reporter, service_reports
 from .service_use import ServiceUse
+from .unit_poll import UnitPoll
 from .volume_record import VolumeRecord
 
 POLL_INTERVAL = 1.0  # seconds between two turns of the loop without any news
@@ -49,6 +50,7 @@ class Worker:
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
         self._stop_threads: dict[str, Thread] = {}  # a stop may take long; the other services do not wait
+        self._unit_poll = UnitPoll()
         self._cpu_usage = CpuUsage()
         self._cpu_meter = CpuMeter()
         self._image_data = ImageData(ENV)
@@ -74,10 +76,11 @@ class Worker:
         Watch(self._consul, f"/v1/kv/{kv_schema.orders_key(self._host)}", self._on_orders).start()
         notify("READY=1")
         self._registrar.checks_known.wait(FIRST_CHECKS_WAIT)
+        at_rest = False
         while not self._stopping:
             alive(self._consul.liveness.sentence())
-            self._reconcile()
-            self._changed.wait(POLL_INTERVAL)
+            self._reconcile(at_rest)
+            at_rest = not self._changed.wait(POLL_INTERVAL)
             self._changed.clear()
         if systemd.host_is_stopping():
             log("the host is stopping: its instances leave Consul first")
@@ -115,20 +118,20 @@ class Worker:
             self._orders = orders
             self._changed.set()
 
-    def _reconcile(self) -> None:
+    def _reconcile(self, at_rest: bool = False) -> None:
         if self._orders is None:
-            self._release_first()
+            self._release_first(at_rest)
             return  # neither on disk nor from Consul: whatever runs goes on
         specs: Specs = self._orders["services"]
         try:
-            units, cpu_times = systemd.units()
+            units, cpu_times, read_at = self._unit_poll.read(now(), at_rest)
             pulls = self._releases.turn(systemd.pulls())
         except systemd.SystemdError as error:
             log(f"systemd does not answer, so nothing is touched: {error}")
             return
         self._cpu_meter.set_targets(specs, cpu_times)
         from_systemd = {n: ns for n, ns in cpu_times.items() if n in specs and specs[n]["image"] is None}
-        cpus = {**self._cpu_usage.percents(from_systemd, now()), **self._cpu_meter.percents}
+        cpus = {**self._cpu_usage.percents(from_systemd, read_at), **self._cpu_meter.percents}
         evaluations = {}
         self._reasons.new_turn()
         for name in sorted(units.keys() | specs.keys()):
@@ -170,10 +173,10 @@ class Worker:
         releases = {"releases": self._releases.report} if self._releases.report else {}
         self._reporter.update({"epoch": self._orders["epoch"], "services": services, "jobs": True, **releases})
 
-    def _release_first(self) -> None:
+    def _release_first(self, at_rest: bool) -> None:
         """A release may be the first that this host is ever to run; a job, too, which wants to know that this agent can."""
         try:
-            runs_nothing = not systemd.units()[0]
+            runs_nothing = not self._unit_poll.read(now(), at_rest).units
             self._releases.turn(systemd.pulls())
         except systemd.SystemdError as error:
             log(f"systemd does not answer: {error}")
@@ -218,6 +221,7 @@ class Worker:
 
     def _start(self, spec: dict[str, Any]) -> None:
         """OSError."""
+        self._changed.set()  # a job starts without a step, and the next turn must ask systemd
         self._hosts_files.prepare(spec)
         systemd.start(spec, self._host)
 

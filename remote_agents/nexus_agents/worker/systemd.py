@@ -69,6 +69,11 @@ def units() -> tuple[dict[str, Unit], dict[str, int]]:
     return found, cpu_times
 
 
+def has_process(pid: int) -> bool:
+    """False for 0, the MainPID of a unit without one."""
+    return os.path.exists(f"/proc/{pid}")
+
+
 def run_properties(service: str) -> dict[str, str]:
     """What systemd knows of the end of a job's run. SystemdError."""
     shown = systemctl("show", "--property", _OF_A_RUN, unit_name(service))

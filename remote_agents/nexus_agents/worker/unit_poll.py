@@ -1,0 +1,39 @@
+"""Asks systemd about the instances' units, and less often while nothing happens: `systemctl show` is a process each time."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from . import systemd
+from .instance_steps import Unit
+
+MAX_AGE = 5.0  # seconds for which a reading stands at most
+
+
+class Reading(NamedTuple):
+    """What `systemd.units` said, and when."""
+
+    units: dict[str, Unit]
+    cpu_times: dict[str, int]
+    at: float
+
+
+class UnitPoll:
+    """A reading stands while all units are active and their main processes are there. So an end is seen at the next turn."""
+
+    def __init__(self) -> None:
+        self._last: Reading | None = None
+
+    def read(self, now: float, at_rest: bool) -> Reading:
+        """`at_rest`: the agent has neither done nor heard anything since the last call. SystemdError."""
+        last, self._last = self._last, None
+        if not at_rest:  # not kept: systemd may not have begun what it was just told
+            return Reading(*systemd.units(), now)
+        self._last = last if last and _stands(last, now) else Reading(*systemd.units(), now)
+        return self._last
+
+
+def _stands(reading: Reading, now: float) -> bool:
+    return now - reading.at < MAX_AGE and all(
+        unit.active == "active" and systemd.has_process(unit.pid) for unit in reading.units.values()
+    )
