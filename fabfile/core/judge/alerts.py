@@ -41,9 +41,14 @@ class Sent:
     left: tuple[str, ...]
     failed: Mapping[str, str]
 
-    def is_stuck(self, now: float) -> bool:
-        """Whether it should have arrived long ago. A test is not: who asked for it was told."""
-        return bool(self.left) and "-test-" not in self.id and STUCK < now - self.at < GIVEN_UP
+    def is_stuck(self, now: float, arrived: float) -> bool:
+        """Whether it should have arrived long ago. A test is not: who asked for it was told.
+
+        arrived: `at` of the newest message that reached somebody. One that was given up counts until a later one arrives,
+        for so long the agents stop the heartbeat.
+        """
+        counts = now - self.at < GIVEN_UP or self.at > arrived
+        return bool(self.left) and "-test-" not in self.id and now - self.at > STUCK and counts
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,8 +122,9 @@ def _no_snapshot(seen: Seen) -> Iterator[Case]:
 
 
 def _undelivered(seen: Seen) -> Iterator[Case]:
+    arrived = max((message.at for message in seen.messages if message.sent), default=0.0)
     for message in seen.messages:
-        if message.is_stuck(seen.now):
+        if message.is_stuck(seen.now, arrived):
             yield from (Case((), {"channel": channel}, since=message.at) for channel in message.left)
 
 

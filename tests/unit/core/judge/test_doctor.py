@@ -376,7 +376,14 @@ def test_the_worst_comes_first_and_its_cause_before_what_follows() -> None:
     assert harms[-1] is Harm.RISK
 
 
-@pytest.mark.parametrize("other", [{"left": ()}, {"at": NOW - 60}, {"at": NOW - 2 * DAY}, {"id": "1-test-a"}])
+@pytest.mark.parametrize("other", [{"left": ()}, {"at": NOW - 60}, {"id": "1-test-a"}])
 def test_a_message_that_is_not_stuck(other: dict[str, Any]) -> None:
-    """Delivered, just on its way, given up long ago, or a test."""
+    """Delivered, just on its way, or a test."""
     assert found(seen(messages=(replace(UNSENT, **other),))) == {}
+
+
+def test_a_message_that_was_given_up_counts_until_another_arrives() -> None:
+    """So long the heartbeat stands still, and doctor has to say why."""
+    old = replace(UNSENT, at=NOW - 2 * DAY)
+    assert "alerts" in found(seen(messages=(old,)))
+    assert found(seen(messages=(old, replace(UNSENT, sent={"slack": "m1"}, left=())))) == {}
