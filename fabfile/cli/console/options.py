@@ -15,6 +15,8 @@ from ...core.errors import InputError, Several
 from .typo_hints import nearest_option
 
 MAX_NUMBER = 999_999_999
+# Invoke would give each option the first letter that is free: -d for --dry-run here, for --dead or --debug there.
+SHORT = {"yes": "y", "json": "j", "inventory": "i", "hosts": "h", "host": "h", "follow": "f", "lines": "l"}
 
 
 class TypedText(str):
@@ -39,8 +41,8 @@ class Command(Task[Any]):
         kept = dict(self.help)  # Invoke takes each text out as it uses it, and asks twice for `NAME --help`
         try:
             return [
-                _TextArgument(names=a.names, kind=a.kind, default=a.default, help=a.help, positional=a.positional,
-                              optional=a.optional, attr_name=a.attr_name)
+                _TextArgument(names=(a.names[0], *SHORT.get(a.names[0], "")), kind=a.kind, default=a.default, help=a.help,
+                              positional=a.positional, optional=a.optional, attr_name=a.attr_name)
                 for a in super().get_arguments(ignore_unknown_help)
             ]  # fmt: skip
         finally:

@@ -29,6 +29,7 @@ def explain_parse_errors(method: Method, program: Program) -> None:
     words = list(program.core.unparsed)
     try:
         method(program)
+        _refuse_invokes_options(program, words)
     except ParseError as error:
         values = [str(a.value) for a in getattr(error.context, "positional_args", ())]
         as_values = [value for value in values if value.startswith("-")]
@@ -39,6 +40,19 @@ def explain_parse_errors(method: Method, program: Program) -> None:
         if "--json" in words or "-j" in words:
             print_error_json(told)
         raise Exit(code=1) from None
+
+
+def _refuse_invokes_options(program: Program, words: list[str]) -> None:
+    """Behind a command, Invoke takes -d for its own --debug and runs the command. Who typed it may have meant --dry-run.
+
+    The same goes for the --dry of `invoke` and `fab`, which no command of ours reads.
+    """
+    if any("dry" in c.args and c.args["dry"].value for c in (program.core[0], program.core_via_tasks)):
+        raise ParseError("--dry is Invoke's own, and would hold nothing back: use inv plan, or a command's --dry-run")
+    for argument in program.core_via_tasks.args.values():
+        for letter in argument.nicknames:
+            if argument.got_value and any(re.match(f"-[a-zA-Z]*{letter}", word) for word in words):
+                raise ParseError(f"No idea what '-{letter}' is!", program.tasks[-1])
 
 
 def _turn_help_around(program: Program) -> None:

@@ -387,3 +387,24 @@ def test_a_path_below_the_working_directory_is_shown_short(tmp_path: Path, monke
     assert (display_path(tmp_path / "a" / "b.yml"), display_path("c"), display_path("/etc/d")) == ("a/b.yml", "c", "/etc/d")
     assert display_path("/" + "x" * 300) == "/" + "x" * 300
     assert (display_path("a b"), display_path("a\x1b")) == ('"a b"', r'"a\u001b"')
+
+
+@pytest.mark.parametrize("words", ["destroy --cluster c -y -d", "destroy --cluster c -yd", "host.remove m1 -dy"])
+def test_a_letter_that_could_mean_dry_run_is_refused(typed: Callable[..., tuple[int, list[str]]], words: str) -> None:
+    """It is neither --dead nor Invoke's --debug."""
+    code, said = typed(*words.split())
+    assert (code, said[0].split(";")[0]) == (1, f"error: {words.split()[0]} -d: there is no such option")
+
+
+def test_a_letter_means_the_same_in_every_command() -> None:
+    """--host and --hosts count as one."""
+    arguments = [argument for context in namespace().to_contexts() for argument in context.args.values()]
+    meanings = {(letter, argument.names[0].removesuffix("s")) for argument in arguments for letter in argument.nicknames}
+    assert len(meanings) == len(dict(meanings))
+
+
+@pytest.mark.parametrize("words", ["--dry deploy --yes", "deploy --yes --dry"])
+def test_invokes_dry_run_deploys_nothing(typed: Callable[..., tuple[int, list[str]]], words: str) -> None:
+    """It only stops Invoke's own `run`."""
+    code, said = typed(*words.split())
+    assert (code, said[0].startswith("error: --dry is Invoke's own")) == (1, True)
