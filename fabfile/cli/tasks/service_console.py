@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from invoke.context import Context
 
-from ...core.errors import HostError, InputError
+from ...core.errors import HostError, InputError, Several
 from ...core.model.cluster import Cluster
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, program_given
 from ..console.output import say
+
+if TYPE_CHECKING:
+    from ...edge.ssh.fleet import Fleet
 
 _HOST = {"name": "the service", "host": "on which host (default: one that has it and passes)"}
 
@@ -28,7 +33,6 @@ def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool
 def _by_hand(verb: str, cluster: Cluster, name: str, host: str) -> None:
     """Exit with the program's exit code, unless that is 0."""
     from ...core.state.agents import PROGRAM
-    from ...edge.consul.service_operations import health_of
     from ...edge.ssh.fleet import Fleet
     from ..console.attached import Attached
     from ..flows.attached_run import run_attached
@@ -36,16 +40,29 @@ def _by_hand(verb: str, cluster: Cluster, name: str, host: str) -> None:
     program = program_given(f"service.{verb} {name} -- sh")
     here = Attached()
     with Fleet(cluster) as fleet:
-        instances = sorted(health_of(fleet, name).instances, key=lambda i: not i.passing)
-        hosts = [i.host for i in instances]
-        if not hosts or host not in ("", *hosts):
-            where = f"it is on {', '.join(hosts)}" if hosts else "inv service.list"
-            raise InputError([f"{name} has no instance{f' on {host}' if host else ''}"], where)
-        where = host or hosts[0]
+        where = _host_of(fleet, name, host)
         if here.has_terminal:
             say(f"{name} on {where}")
         argv = ["/usr/bin/python3", "-I", PROGRAM, verb, name, *here.arguments, *program]
         run_attached(here, fleet[where], argv, f"inv service.{verb} {name} -- …")
+
+
+def _host_of(fleet: Fleet, name: str, host: str) -> str:
+    """Where an instance is. A worker that is named needs no manager's word: it knows its orders. InputError."""
+    from ...edge.consul.service_operations import health_of
+
+    try:
+        hosts = [i.host for i in sorted(health_of(fleet, name).instances, key=lambda i: not i.passing)]
+    except (HostError, Several) as error:
+        workers = [worker.name for worker in fleet.cluster.having("worker")]
+        if host in workers:
+            return host
+        fault = f"no manager says where {name} runs ({error.first_line})"
+        raise InputError([fault], f"name its worker by --host: {', '.join(workers)}") from error
+    if not hosts or host not in ("", *hosts):
+        where = f"it is on {', '.join(hosts)}" if hosts else "inv service.list"
+        raise InputError([f"{name} has no instance{f' on {host}' if host else ''}"], where)
+    return host or hosts[0]
 
 
 @command(

@@ -25,7 +25,7 @@ _NAME = "the volume, as services.yml names it"
 
 
 @contextmanager
-def _work(inventory: str, what: str, name: str = "") -> Iterator[Work]:
+def _work(inventory: str, what: str, name: str = "", only_to_read: bool = False) -> Iterator[Work]:
     """What is known of the volume (of all, without a name), and the connections to work on it."""
     from ...core.judge.volume_commands import check_name
     from ...edge.ssh.fleet import Fleet
@@ -36,7 +36,7 @@ def _work(inventory: str, what: str, name: str = "") -> Iterator[Work]:
         check_name(name)
     cluster, services = load_with_services(inventory, warn=bool(name))
     with Fleet(cluster) as fleet:
-        found, servers = survey(fleet, services, name)
+        found, servers = survey(fleet, services, name, only_to_read)
         yield Work(fleet, servers, found, what, say, services)
 
 
@@ -138,13 +138,17 @@ def backup(
     debug: bool = False,
 ) -> None:  # fmt: skip
     """Save a volume's files in one archive with a checksum. Its services stand still meanwhile, unless --live."""
-    from ...core.judge.volume_commands import to_read, with_command
+    from ...core.judge.volume_commands import only_copy, to_read, with_command
     from ...edge.disk.upkeep import note_backup
     from ...edge.volumes import operations, own_commands
     from ...edge.volumes.backup_file import refuse_target, writing
 
     refuse_target(file)
-    with _work(inventory_, f"volume.backup {name}", name) as work:
+    with _work(inventory_, f"volume.backup {name}", name, only_to_read=live) as work:
+        if not work.servers:
+            copy = only_copy(work.survey, name)
+            say(f"warning: no manager says where {name} is at home, or whether it is whole: "
+                f"saving what {copy.host} has, changed {local_time(copy.changed)}")  # fmt: skip
         home = to_read(work.survey, name)
         services = work.survey.services(name)
         if (own := with_command(work.services, name)) and not files:

@@ -55,6 +55,15 @@ def to_read(survey: Survey, name: str) -> Home:
     return home
 
 
+def only_copy(survey: Survey, name: str) -> Folder:
+    """What to back up while no manager answers. Refused: no host that answers has it, or several have."""
+    found = [folder for folder in survey.folders if folder.name == name]
+    if len(found) != 1:
+        hosts = _names([folder.host for folder in found]) if found else "no host that answers"
+        raise Refused(f"no manager says where {name} is at home, and it is on {hosts}", "inv status")
+    return found[0]
+
+
 def to_restore(survey: Survey, cluster: Cluster, name: str, host: str, size: int) -> tuple[Home, Host]:
     """The home, perhaps a new one, and the host to restore on. host: empty for the home; size: of the backup, in bytes."""
     _refuse_many(survey, name)

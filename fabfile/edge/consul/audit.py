@@ -61,7 +61,8 @@ def read(servers: Iterable[Remote]) -> list[Record]:
             faults.append(error)
         except (OSError, ValueError, TypeError, KeyError, http.client.HTTPException) as error:
             faults.append(HostError(remote.host.name, f"its Consul does not tell the audit: {error}", "inv status"))
-    raise faults[0] if faults else HostError("cluster", "no manager answers", "inv status")
+    why = f" ({faults[0].first_line})" if faults else ""
+    raise HostError("cluster", f"no manager answers{why}", f"what the hosts have: inv host.exec all -- journalctl -t {TAG}")
 
 
 def _request(remote: Remote, method: str, rest: str, body: str | None = None) -> bytes:

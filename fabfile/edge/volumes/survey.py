@@ -16,17 +16,18 @@ from .homes import Homes
 from .host_script import ask
 
 
-def survey(fleet: Fleet, services: Services, name: str = "") -> tuple[Survey, list[Remote]]:
+def survey(fleet: Fleet, services: Services, name: str = "", only_to_read: bool = False) -> tuple[Survey, list[Remote]]:
     """What there is of all volumes, or of one and those that go with it, not of copies; and the managers that answer.
 
-    HostError when no manager does: nothing is known then, least of all whether something is in use.
+    HostError when no manager does: nothing is known then, least of all whether something is in use. only_to_read: then the
+    hosts' folders will do, and no manager is returned.
     """
 
     managers = fleet.of(fleet.cluster.having("manager"))
     published = read_published(managers)
-    if published is None:
-        raise HostError("cluster", "no manager says which services run", "inv status")
-    specs = (*(published.get("services") or {}).values(), *(service.spec() for service in services))
+    if published is None and not only_to_read:
+        raise HostError("cluster", "no manager says which services run", "inv status; volume.backup --live needs none")
+    specs = (*((published or {}).get("services") or {}).values(), *(service.spec() for service in services))
 
     def folders(remote: Remote) -> tuple[int, list[Folder]]:
         lines = ask(remote, "list", *(together(specs, name) if name else ()), repeat=True)
@@ -34,13 +35,16 @@ def survey(fleet: Fleet, services: Services, name: str = "") -> tuple[Survey, li
             return read_folders(remote.host.name, lines)
 
     found, faults = for_each_host(fleet, folders)
+    held = tuple(folder for _, own in found.values() for folder in own)
+    if published is None:
+        return Survey(folders=held, specs=specs), []
     silent = {fault.host: fault.message.removeprefix(f"{fault.host}: ") for fault in faults}
     servers = [remote for remote in managers if remote.host.name not in silent]
     homes, alive = Homes(servers).all(), first_answer(servers, members)
     known_hosts = {*(host.name for host in fleet.cluster.hosts), *(home.host for home in homes.values() if home.host)}
     known = Survey(
         homes,
-        tuple(folder for _, own in found.values() for folder in own),
+        held,
         specs,
         {host: free for host, (free, _) in found.items()},
         silent,

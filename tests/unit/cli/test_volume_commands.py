@@ -143,3 +143,15 @@ def test_restoring_a_dump_warns_of_clients(hosts: VolumeHosts, typed: Typed, mon
     (hosts.fleet.cluster.source.parent / "services.yml").write_text(own)
     monkeypatch.setattr(backup_file, "checked", lambda _: (1, "output"))
     assert "db restarts empty, and its clients can reach it" in typed("volume.restore", "data", "dump")[2]
+
+
+def test_a_live_backup_needs_no_manager(hosts: VolumeHosts, typed: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On the day on which it is wanted most. It says whose copy it takes, and does not guess between two."""
+    monkeypatch.setattr("fabfile.edge.volumes.survey.read_published", lambda _: None)
+    assert "volume.backup --live needs none" in typed("volume.backup", "data", "a.tar.gz", "--yes")[2]
+    code, _, err = typed("volume.backup", "data", "a.tar.gz", "--live")
+    assert (code, "saving what w1 has, changed " in err) == (0, True)
+    assert backup_file.checked("a.tar.gz")[1] == "volume"
+    hosts.folder("w2", "data").mkdir(parents=True)
+    code, _, err = typed("volume.backup", "data", "b.tar.gz", "--live")
+    assert (code, "and it is on w1" in err) == (1, True)
