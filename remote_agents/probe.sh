@@ -212,6 +212,7 @@ kept() {
   for stamp in "$state"/stamps/*; do
     if [ -f "$stamp" ]; then read -r value <"$stamp" || :; say "stamp ${stamp##*/} $value"; fi
   done
+  if [ -e "$state/firewall.armed" ]; then say "armed"; fi
   blobs=
   for blob in "$state"/store/*; do
     if [ -f "$blob" ]; then blobs="$blobs ${blob##*/}"; fi

@@ -41,6 +41,11 @@ EOF
 # changes. Only a new connection from outside stops it (edge/deploy/firewall_undo.py).
 arm_firewall_undo() {
   grep -q "^unit${tab}nexus-firewall.service" "$dir/actions" && [ -z "$root" ] || return 0
+  if grep -q "^unit${tab}nexus-firewall.service${tab}stop" "$dir/actions"; then   # no rules shut nobody out
+    rm -f "$state/firewall.armed"
+    systemctl stop nexus-firewall-undo.timer 2>/dev/null || :
+    return 0
+  fi
   if [ -f /etc/nexus/firewall.ufw ] || grep -q /etc/nexus/firewall.ufw "$dir/manifest"; then return 0; fi
   command -v nft >/dev/null 2>&1 ||
     fail "nftables is not installed; install the package, or set firewall: false in hosts.yml; nothing was changed"

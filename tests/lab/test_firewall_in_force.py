@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +13,7 @@ from .security_checks import scan
 pytestmark = pytest.mark.lab
 
 TABLE = "nft list table inet nexus"
+ARMED = "test -e /var/lib/nexus/firewall.armed || systemctl is-active -q nexus-firewall-undo.timer"
 
 
 @pytest.mark.parametrize("verb", ["start", "restart", "reload", "stop"])
@@ -117,3 +119,30 @@ def test_without_a_leader_the_services_ports_stay_open(services_lab: Lab) -> Non
         eventually(lambda: lab.status()["raft_leader"] is not None, 60)
         lab.deploy()
         eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+@pytest.mark.long
+def test_the_next_deploy_confirms_the_rules_of_a_killed_one(restored_lab: Lab) -> None:
+    """The operator dies when the host has loaded them. No undo outlasts the deploy that says `verified`."""
+    lab = restored_lab
+    slow = "/run/systemd/system/nexus-firewall.service.d"
+    lab.run("lb1", f"mkdir {slow}; cat >{slow}/slow.conf; systemctl daemon-reload; nft delete table inet nexus",
+            stdin="[Service]\nExecReload=/bin/sleep 4\n")  # fmt: skip
+    try:
+        with lab.start_inv("deploy", "--hosts", "lb1", "--yes") as killed:
+            lab.eventually("lb1", TABLE)
+            killed.kill()
+        lab.run("lb1", "flock /var/lib/nexus/.apply.lock true")
+    finally:
+        lab.run("lb1", f"rm -r {slow}; systemctl daemon-reload")
+    lab.run("lb1", ARMED)
+    assert "no deploy has confirmed its rules" in lab.inv_ok("deploy", "--hosts", "lb1", "--yes")
+    lab.run("lb1", f"! {{ {ARMED}; }}")
+
+
+@pytest.mark.long
+def test_a_firewall_that_is_turned_off_stays_off(restored_lab: Lab, tmp_path: Path) -> None:
+    """No undo brings its rules back."""
+    without = restored_lab.variant(tmp_path, "cluster: lab", "cluster: lab\nfirewall: false")
+    without.inv_ok("deploy", "--hosts", "lb1", "--yes")
+    restored_lab.run("lb1", f"! {{ {ARMED} || {TABLE}; }}")

@@ -138,6 +138,7 @@ class Facts:
     other_firewalls: whose rules besides ours refuse packets; None where nobody can tell, for nft is not there
     other_chains: where accepts of ours would go, to let in what ours lets in; None as above
     releases: the sources of services that it has, as SERVICE/SUM
+    undo_armed: the host will take its firewall's rules back, for no deploy has confirmed them
     """
 
     machine: str
@@ -177,6 +178,7 @@ class Facts:
     other_chains: tuple[OtherChain, ...] | None = None
     others_rules: RulesFact | None = None
     releases: frozenset[str] = frozenset()
+    undo_armed: bool = False
 
     @property
     def arch(self) -> Arch | None:

@@ -129,11 +129,16 @@ def _unit_changes(wanted: Manifest, facts: Facts) -> Iterator[UnitChange]:
         # to start what runs loads no rules; with any verb the unit starts at boot again
         idle = change is None or (change.verb is Verb.START and actual is not None and actual.running)
         if idle and unit.name == FIREWALL_UNIT and (
-            fault := rules_fault(wanted, facts.rules) or others_fault(wanted, facts)
+            fault := rules_fault(wanted, facts.rules) or others_fault(wanted, facts) or _unconfirmed(facts)
         ):
             change = UnitChange(Verb.RELOAD, unit.name, fault)
         if change:
             yield change
+
+
+def _unconfirmed(facts: Facts) -> str | None:
+    """A deploy was cut off between the new rules and its new connection. The next one has to do that step again."""
+    return "no deploy has confirmed its rules, and the host would take them back" if facts.undo_armed else None
 
 
 def _unit_change(unit: Unit, actual: UnitFact | None, stamp: str | None) -> UnitChange | None:

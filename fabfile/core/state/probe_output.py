@@ -101,7 +101,7 @@ def _facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         noexec={words[0]: " ".join(words[1:]) for words in _rows("noexec", lines)},
         rules=_rules("rules", lines), others_rules=_rules("others", lines), faults=read_left_faults(lines),
         other_firewalls=other_firewalls(lines, "ufw" in values, firewalld), other_chains=closed_chains(lines),
-        releases=frozenset(words[0] for words in _rows("release", lines)),
+        releases=frozenset(words[0] for words in _rows("release", lines)), undo_armed="armed" in values,
     )  # fmt: skip
 
 

@@ -299,3 +299,10 @@ def test_a_plan_names_its_base(before: Manifest, after: Manifest) -> None:
     plan = diff("h1", after, facts)
     assert (plan.base, plan.recorded) == (before.id, before.id == after.id)
     assert rows(plan)[0] == ["base", before.id]
+
+
+def test_rules_that_nobody_has_confirmed_are_something_to_do() -> None:
+    """Else the deploy after an interrupted one says that all is well, and seconds later the old rules are back."""
+    manifest = wanted("w1")
+    plan = diff("w1", manifest, facts_of(manifest, undo_armed=True))
+    assert [(u.verb, u.name) for u in plan.units] == [(Verb.RELOAD, "nexus-firewall.service")]
