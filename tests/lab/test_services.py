@@ -336,6 +336,8 @@ def test_without_managers_the_services_go_on(services_lab: Lab) -> None:
     host = next(h for h in pids if h != "m1")
     services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")
     eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]), 15)
+    assert "name its worker by --host" in services_lab.inv("service.exec", "hello", "--", "true").stderr
+    services_lab.inv_ok("service.exec", "hello", "--host", host, "--", "true")
     for host in MANAGERS:
         services_lab.run(host, "systemctl start --no-block consul nexus-orchestrator")
     eventually(lambda: services_lab.status()["healthy"], 60)

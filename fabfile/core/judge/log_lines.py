@@ -15,6 +15,7 @@ from typing import Any
 from ..text import visible
 
 TOKEN_TTL = 30.0  # seconds for which a Consul agent may cache that a token is unknown (acl_token_ttl)
+QUIET = 60.0  # seconds without such a line, after which an outage counts as over
 _SHOWN = 300  # characters of a line
 
 
@@ -26,22 +27,31 @@ class LogLine:
 
 @dataclass(frozen=True, slots=True)
 class Harmless:
-    """Lines of a unit (None: of any) that hold the pattern. at_first: only in the first TOKEN_TTL after a deploy."""
+    """Lines of a unit (None: of any) that hold the pattern. at_first: only in the first TOKEN_TTL after a deploy.
+    once_over: only where they are older than QUIET."""
 
     unit: str | None
     pattern: str
     reason: str
     at_first: bool = False
+    once_over: bool = False
 
     def fits(self, line: LogLine) -> bool:
         return self.unit in (None, line.unit) and re.search(self.pattern, line.text) is not None
 
 
+# What Consul says while a host boots, a manager is away, or a leader is elected
+_OUTAGE = (
+    "No known Consul servers|No cluster leader|No path to datacenter|node is not the leader|leadership lost|in legacy mode|"
+    "Raft leader not found|rpc error getting client|stream closed|EOF|dial tcp|connection reset by peer|i/o timeout|"
+    "broken pipe|keepalive failed|Unknown (check|service) "
+)
 HARMLESS = (
     # Caddy's App.Stop cancels the context of its servers' shutdown as it returns; open connections go on to their end
     Harmless("caddy.service", "(server|listener) shutdown.*context canceled", "a reload does not wait for old connections"),
     Harmless("caddy.service", "looking up info for HTTP challenge", "another load balancer wants that certificate"),
     Harmless(None, "ACL not found", "an agent may not know a new token yet", at_first=True),
+    Harmless("consul.service", _OUTAGE, "a host or the leader was away, and that is over", once_over=True),
 )
 
 
@@ -69,11 +79,16 @@ def _message(value: Any) -> str:
     return value if isinstance(value, str) else ""
 
 
-def split(lines: Sequence[LogLine], late: Sequence[LogLine]) -> tuple[list[LogLine], list[Harmless]]:
-    """(the lines that tell of a fault, the rule of each other one). late: those that came after the first TOKEN_TTL."""
+def split(
+    lines: Sequence[LogLine], late: Sequence[LogLine], recent: Sequence[LogLine] = ()
+) -> tuple[list[LogLine], list[Harmless]]:
+    """(the lines that tell of a fault, the rule of each other one). late: those that came after the first TOKEN_TTL;
+    recent: those of the last QUIET."""
     bad, known = [], []
+    too_late, too_new = set(late), set(recent)
     for line in lines:
-        rule = next((h for h in HARMLESS if h.fits(line) and not (h.at_first and line in late)), None)
+        fitting = (h for h in HARMLESS if h.fits(line))
+        rule = next((h for h in fitting if line not in (too_late if h.at_first else too_new if h.once_over else ())), None)
         if rule is None:
             bad.append(line)
         else:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from ...core.errors import NexusError
 from ...core.judge.health import Health
-from ...core.judge.log_lines import HARMLESS, TOKEN_TTL, Harmless, LogLine, read_log_lines, split, summary
+from ...core.judge.log_lines import HARMLESS, QUIET, TOKEN_TTL, Harmless, LogLine, read_log_lines, split, summary
 from ..disk.pki import WARN_DAYS, days_left
 from ..disk.state import State
 from ..disk.vault import Vault
@@ -135,7 +135,8 @@ def _logs_clean(fleet: Fleet, health: Health) -> tuple[bool, str]:
     known: list[Harmless] = []
     for h in (h for h in health.hosts if h.reachable):
         lines = _error_lines(fleet[h.host.name], h.units, age)
-        faults, harmless = split(lines, _late(fleet[h.host.name], h.units, age, lines))
+        recent = _error_lines(fleet[h.host.name], h.units, QUIET) if lines else []
+        faults, harmless = split(lines, _late(fleet[h.host.name], h.units, age, lines), recent)
         bad += [(h.host.name, line) for line in faults]
         known += harmless
     if bad:

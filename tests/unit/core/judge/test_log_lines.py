@@ -78,3 +78,11 @@ def test_whatever_stands_there_is_a_line(output: bytes) -> None:
     """It is counted rather than lost."""
     lines = read_log_lines(output)
     assert summary([("m1", line) for line in split(lines, [])[0]], [])
+
+
+def test_an_outage_counts_until_it_is_over() -> None:
+    """Else one reboot would fail every verify until the next deploy. Other errors do not age."""
+    booting = LogLine("consul.service", '[ERROR] agent.http: Request error: error="No known Consul servers"')
+    other = LogLine("consul.service", "[ERROR] agent.server.raft: no space left on device")
+    assert split([booting, other], [], [booting])[0] == [booting, other]
+    assert split([booting, other], [], [])[0] == [other]
