@@ -22,20 +22,23 @@ from .nodes import STATE, await_ssh
 
 # A file of its own, without imports of ours: `python -m` would take any random.py beside hosts.yml for Python's own.
 _RESTORER = Path(__file__).with_name("restore_power.py")
+_BY_SSH = {node.ssh: node for node in NODES}
 
 
 class LabPower:
-    """Switches nodes, which have their hosts' names, off and on. HostError: the engine failed to do it."""
+    """Switches nodes off and on, by their hosts' names. HostError: the engine failed to do it."""
 
-    def __init__(self, docker: Engine, root: Path = STATE) -> None:
+    def __init__(self, docker: Engine, root: Path = STATE, hosts: Iterable[tuple[str, str]] = ()) -> None:
+        """hosts: (name, SSH address), for those that are not named as their node: the spare joins as w3."""
         self._docker, self._root = docker, root
+        self._nodes = {node.name: node for node in NODES} | {name: _BY_SSH[ssh] for name, ssh in hosts}
 
     def arm(self, host: str, seconds: int) -> None:
         """The node starts again after this many seconds, even if this process ends."""
         order = _order_file(self._root, host)
         order.parent.mkdir(mode=0o700, exist_ok=True)
         keys.write(order, json.dumps({"host": host, "until": time.time() + seconds}))
-        argv = [sys.executable, "-I", str(_RESTORER), str(order), container(host)]
+        argv = [sys.executable, "-I", str(_RESTORER), str(order), container(self._nodes[host].name)]
         subprocess.Popen(argv, cwd="/", env=dict(self._docker.env), start_new_session=True, stdin=subprocess.DEVNULL,
                          stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)  # fmt: skip
 
@@ -50,7 +53,7 @@ class LabPower:
         """Starts the node and returns when SSH answers."""
         self.start(host)
         try:
-            await_ssh(next(node for node in NODES if node.name == host))
+            await_ssh(self._nodes[host])
         except NexusError as error:
             raise HostError(host, error.message) from error
         _order_file(self._root, host).unlink(missing_ok=True)
@@ -66,20 +69,21 @@ class LabPower:
 
     def _do(self, host: str, verb: str) -> None:
         try:
-            self._docker.run(verb, container(host))
+            self._docker.run(verb, container(self._nodes[host].name if host in self._nodes else host))
         except NexusError as error:
             raise HostError(host, error.message, "./inv lab.up repairs the lab") from error
 
 
-def is_node(name: str, ssh: str) -> bool:
-    """Whether the host is a node of the lab: by its name and its SSH address."""
-    return any((node.name, node.ssh) == (name, ssh) for node in NODES)
+def is_node(ssh: str) -> bool:
+    """Whether a node of the lab has this SSH address."""
+    return ssh in _BY_SSH
 
 
 def power_of(hosts: Iterable[tuple[str, str]], root: Path = STATE) -> LabPower | None:
     """The lab's power, if all of these (name, SSH address) are its nodes; None for real hosts."""
-    docker = engine.find(root) if all(is_node(*host) for host in hosts) else None
-    return LabPower(docker, root) if docker else None
+    hosts = tuple(hosts)
+    docker = engine.find(root) if all(is_node(ssh) for _, ssh in hosts) else None
+    return LabPower(docker, root, hosts) if docker else None
 
 
 def _order_file(root: Path, host: str) -> Path:

@@ -75,7 +75,7 @@ def heal(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fal
     from ...lab.power import is_node, power_of
 
     cluster = load_inventory(inventory_)
-    nodes = [(h.name, h.ssh) for h in cluster.hosts if is_node(h.name, h.ssh)]
+    nodes = [(h.name, h.ssh) for h in cluster.hosts if is_node(h.ssh)]
     with Fleet(cluster) as fleet:
         begun("undo what drills have left")
         undone, errors = undo_leftovers(fleet, power_of(nodes) if nodes else None, say)
