@@ -18,7 +18,8 @@ PATIENCE = 60.0  # seconds that an instance is not up, by the primary's own cloc
 REMEMBERED = 600.0  # seconds
 MOST = 2  # workers on which one revision is given up: failing on a third as well, the service itself is to blame
 MOST_IN_ALL = 200  # so that all fit into one transaction
-NO_COUNT = ("pulling",)  # states that take as long as they take
+PULLING, PULL_FAILED = "pulling", "pull-failed"  # states; a pull takes as long as it takes
+NOT_STARTED = (PULL_FAILED, "waiting")  # states that are about the ordered revision, while no unit has it
 Pairing = tuple[str, str]  # service, host
 
 
@@ -36,7 +37,7 @@ class Misfits:
 
     def __init__(self) -> None:
         self._found: dict[Pairing, Misfit] = {}
-        self._down_since: dict[tuple[str, str, str], float] = {}  # (service, host, revision) -> by our own clock
+        self._down_since: dict[tuple[str, str, str, bool], float] = {}  # (service, host, revision) -> by our own clock
 
     def load(self, stored: Any) -> None:
         """From the value of MISFITS; what is damaged is left out."""
@@ -69,8 +70,8 @@ class Misfits:
             for (service, host), misfit in self._found.items()
             if misfit.until > unix_now and service in desired and desired[service].revision == misfit.revision
         }
-        down_since: dict[tuple[str, str, str], float] = {}
-        down: list[tuple[DesiredService, str, Instance | None]] = []
+        down_since: dict[tuple[str, str, str, bool], float] = {}
+        down: list[tuple[DesiredService, str, Instance | None, float]] = []
         for host, orders in sorted(observed.orders.items()):
             for name in sorted(orders):
                 service = desired.get(name)
@@ -82,16 +83,19 @@ class Misfits:
                 instance = observed.instances.get((name, host))
                 if is_up(instance, service.revision):
                     self._found.pop((name, host), None)
-                elif service.count is not None and not service.volumes and not (instance and instance.state in NO_COUNT):
-                    key = (name, host, service.revision)
-                    down_since[key] = self._down_since.get(key, now)
-                    down.append((service, host, instance))
+                elif service.count is not None and not service.volumes:
+                    state = instance.state if instance else ""
+                    key = (name, host, service.revision, state in (PULLING, PULL_FAILED))
+                    if state != PULLING:
+                        down_since[key] = self._down_since.get(key, now)
+                        down.append((service, host, instance, now - down_since[key]))
+                    elif key in self._down_since:  # a new try: the time since the first failure goes on
+                        down_since[key] = self._down_since[key]
         self._down_since = down_since
-        late = {host for (name, host, _), since in down_since.items() if now - since >= _patience(desired[name])}
+        late = {host for service, host, _, seconds in down if seconds >= _patience(service)}
         # most workers at once: then none of them is to blame, and a move would not help; lost tokens, for instance
         widespread = len(late) > 1 and 2 * len(late) > sum(w.alive for w in observed.workers.values())
-        for service, host, instance in down:
-            seconds = now - down_since[service.name, host, service.revision]
+        for service, host, instance, seconds in down:
             self._judge(service, host, instance, 0.0 if widespread else seconds, unix_now)
         return self._found != before
 
@@ -103,6 +107,7 @@ class Misfits:
             return
         if sum(name == service.name for name, _ in self._found) >= MOST or len(self._found) >= MOST_IN_ALL:
             return
+        mine = instance if instance and instance.state in NOT_STARTED else mine
         state = "its worker does not report it" if mine is None else f"it is {mine.state}"
         why = mine.note if mine and mine.note else "its check does not pass" if state == "it is running" else state
         if down >= _patience(service):

@@ -99,6 +99,15 @@ def test_an_image_that_is_being_pulled_takes_its_time() -> None:
     assert [after(misfits, cluster, now=now) for now in (0.0, 10 * PATIENCE)] == [[], []]
 
 
+@pytest.mark.parametrize(("end", "reasons"), [("pull-failed", ["not up for 60 s: no such image"]), ("starting", [])])
+def test_new_tries_of_a_pull_do_not_start_the_minute_anew(end: str, reasons: list[str]) -> None:
+    """Else it would never move. The reason is the worker's, which has no unit yet. After a pull, a start has its minute."""
+    misfits = Misfits()
+    for turn, state in enumerate(("pull-failed", "pulling", "pull-failed", "pulling", end)):
+        after(misfits, seen("w1 w2", "web@w1", w1=Instance("", False, state, 0, "no such image")), now=15.0 * turn)
+    assert list(misfits.reasons().values()) == reasons
+
+
 def test_without_another_worker_it_stays() -> None:
     """It stays where it is, and the note says why; once another worker comes it moves."""
     misfits, cluster = Misfits(), seen("w1 w2:dead", "web@w1", w1=LOOPING)
