@@ -80,6 +80,23 @@ class ServiceHealth:
         """As many instances as are due, no more; each passes and runs the wanted revision, but for those on paused hosts."""
         return len(self.instances) == self.due and all(i.paused or (i.passing and i.current) for i in self.instances)
 
+    @property
+    def given_up(self) -> bool:
+        """Its new version has failed where it was tried and is tried nowhere now; the old one goes on."""
+        return bool(self.kept_off) and not self.releasing and all(
+            i.state == "running" and i.passing and not i.current for i in self.instances
+        )
+
+    def reasons(self) -> list[str]:
+        """Why it is not as wanted, as far as the cluster says; for people."""
+        by_host = dict(self.kept_off) | {i.host: visible(i.note) for i in self.instances if i.note}
+        old = ", ".join(i.host for i in self.instances if i.passing and not i.current)
+        return [
+            *[f"{self.name} {self.waits}"] * bool(self.waits),
+            *(f"{self.name} on {host}: {why}" for host, why in by_host.items()),
+            *[f"{self.name}: the version before goes on, on {old}"] * bool(old),
+        ]
+
     def json(self) -> dict[str, Any]:
         """The keys that scripts may rely on."""
         return {

@@ -93,6 +93,8 @@ def wait_until_settled(
             until = time.monotonic() + seconds  # the worker agent has a limit for a pull, and for a release
         looping_since = min(looping_since, time.monotonic()) if _only_loops_left(mine) else float("inf")
         if time.monotonic() > min(until, looping_since + CRASH_LOOP_PATIENCE):
+            for reason in (reason for s in mine if not s.settled for reason in s.reasons()):
+                say(reason)
             return False
 
 
@@ -115,7 +117,7 @@ def _only_loops_left(services: list[ServiceHealth]) -> bool:
     will not help."""
     late = [s for s in services if not s.settled]
     hopeless = ("looping", "pull-failed", "waiting")
-    return bool(late) and all(s.waits or any(i.state in hopeless for i in s.instances) for s in late)
+    return bool(late) and all(s.waits or s.given_up or any(i.state in hopeless for i in s.instances) for s in late)
 
 
 def restart(fleet: Fleet, name: str, host: str, seconds: float) -> None:

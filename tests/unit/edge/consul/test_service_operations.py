@@ -81,3 +81,12 @@ def test_an_election_of_consuls_leader_is_waited_for(monkeypatch: pytest.MonkeyP
     assert (settled, took) == (True, 20)
     with pytest.raises(HostError, match="no cluster leader"):
         wait(monkeypatch, {0: "starting", 5: "no leader"})
+
+
+def test_a_version_that_was_given_up_ends_the_wait_with_its_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No instance crashes any more, and the numbers look well."""
+    web = ServiceHealth("web", 1, (Instance("w1", "running", True, False),), (("w2", "No module named 'x'"),))
+    monkeypatch.setitem(globals(), "health", lambda _: ServicesHealth((web,)))
+    settled, took, said = wait(monkeypatch, {0: ""})
+    assert (settled, took < 10) == (False, True)
+    assert said == ["web 1/1", "web on w2: No module named 'x'", "web: the version before goes on, on w1"]
