@@ -28,6 +28,7 @@ from .releases import Releases
 from .reports import Reporter, service_reports
 from .service_use import ServiceUse
 from .unit_poll import UnitPoll
+from .volume_handover import VolumeHandover
 from .volume_record import VolumeRecord
 
 POLL_INTERVAL = 1.0  # seconds between two turns of the loop without any news
@@ -57,6 +58,7 @@ class Worker:
         self._reporter = Reporter(consul, self._host)
         self._hosts_files = HostsFiles(consul, settings)
         self._volumes = VolumeRecord(consul, self._host, self._changed)
+        self._handover = VolumeHandover()
         self._releases = Releases(consul, self._host, self._changed, self._hosts_files.prepare, self._lacking)
         self._job_runs = JobRuns(Path(settings["state"]) / "jobs.json", self._start, self._lacking)
         self._heard = False  # orders have come from Consul since this agent's start
@@ -125,6 +127,7 @@ class Worker:
         specs: Specs = self._orders["services"]
         try:
             units, cpu_times, read_at = self._unit_poll.read(now(), at_rest)
+            self._handover.turn(specs, units, [name for name in self._stop_threads if self._is_stopping(name)])
             pulls = self._releases.turn(systemd.pulls())
         except systemd.SystemdError as error:
             log(f"systemd does not answer, so nothing is touched: {error}")
@@ -187,7 +190,7 @@ class Worker:
 
     def _lacking(self, spec: dict[str, Any]) -> str:
         index = (self._orders or {}).get("index", 0)
-        return instance_files.lacking(spec, ENV) or self._volumes.lacking(spec, index)
+        return instance_files.lacking(spec, ENV) or self._volumes.lacking(spec, index) or self._handover.lacking(spec)
 
     def _passing(self, name: str) -> bool | None:
         """None while Consul's agent is away: a check's old state is no reason to kill a process."""

@@ -37,8 +37,11 @@ def made_for(spec: Spec) -> dict[str, bool]:
 
 def at_home(spec: Spec) -> list[str]:
     """The names of its volumes whose data are on one host only: where it runs."""
-    if spec["replicas"]["all"]:
-        return []
+    return [] if spec["replicas"]["all"] else named(spec)
+
+
+def named(spec: Spec) -> list[str]:
+    """The names of its volumes that are not shared."""
     return sorted({v["source"] for v in spec.get("volumes", ()) if not v["source"].startswith("/") and not v["shared"]})
 
 
