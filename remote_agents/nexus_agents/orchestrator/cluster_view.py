@@ -113,6 +113,10 @@ class ClusterView:
         """Volume -> which host has it."""
         return read_homes(self._values.get("volumes") or ())
 
+    def report_keys(self) -> list[str]:
+        """All keys that the workers have written, kv_schema.HAD among them."""
+        return [entry["Key"] for entry in self._values.get("reports") or ()]
+
     def drains(self) -> dict[str, Drain]:
         """The hosts that an operator wants empty."""
         return read_drains(self._values.get("hosts") or ())

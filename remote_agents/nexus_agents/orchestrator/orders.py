@@ -27,13 +27,13 @@ def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, Desir
     for name, spec in specs.items():
         replicas = spec["replicas"]
         count = None if replicas["all"] else counts.get(name, replicas["min"])
-        volumes = () if count is None else _sticky_volumes(spec)  # one on every worker has data of its own there
+        volumes = () if count is None else sticky_volumes(spec)  # one on every worker has data of its own there
         in_place, start_period = bool(spec.get("in_place")), float(spec.get("check", {}).get("start_period", 0.0))
         desired[name] = DesiredService(name, spec["revision"], count, spec["labels"], in_place, volumes, start_period)
     return desired
 
 
-def _sticky_volumes(spec: Mapping[str, Any]) -> tuple[str, ...]:
+def sticky_volumes(spec: Mapping[str, Any]) -> tuple[str, ...]:
     """The named ones that are on one host only."""
     named = {v["source"] for v in spec.get("volumes", ()) if not v["source"].startswith("/") and not v.get("shared")}
     return tuple(sorted(named))

@@ -5,7 +5,7 @@ A revision is an opaque name of a service's whole spec. Hosts and services are i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -62,13 +62,14 @@ class Home:
 class Observed:
     """orders: host -> service -> revision, as in the KV store. instances: by (service, host).
     misfits: (service, host) -> why the service, in its desired revision, cannot live there (see `misfits`).
-    homes: by the volume's name."""
+    homes: by the volume's name. copies: volume -> the hosts that have data of it; it counts where there is no home."""
 
     workers: Mapping[str, Worker]
     orders: Mapping[str, Mapping[str, str]]
     instances: Mapping[tuple[str, str], Instance]
     misfits: Mapping[tuple[str, str], str] = field(default_factory=dict)
     homes: Mapping[str, Home] = field(default_factory=dict)
+    copies: Mapping[str, Collection[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from .placement import decide
 from .placement_model import Action, DesiredService, Left, Observed, Worker
 from .releases import Release, ReleaseStep, ready_specs, release_step
 from .unkept_data import unkept_data
-from .volume_homes import home_operations, those_that_fit, unrecorded
+from .volume_homes import copies_of, home_operations, those_that_fit, unrecorded
 
 MAX_UNRECORDED = 4  # homes of volumes that are made without a placement, in one transaction
 MAX_ACTIONS = 24  # in one transaction: each needs an event and at most one order
@@ -105,7 +105,8 @@ class PrimaryLoop:
 
     def _observed(self, workers: Mapping[str, Worker], reports: Mapping[str, Mapping[str, Mapping[str, Any]]]) -> Observed:
         orders = {host: {name: str(spec["revision"]) for name, spec in own.items()} for host, own in self._lasting().items()}
-        return Observed(workers, orders, instances(reports, self._view.health()), homes=self._view.homes())
+        copies = copies_of(self._view.report_keys(), self._lasting())
+        return Observed(workers, orders, instances(reports, self._view.health()), homes=self._view.homes(), copies=copies)
 
     def _lasting(self) -> Orders:
         """The orders without the runs of jobs: such a run is no version of a service that is there."""

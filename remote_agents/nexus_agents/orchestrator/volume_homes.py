@@ -12,6 +12,7 @@ from typing import Any
 
 from ..shared import kv_schema
 from ..shared.consul_api import decode_entry, encode_value
+from .orders import Orders, sticky_volumes
 from .placement_model import Action, DesiredService, Home, Observed
 
 Services = Mapping[str, DesiredService]
@@ -28,6 +29,21 @@ def read_homes(entries: Iterable[Mapping[str, Any]]) -> dict[str, Home]:
         name = str(entry["Key"]).removeprefix(kv_schema.VOLUMES)
         homes[name] = Home(host if isinstance(host, str) else "", why if hold else None, int(entry["ModifyIndex"]))
     return homes
+
+
+def copies_of(report_keys: Iterable[str], orders: Orders) -> dict[str, set[str]]:
+    """Volume -> the hosts that have data of it, by their own word or their orders. Where a single instance uses it, only
+    that host counts: the others have had it before a move."""
+    found, single = dict[str, set[str]](), dict[str, set[str]]()
+    for key in report_keys:
+        host, volume = kv_schema.host_of(key), key.rpartition("/")[2]
+        if key == kv_schema.had_key(host, volume):
+            found.setdefault(volume, set()).add(host)
+    for host, own in orders.items():
+        for spec in own.values():
+            for volume in sticky_volumes(spec):
+                (found if spec.get("replicas", {}).get("all") else single).setdefault(volume, set()).add(host)
+    return found | single
 
 
 def home_operations(actions: Iterable[Action], services: Services, homes: Mapping[str, Home]) -> list[dict[str, Any]]:

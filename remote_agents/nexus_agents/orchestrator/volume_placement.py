@@ -128,9 +128,9 @@ class VolumePlacement:
         homes = {seen.homes[v].host for service in group for v in service.volumes if v in seen.homes} - {""}
         # in its present revision it has written there, whatever became of the home's entry
         used = {h for h, orders in seen.orders.items() for s in group if orders.get(s.name) == s.revision}
-        alive = {h for h in used if h in seen.workers and seen.workers[h].alive}  # one on every worker, before it was one
+        used |= {h for s in group for v in s.volumes for h in seen.copies.get(v, ()) if h in seen.workers}
         if homes or used:
-            return min(homes or alive or used)
+            return min(homes) if homes else min(used, key=lambda host: (self._drawbacks(group, host), host))
         usable = [worker for worker in seen.workers.values() if worker.alive and not worker.drained and not worker.paused]
         fit = [w for w in usable if all(s.labels.items() <= w.labels.items() for s in group if s.count)]
 
@@ -140,6 +140,15 @@ class VolumePlacement:
             return -there, seen.workers[host].flapping, self._load.get(host, 0), host
 
         return min((worker.name for worker in fit), key=rank, default=None)
+
+    def _drawbacks(self, group: list[DesiredService], host: str) -> tuple[bool, ...]:
+        """Of one of the hosts with data, as after `replicas: all`; the gravest first. The labels say whose data go on."""
+        worker = self._observed.workers.get(host)
+        if worker is None:
+            return (True,)
+        fits = all(s.labels.items() <= worker.labels.items() for s in group if s.count)
+        ordered = any(s.name in self._observed.orders.get(host, ()) for s in group)
+        return False, not fits, not worker.alive, not ordered, worker.drained
 
 
 def _removals(service: DesiredService, replicas: Mapping[str, Replica], why: str) -> tuple[Action, ...]:

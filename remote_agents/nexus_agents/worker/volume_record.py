@@ -14,7 +14,7 @@ from ..shared import kv_schema
 from ..shared.consul_api import Consul, ConsulError
 from ..shared.runtime import Event, Thread, now, sleep
 from . import systemd
-from .instance_volumes import FOLDER, at_home
+from .instance_volumes import FOLDER, at_home, named
 
 ORDERS_WAIT = 15.0  # seconds from the agent's start: without any managers, services start from the orders on disk then
 RETRY_DELAY = 1.0  # seconds after a failure
@@ -52,8 +52,8 @@ class VolumeRecord(Thread):
         return ""
 
     def note(self, running: Iterable[Mapping[str, Any]]) -> None:
-        """Has the volumes of these services on record."""
-        specs = [spec for spec in running if at_home(spec)]
+        """Has the volumes of these services on record. Those of `replicas: all`, too: one may become the home later."""
+        specs = [{**spec, "replicas": {"all": False}} for spec in running if named(spec)]
         used = frozenset(volume for spec in specs for volume in at_home(spec))
         if used != self._recorded:  # what is still to be made has no data
             used -= {volume for spec in specs for volume in systemd.missing_volumes(spec)}

@@ -17,6 +17,7 @@ from remote_agents.nexus_agents.orchestrator.orders import desired_services as f
 from remote_agents.nexus_agents.orchestrator.placement import decide
 from remote_agents.nexus_agents.orchestrator.placement_model import Action, DesiredService, Home, Instance, Observed
 from remote_agents.nexus_agents.orchestrator.volume_homes import (
+    copies_of,
     home_operations,
     read_homes,
     those_that_fit,
@@ -262,3 +263,26 @@ def test_nothing_ever_runs_beside_its_data(data: st.DataObject) -> None:
     for name, service in services.items():
         places = {h for h, own in orders.items() if name in own}
         assert len(places) == service.count or len({homes[v].host for v in service.volumes}) > 1
+
+
+@pytest.mark.parametrize(
+    ("workers", "orders", "had", "words", "actions"),
+    [
+        ("w2 w3:zone=a", "db@w2", "w2", "db:r2=1/zone=a+data", ["replace db w2"]),
+        ("w1 w2:dead", "", "w2", "db:r2=1+data", []),
+        ("w1 w2", "", "w2", "db=1+data", ["place db w2"]),
+        ("w1 w2 w3:zone=a", "db@w1 db@w2 db@w3", "", "db=1/zone=a+data", ["remove db w1", "remove db w2"]),
+        ("w1 w2", "db@w2", "w1 w2", "db=1+data", []),
+        ("w1:dead w2", "", "w1 w2", "db=1+data", ["place db w2"]),
+    ],
+)
+def test_from_all_to_one_it_stays_with_data(workers: str, orders: str, had: str, words: str, actions: list[str]) -> None:
+    now = replace(seen(workers, orders, ""), copies={"data": had.split()})
+    assert action_texts(decide(now, wanted(words)).actions) == actions
+
+
+@pytest.mark.parametrize(("everywhere", "hosts"), [(True, {"w1", "w2"}), (False, {"w2"})])
+def test_who_has_data(everywhere: bool, hosts: set[str]) -> None:
+    """Orders tell it of an older worker, which writes no key under `replicas: all`."""
+    spec = {"replicas": {"all": everywhere}, "volumes": [{"source": "data"}]}
+    assert copies_of(["nexus/report/w1/volumes/data", "nexus/report/w3/other"], {"w2": {"db": spec}}) == {"data": hosts}

@@ -109,3 +109,10 @@ def test_what_cannot_be_asked_is_not_made(host: Host) -> None:
     host.missing, host.consul.keys = ["data"], None
     host.at += 10 * ORDERS_WAIT
     assert host.lacking() == "asks Consul whether its volume data is new"
+
+
+def test_data_on_every_worker_are_on_record(host: Host) -> None:
+    """The primary chooses among them when the service becomes a single one."""
+    host.record.note([{**DB, "replicas": {"all": True}}])
+    host.record.turn()
+    assert HAD in (host.consul.keys or {})
