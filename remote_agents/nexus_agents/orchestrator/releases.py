@@ -12,7 +12,7 @@ from typing import Any
 
 from ..shared import kv_schema
 from ..shared.consul_api import decode_entry, encode_value, set_operation
-from .orders import MAX_BYTES, Specs
+from .orders import MAX_BYTES, Specs, sticky_volumes
 from .placement_model import DesiredService, Instance, Observed
 from .replicas import plan
 from .service_placement import current_placement, is_up
@@ -80,10 +80,16 @@ def ready_specs(
         found[name] = spec
         if not is_ready(spec, releases.get(name), observed):
             if before := _version_before(name, orders, observed.instances):
-                found[name] = {**before, "replicas": spec["replicas"], "labels": spec["labels"]}
+                found[name] = {**before, "replicas": _replicas_meanwhile(before, spec), "labels": spec["labels"]}
             else:
                 held.add(name)
     return found, held
+
+
+def _replicas_meanwhile(before: Spec, spec: Spec) -> Any:
+    """Those of now. But a version with its data on one host gets no more than it had: they would find empty folders."""
+    several = spec["replicas"]["all"] or spec["replicas"]["max"] > 1
+    return (before if several and sticky_volumes(before) and not before["replicas"]["all"] else spec)["replicas"]
 
 
 def _version_before(name: str, orders: Mapping[str, Specs], instances: Mapping[tuple[str, str], Instance]) -> Spec | None:

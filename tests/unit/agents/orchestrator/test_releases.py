@@ -238,3 +238,13 @@ def test_who_shares_a_volume_goes_where_both_may_be() -> None:
     assert world.actions() == ["place job w2"]
     world.step()
     assert world.due("w2") == {"db": "r2"}
+
+
+@pytest.mark.parametrize(("everywhere", "actions"), [(True, []), (False, ["remove web w1"])])
+def test_a_version_with_data_is_not_spread_meanwhile(everywhere: bool, actions: list[str]) -> None:
+    """It can be stopped."""
+    old, new = spec(revision="r1", volumes=[{"source": "data"}]), spec(replicas=0)
+    new["replicas"]["all"] = everywhere
+    seen = observed("w1 w2", "web@w1")
+    ready, _ = ready_specs({"web": new}, {}, seen, {"w1": {"web": old}})
+    assert action_texts(decide(seen, desired_services(ready, {})).actions) == actions
