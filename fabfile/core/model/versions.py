@@ -54,6 +54,8 @@ def obstacle(current: Spec, before: Spec) -> str:
             return f"its {what} {'were others' if what[-1] == 's' else 'was another one'}"
     if _names_in_env(current) != _names_in_env(before):  # the hosts have the values of the names of now
         return "its secrets were others"
+    if _named_volumes(current) != _named_volumes(before):  # replicas and labels of now were checked for those of now
+        return "its named volumes were others"
     if current["check"].get("path") != before["check"].get("path"):  # the load balancers ask there, too
         return "its check asked for another path"
     return ""
@@ -65,6 +67,10 @@ def differing(current: Spec, before: Spec) -> tuple[str, ...]:
              "https_ports": "scheme"}  # fmt: skip
     keys = sorted((current.keys() | before.keys()) - {*_NO_PART, "home_paths"})
     return tuple(dict.fromkeys(words.get(key, key) for key in keys if current.get(key) != before.get(key)))
+
+
+def _named_volumes(spec: Spec) -> set[tuple[str, bool]]:
+    return {(v["source"], bool(v.get("shared"))) for v in spec.get("volumes", ()) if not v["source"].startswith("/")}
 
 
 def _names_in_env(spec: Spec) -> set[str]:

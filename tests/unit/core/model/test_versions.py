@@ -128,3 +128,10 @@ def test_a_jobs_due_times_are_of_now() -> None:
     assert in_force({"replicas": {"min": 1}, "revision": "r1"}, job) == {**job, "revision": "r1"}
     hourly = {**job, "schedule": {"text": "@hourly"}, "revision": "r1"}
     assert in_force(hourly, job) == {**job, "revision": "r1"}
+
+
+def test_other_named_volumes_are_in_the_way() -> None:
+    """With the replicas of now it would start on empty folders. A path of the host ties it to no worker."""
+    named, path = ({**BEFORE, "volumes": [{"source": source, "shared": False}]} for source in ("data", "/srv"))
+    assert obstacle(BEFORE, named) == obstacle(named, BEFORE) == "its named volumes were others"
+    assert obstacle(named, named) == obstacle(BEFORE, path) == ""
