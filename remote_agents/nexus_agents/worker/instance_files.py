@@ -86,7 +86,7 @@ def collect(spec: Spec, run: str) -> Collected:
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 variables, files = dict(found["variables"]), dict(found["files"])
                 return Collected(digest, variables, files, contents, _composed(spec.get("secret_env", {}), files))
-    raise NotHere("its secrets of this version are not on this host; inv deploy brings them")
+    raise NotHere("its secrets of this version are not on this host; inv deploy brings only the newest")
 
 
 def secret_values(service: str, run: str) -> set[str]:
@@ -191,7 +191,7 @@ def _content(service: str, file: Mapping[str, Any], own: str) -> bytes:
         with contextlib.suppress(OSError), open(path, "rb") as candidate:
             if hashlib.sha256(content := candidate.read()).hexdigest() == digest:
                 return content
-    raise NotHere(f"its file {source} is not on this host in this version; inv deploy brings it")
+    raise NotHere(f"its file {source} is not on this host in this version; inv deploy brings only the newest")
 
 
 def _write(path: str, content: bytes, mode: int) -> None:

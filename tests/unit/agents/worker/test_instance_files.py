@@ -135,8 +135,8 @@ def test_a_new_version_waits_for_what_it_needs(worker: Worker) -> None:
     systemd.start(old, "w1")
     assert worker.lacking(old) == ""
     secret, file = worker.deploy("new", arrives=False), worker.deploy(conf=b"new", arrives=False)
-    assert worker.lacking(secret) == "its secrets of this version are not on this host; inv deploy brings them"
-    assert worker.lacking(file) == "its file c/a.conf is not on this host in this version; inv deploy brings it"
+    assert worker.lacking(secret) == "its secrets of this version are not on this host; inv deploy brings only the newest"
+    assert worker.lacking(file) == "its file c/a.conf is not on this host in this version; inv deploy brings only the newest"
     before = (worker.units / "nexus-svc-web.service").read_text()
     for spec in (secret, file):
         with pytest.raises(NotHere):
