@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from ..config.fault import Fault
+from ..errors import Refused
 from ..model.cluster import Host
 from ..model.service import Services
 from .facts import Facts
@@ -27,6 +29,34 @@ def on_other_ports(offered: Services, running: Iterable[Spec]) -> tuple[Spec, ..
         old for old in running
         if old["name"] in new and any(old.get(key) != new[old["name"]].get(key) for key in ("port", "ports"))
     )  # fmt: skip
+
+
+def _held(spec: Spec) -> set[str]:
+    """Its ports on the host: `8080`, `53/udp`."""
+    further = {str(port["host"]) + "/udp" * (port["protocol"] == "udp") for port in spec.get("ports", ())}
+    return further | {str(spec["port"])} if spec.get("port") else further
+
+
+def new_ports(offered: Services, published: Mapping[str, Any]) -> dict[str, str]:
+    """Port -> the service that gets it by this deploy."""
+    known = published.get("services", {})
+    return {port: s.name for s in offered for port in _held(s.spec()) - _held(known.get(s.name, {}))}
+
+
+def check_ports_left(offered: Services, published: Mapping[str, Any]) -> None:
+    """Refused where a service gets a port that a `leaving` version of another holds. That one would pass the new one's
+    check, and be served at its domain. What is published already is let through: else no deploy could mend it."""
+    taken = new_ports(offered, published)
+    source = offered.source.name if offered.source else "services.yml"
+    for old in published.get("leaving", ()):
+        for port in sorted(_held(old) & taken.keys()):
+            if (name := taken[port]) != old["name"]:
+                text = f"{old['name']} still runs on port {port}, and would answer in the place of {name}"
+                raise Refused(
+                    Fault(("services", name), text, offered.service(name).line).render(source),
+                    f"take two deploys: first move {old['name']} to a port that nobody has; "
+                    f"when all its instances are replaced (inv service.list), give {port} to {name}",
+                )
 
 
 def hosts_without_engine(offered: Services, selected: Collection[Host], facts: Mapping[str, Facts]) -> tuple[str, ...]:

@@ -30,7 +30,7 @@ from ...core.state.moves import Step, former_addresses, let_in_besides, rules_on
 from ...core.state.node_ids import kept_node_ids
 from ...core.state.plan import HostPlan, diff
 from ...core.state.service_files import check_newest, placed, with_digests, with_files_of
-from ...core.state.service_needs import hosts_without_engine, service_ports
+from ...core.state.service_needs import check_ports_left, hosts_without_engine, service_ports
 from ...core.state.service_sources import Release, kept_lines, with_versions_kept
 from ...core.state.spec_format import check_agents, for_balancers, format_of
 from ...core.state.topology import Address, addresses
@@ -112,6 +112,7 @@ def draft(
     None for the last one; published: the services that the cluster knows of; drift: of its ACLs (`acl_drift`)
     step: of the move of hosts to other addresses
     """
+    check_ports_left(offered, published or {})
     state = State(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
     if cluster_id is None or cluster_id != state.cluster_id:

@@ -13,7 +13,7 @@ from ...core.state import guards
 from ...core.state.facts import Facts
 from ...core.state.identity import former, identities
 from ...core.state.managers import running_managers
-from ...core.state.service_needs import on_other_ports, opens_more
+from ...core.state.service_needs import new_ports, on_other_ports, opens_more
 from ..disk.vault import Vault
 from ..ssh.fleet import Fleet
 from . import lock
@@ -36,13 +36,14 @@ def observe(
 def published_services(fleet: Fleet, facts: Mapping[str, Facts], offered: Services | None = None) -> dict[str, Any] | None:
     """The services that the running cluster knows of; None when no manager runs or answers.
 
-    With `leaving`, where rules open more than those offered need: the versions that still run on ports of before.
+    With `leaving`, where rules open more than those offered need, or a service gets a new port: the versions that still run
+    on ports of before.
     """
     from ..consul.published_services import read_published, read_running
 
     servers = fleet.of(running_managers(fleet.cluster, facts))
-    published = read_published(servers, with_routes=True)
-    if published and offered is not None and opens_more(facts, offered, fleet.cluster.hosts):
+    published, hosts = read_published(servers, with_routes=True), fleet.cluster.hosts
+    if published and offered is not None and (new_ports(offered, published) or opens_more(facts, offered, hosts)):
         return {**published, "leaving": on_other_ports(offered, read_running(servers))}
     return published
 
