@@ -13,6 +13,7 @@ from typing import Any
 
 from ...core.config.certificates import ending_soon
 from ...core.config.service_warnings import reported_data, warnings
+from ...core.config.volume_users import changed_users
 from ...core.errors import HostError
 from ...core.judge import acl
 from ...core.model.cluster import Cluster, Host
@@ -141,7 +142,7 @@ def draft(
         check_agents(for_balancers(specs, routes(offered)["routes"]), known, hint)
     releases = {} if step is Step.LET_IN else due_releases(offered, selected, facts, published, say)
     if level is None:
-        for line in kept_lines(offered):
+        for line in (*kept_lines(offered), *changed_users(offered, published)):
             say(f"warning: {line}")
         for warning in (*warnings(offered, cluster), *reported_data(offered, published), *ending_soon(offered, time.time())):
             say(f"warning: {warning}")

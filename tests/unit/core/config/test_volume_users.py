@@ -1,0 +1,33 @@
+"""The plan tells where a volume's user changes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from fabfile.core.config.services import parse
+from fabfile.core.config.volume_users import changed_users
+from fabfile.core.model.service import Services, wanted
+from remote_agents.nexus_agents.worker.instance_volumes import lasting_user
+
+
+def one(name: str = "a", keys: str = "command: x", volume: str = "data:/data") -> Services:
+    return parse(f"services: {{{name}: {{{keys}, volumes: ['{volume}']}}}}", Path("services.yml"))
+
+
+@pytest.mark.parametrize("name", ["b", "b" * 25])
+def test_a_rename_names_the_user_that_the_worker_makes(name: str) -> None:
+    (warning,) = changed_users(one(name), wanted(one()))
+    assert warning.startswith(f"services.yml:1: services.{name}.volumes: data was written by nexus-svc-a,")
+    assert f"chown -R {lasting_user(one(name).service(name).spec())} /var/lib/nexus-volumes/data/" in warning
+
+
+@pytest.mark.parametrize(("before", "after", "warned"), [
+    (one(), one(keys="command: x, user: app"), True), (one(), one(keys="image: x"), True),
+    (one(keys="image: x"), one(), True), (one(), one(), False), (one(keys="image: x"), one("b", "image: y"), False),
+    (one(), one("b", "command: x, user: nexus-svc-a"), False), (one(), one("b", volume="data:/data:ro"), False),
+    (one(), one("b", volume="new:/data"), False),
+])  # fmt: skip
+def test_only_a_new_writer_is_warned_of(before: Services, after: Services, warned: bool) -> None:
+    assert any(changed_users(after, wanted(before))) == warned
