@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from remote_agents.nexus_agents.shared.check_paths import CHECK_PATH, mark_of
+
 NODE_CHECK = "serfHealth"
 UNASKED = "unasked"  # state of a check that has not run since its agent started, or since it was registered
 PORT = 8080  # of every service
@@ -255,7 +257,7 @@ class Store:
         return self.checks_index, [
             {
                 "Node": {"Node": node},
-                "Service": {"Address": address(node), "Port": PORT},
+                "Service": {"Address": address(node), "Port": PORT, "Meta": {CHECK_PATH: mark_of("/")}},
                 "Checks": [{"CheckID": NODE_CHECK, **said(of_node)}, {"CheckID": "service", **said(own)}],
             }
             for node, (of_node, own) in self.instances(service).items()

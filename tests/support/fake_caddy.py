@@ -13,6 +13,7 @@ from typing import Any
 from remote_agents.nexus_agents.balancer.agent import Balancer, LastGoodInput
 from remote_agents.nexus_agents.balancer.caddy_admin import Caddy
 from remote_agents.nexus_agents.balancer.publisher import Publisher
+from remote_agents.nexus_agents.shared.check_paths import CHECK_PATH, mark_of
 from remote_agents.nexus_agents.shared.consul_api import ConsulError
 from tests.support.caddy_reader import SETTINGS, answer_of, route
 
@@ -85,9 +86,12 @@ class FakeConsul:
         return 7, value
 
 
-def entry(host: str, status: str = "passing", check: str = "service:web", port: int = 8080) -> dict[str, Any]:
+def entry(
+    host: str, status: str = "passing", check: str = "service:web", port: int = 8080, path: str = "/health"
+) -> dict[str, Any]:
     checks = [{"CheckID": "serfHealth", "Status": "passing"}, {"CheckID": check, "Status": status, "Output": status}]
-    return {"Node": {"Address": "10.9.9.9"}, "Service": {"Address": host, "Port": port}, "Checks": checks}
+    service = {"Address": host, "Port": port, "Meta": {CHECK_PATH: mark_of(path)}}
+    return {"Node": {"Address": "10.9.9.9"}, "Service": service, "Checks": checks}
 
 
 class World:

@@ -21,7 +21,7 @@ from ..shared.telling import Telling
 from .caddy_admin import Caddy, CaddyUnreachable
 from .publisher import BalancerInput, Publisher
 from .traffic import Traffic
-from .upstreams import parse_instances
+from .upstreams import parse_instances, with_known_check
 
 POLL_INTERVAL = 1.0  # seconds: how soon a Caddy that lost its configuration is noticed
 BURST_DELAY = 0.1  # seconds to wait for more changes, as they come in bursts
@@ -44,6 +44,7 @@ def fetch_input(consul: Consul) -> BalancerInput:
         _, entries = consul.get(f"/v1/health/service/{service}?consistent")
         try:
             instances[service] = parse_instances(entries)
+            routes = [with_known_check(route, service, entries) for route in routes]
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise ConsulError(f"/v1/health/service/{service}: an answer of another form ({error!r})") from error
     return BalancerInput(routes, instances)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from ..shared.check_paths import CHECK_PATH, mark_of
+
 Instance = tuple[str, int]  # IP address, port
 
 LINGER = 60.0  # seconds that a failing instance stays an upstream while another one passes
@@ -31,6 +33,19 @@ def parse_instances(entries: Any) -> dict[Instance, bool | None]:
         failing = [c for c in checks if c.get("Status") != "passing"]
         instances[instance] = not failing or (None if all(map(_is_unasked, failing)) else False)
     return instances
+
+
+def with_known_check(route: Any, service: str, entries: list[Any]) -> Any:
+    """The route; one of this service without Caddy's own check, unless all instances that serve are known to have its path.
+
+    Routes change before instances do: asked at the new path, the old version would count as down. An older worker agent
+    does not tell the path. Those that fail count only where all do: a dead host's registration stays for days.
+    """
+    if not (isinstance(route, dict) and route.get("service") == service and isinstance(route.get("check_path"), str)):
+        return route
+    serving = [e for e in entries if any(passes is not False for passes in parse_instances([e]).values())]
+    marks = {(entry["Service"].get("Meta") or {}).get(CHECK_PATH) for entry in serving or entries}
+    return route if marks <= {mark_of(route["check_path"])} else {**route, "check_path": None}
 
 
 def _is_unasked(check: Mapping[str, Any]) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ..shared import kv_schema
+from ..shared.check_paths import CHECK_PATH, mark_of
 from ..shared.consul_api import Consul, ConsulError
 from ..shared.notify import log
 from ..shared.runtime import Event, Thread, now
@@ -45,6 +46,8 @@ def registration(spec: Mapping[str, Any], address: str, advertise: str) -> dict[
         if kind == "http" and scheme == "https":
             check |= {"TLSSkipVerify": True, **({_SERVER_NAME: spec["check_host"]} if spec.get("check_host") else {})}
     meta = {REVISION: spec["revision"]}
+    if kind == "http":
+        meta[CHECK_PATH] = mark_of(spec["check"]["path"])
     if host := spec.get("check_host"):
         check["Header"] = {"Host": [host], "X-Forwarded-Proto": ["https"]}
         meta[CHECK_HOST] = host  # the agent does not show its checks' headers: so a change is seen

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from remote_agents.nexus_agents.shared.check_paths import CHECK_PATH, mark_of
 from tests.support.fake_caddy import BOTH, World
 
 
@@ -111,3 +112,23 @@ def test_a_caddy_that_restarted_gets_its_configuration_back(world: World) -> Non
     world.restart_caddy()
     world.turn(changed=False)
     assert world.answer() == BOTH
+
+
+@pytest.mark.parametrize(("paths", "first_fails", "asked"), [
+    (("/health", "/health"), False, False), (("/health", "/up"), False, False), ((None, "/up"), False, False),
+    (("/up", "/up"), False, True), (("/health", "/up"), True, True),
+])  # fmt: skip
+def test_caddy_asks_only_for_a_path_that_all_have(
+    world: World, paths: tuple[str | None, ...], first_fails: bool, asked: bool
+) -> None:
+    """None: an older agent has registered it. What is kept on disk says the same."""
+    world.turn()
+    world.consul.routes = {"routes": [{**route, "check_path": "/up"} for route in world.consul.routes["routes"]]}
+    for entry, path in zip(world.consul.health["web"], paths, strict=True):
+        entry["Service"]["Meta"] = {CHECK_PATH: mark_of(path)} if path else None
+    if first_fails:
+        world.consul.health["web"][0]["Checks"][1] |= {"Status": "critical", "Output": "refused"}
+    world.turn()
+    assert world.answer() == BOTH
+    assert ('"/up"' in json.dumps(world.admin.running)) == asked
+    assert ('"/up"' in (world.folder / "last.json").read_text()) == asked

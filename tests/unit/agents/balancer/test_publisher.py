@@ -22,6 +22,7 @@ def test_only_the_refused_service_is_left_out(world: World, capsys: pytest.Captu
     world.consul.routes = {"routes": [route(), *(route(f"s{i}", domain=f"s{i}.test") for i in range(5))]}
     world.consul.routes["routes"][3]["check_path"] = BAD
     world.consul.health |= {f"s{i}": [entry("10.0.0.5"), entry("10.0.0.6")] for i in range(5)}
+    world.consul.health["s2"] = [entry("10.0.0.5", path=BAD), entry("10.0.0.6", path=BAD)]
     world.turn()
     assert world.answer() == BOTH
     assert "s2 is left out, for Caddy refuses it: invalid URL escape" in capsys.readouterr().out
@@ -54,7 +55,7 @@ def test_without_the_program_no_service_is_left_out(world: World) -> None:
     world.turn()
     (world.folder / "caddy").unlink()
     world.consul.routes = {"routes": [route(), route("bad", domain="bad.test", check_path=BAD)]}
-    world.consul.health["bad"] = [entry("10.0.0.5"), entry("10.0.0.6")]
+    world.consul.health["bad"] = [entry("10.0.0.5", path=BAD), entry("10.0.0.6", path=BAD)]
     world.turn()
     assert world.answer() == BOTH
 

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from remote_agents.nexus_agents.shared.check_paths import CHECK_PATH, mark_of
 from remote_agents.nexus_agents.shared.consul_api import Consul, ConsulError
 from remote_agents.nexus_agents.worker import consul_registration, process_check
 from remote_agents.nexus_agents.worker.consul_registration import UNHEARD, Registrar, is_registered_as, registration
@@ -145,9 +146,10 @@ def set_desired(registrar: Registrar, *specs: Mapping[str, Any], running: tuple[
 ])  # fmt: skip
 def test_a_registration_is_what_consul_needs(own: dict[str, Any], check: dict[str, str]) -> None:
     """The check connects to the local address, other hosts get the advertised one; without a port it is 0."""
+    path = {CHECK_PATH: mark_of(own["check"]["path"])} if "HTTP" in check else {}
     assert registration(own, "10.0.0.2", "203.0.113.2") == {
         "ID": "nexus-svc-web", "Name": "web", "Address": "203.0.113.2", "Port": own["port"] or 0, "Tags": ["nexus"],
-        "Meta": {"nexus_revision": "r1"}, "Check": {**check, "CheckID": "service:nexus-svc-web"},
+        "Meta": {"nexus_revision": "r1", **path}, "Check": {**check, "CheckID": "service:nexus-svc-web"},
     }  # fmt: skip
 
 
@@ -240,7 +242,7 @@ def test_a_new_revision_is_registered_again(agent: Agent) -> None:
     registrar._reconcile()
     set_desired(registrar, spec(revision="r2"))
     registrar._reconcile()
-    assert agent.services["nexus-svc-web"]["Meta"] == {"nexus_revision": "r2"}
+    assert agent.services["nexus-svc-web"]["Meta"]["nexus_revision"] == "r2"
     assert agent.puts() == ["register web", "register web"]
 
 
