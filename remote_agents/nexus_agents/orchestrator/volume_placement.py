@@ -128,7 +128,7 @@ class VolumePlacement:
         homes = {seen.homes[v].host for service in group for v in service.volumes if v in seen.homes} - {""}
         # in its present revision it has written there, whatever became of the home's entry
         used = {h for h, orders in seen.orders.items() for s in group if orders.get(s.name) == s.revision}
-        used |= {h for s in group for v in s.volumes for h in seen.copies.get(v, ()) if h in seen.workers}
+        used |= {h for s in group for v in s.volumes for h in seen.copies.get(v, ()) if self._may_have(group, h)}
         if homes or used:
             return min(homes) if homes else min(used, key=lambda host: (self._drawbacks(group, host), host))
         usable = [worker for worker in seen.workers.values() if worker.alive and not worker.drained and not worker.paused]
@@ -140,6 +140,13 @@ class VolumePlacement:
             return -there, seen.workers[host].flapping, self._load.get(host, 0), host
 
         return min((worker.name for worker in fit), key=rank, default=None)
+
+    def _may_have(self, group: list[DesiredService], host: str) -> bool:
+        """By its labels or its orders. A worker's own word that it has data must not bring it a service and its secrets."""
+        worker, orders = self._observed.workers.get(host), self._observed.orders.get(host, ())
+        return worker is not None and (
+            any(s.name in orders for s in group) or all(s.labels.items() <= worker.labels.items() for s in group)
+        )
 
     def _drawbacks(self, group: list[DesiredService], host: str) -> tuple[bool, ...]:
         """Of one of the hosts with data, as after `replicas: all`; the gravest first. The labels say whose data go on."""
