@@ -40,6 +40,11 @@ class Instance:
     note: str = ""
     paused: bool = False
 
+    @property
+    def stuck(self) -> bool:
+        """Whether it needs an operator. One that waits for another's stop does not (the worker's volume_handover.py)."""
+        return self.state in ("looping", "pull-failed", "waiting") and not self.note.startswith("waits until ")
+
 
 @dataclass(frozen=True, slots=True)
 class ServiceHealth:

@@ -116,8 +116,7 @@ def _only_loops_left(services: list[ServiceHealth]) -> bool:
     """True when each service that is not as wanted crashes or fails to be pulled in a loop, or its data are away: waiting
     will not help."""
     late = [s for s in services if not s.settled]
-    hopeless = ("looping", "pull-failed", "waiting")
-    return bool(late) and all(s.waits or s.given_up or any(i.state in hopeless for i in s.instances) for s in late)
+    return bool(late) and all(s.waits or s.given_up or any(i.stuck for i in s.instances) for s in late)
 
 
 def restart(fleet: Fleet, name: str, host: str, seconds: float) -> None:

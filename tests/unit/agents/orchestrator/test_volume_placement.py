@@ -269,6 +269,7 @@ def test_nothing_ever_runs_beside_its_data(data: st.DataObject) -> None:
     ("workers", "orders", "had", "words", "actions"),
     [
         ("w2 w3:zone=a", "db@w2", "w2", "db:r2=1/zone=a+data", ["replace db w2"]),
+        ("w2 w3:zone=a", "", "w2", "db=1/zone=a+data", ["place db w3"]),  # its own word is not enough
         ("w1 w2:dead", "", "w2", "db:r2=1+data", []),
         ("w1 w2", "", "w2", "db=1+data", ["place db w2"]),
         ("w1 w2 w3:zone=a", "db@w1 db@w2 db@w3", "", "db=1/zone=a+data", ["remove db w1", "remove db w2"]),

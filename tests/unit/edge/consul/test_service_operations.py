@@ -11,6 +11,7 @@ from fabfile.core.errors import HostError
 from fabfile.core.judge.service_health import Instance, ServiceHealth, ServicesHealth
 from fabfile.edge.consul import service_operations
 from fabfile.edge.consul.service_operations import wait_until_settled
+from remote_agents.nexus_agents.worker.volume_handover import VolumeHandover
 
 
 def health(state: str) -> ServicesHealth:
@@ -90,3 +91,11 @@ def test_a_version_that_was_given_up_ends_the_wait_with_its_reason(monkeypatch: 
     settled, took, said = wait(monkeypatch, {0: ""})
     assert (settled, took < 10) == (False, True)
     assert said == ["web 1/1", "web on w2: No module named 'x'", "web: the version before goes on, on w1"]
+
+
+def test_a_renamed_service_is_waited_for_while_the_old_one_stops() -> None:
+    """By the worker's own words."""
+    handover = VolumeHandover()
+    handover.turn({}, {}, ["db"])
+    note = handover.lacking({"volumes": [{"source": "data", "shared": False}]})
+    assert [Instance("w1", "waiting", False, True, text).stuck for text in (note, "no secrets")] == [False, True]
