@@ -20,7 +20,7 @@ from ...edge.consul.known_state import note_state, refuse_outdated
 from ...edge.deploy.consul_upgrade import check_consul_upgrade
 from ...edge.deploy.draft import Draft, draft
 from ...edge.deploy.image_sources import settle_images
-from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_if_busy, refuse_strays
+from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_if_busy, refuse_strays, refuse_unlisted
 from ...edge.disk.service_secrets import require_secrets
 from ...edge.disk.shared_file import is_behind, path_of
 from ...edge.ssh.connection import Remote
@@ -48,6 +48,7 @@ class Options:
     confirmed: called once the operator has said yes, before anything changes
     check:  raises where this draft is not to be carried out, before anybody is asked
     upgrade: counts as an upgrade of Consul, even where the version stays
+    leaving: a host that is taken out, and may still count as alive
     """
 
     what: str
@@ -60,6 +61,7 @@ class Options:
     check: Callable[[Fleet, Draft], None] = lambda *_: None
     progress: Progress | None = None
     upgrade: bool = False
+    leaving: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +127,8 @@ def _plan(fleet: Fleet, services: Services, selected: tuple[Host, ...], options:
     drafted = draft(cluster, services, selected, facts, faults, say, options.adopt, published=published, drift=drift)
     drafted = replace(drafted, images=images)
     refuse_strays(fleet, facts, selected)
+    if drafted.changes:
+        refuse_unlisted(fleet, facts, say, options.leaving)
     options.check(fleet, drafted)
     upgrade = check_consul_upgrade(fleet, drafted, say) or options.upgrade
     return _Planned(drafted, selected, services, published, running, FailedReleases(running, services), upgrade)

@@ -81,7 +81,7 @@ def plan(
     from ...edge.deploy.consul_upgrade import check_consul_upgrade
     from ...edge.deploy.draft import draft
     from ...edge.deploy.image_sources import settle_images
-    from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_strays
+    from ...edge.deploy.observe import acl_drift, observe, published_services, refuse_strays, refuse_unlisted
     from ...edge.disk.service_secrets import require_secrets
     from ...edge.ssh.fleet import Fleet
     from ..flows import kept_plan
@@ -102,6 +102,8 @@ def plan(
         drafted = draft(cluster, services, selected, facts, faults, say, adopt, published=published, drift=drift)
         drafted = replace(drafted, images=images)
         refuse_strays(fleet, facts, selected)
+        if drafted.changes:
+            refuse_unlisted(fleet, facts, say)
         check_consul_upgrade(fleet, drafted, say)
     if json:
         print_json(plan_json(drafted, not brief))

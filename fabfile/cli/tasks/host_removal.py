@@ -78,7 +78,8 @@ def _finish(cluster: Cluster, services: Services, name: str) -> None:
     from ..flows.departure import forget
     from ..flows.deploy import Options, run_deploy
 
-    run_deploy(cluster, services, cluster.hosts, Options(f"host.remove {name}", yes=True, needed=(), wait=False))
+    options = Options(f"host.remove {name}", yes=True, needed=(), wait=False, leaving=name)
+    run_deploy(cluster, services, cluster.hosts, options)
     with Fleet(cluster) as fleet:
         forget(fleet, name)
     say(f"{name} has left {cluster.name}")

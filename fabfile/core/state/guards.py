@@ -194,3 +194,20 @@ def check_namesakes(bare: Collection[Host], facts: Mapping[str, Facts], alive: M
                 f"{host.name} is alive at {address}, and {host.ssh} is another machine: two would have one name",
                 f"put the old address back into hosts.yml, then: inv host.replace {host.name} {host.ssh}",
             )
+
+
+def check_all_listed(cluster: Cluster, living: Mapping[str, bool], leaving: str = "") -> list[str]:
+    """A deploy shuts out living members that hosts.yml does not name: Refused for servers, warnings for the others.
+
+    living: name -> whether it is a server; leaving: the one that `host.remove` takes out
+    """
+    unlisted, file = sorted(living.keys() - {leaving, *(host.name for host in cluster.hosts)}), cluster.source.name
+    if servers := [name for name in unlisted if living[name]]:
+        raise Refused(
+            f"{file} does not name {', '.join(servers)}: a deploy would shut out a living manager, and may end the quorum",
+            f"put each entry back; to take one out for good, then: inv host.remove {servers[0]}",
+        )
+    return [
+        f"{name} is alive and not in {file}: a deploy shuts it out. Put its entry back, then: inv host.remove {name}"
+        for name in unlisted
+    ]

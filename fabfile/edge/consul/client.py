@@ -138,9 +138,17 @@ def addresses_of_members(consul: Consul) -> dict[str, str]:
         return {str(m["Name"]): str(m["Addr"]) for m in consul.agent.members() if m["Status"] == _ALIVE}
 
 
+def living_members(consul: Consul) -> dict[str, bool]:
+    """Node name -> whether it is a server, of those that are alive."""
+    with understood(consul.host, "Consul's list of members"):
+        return {str(m["Name"]): m["Tags"].get("role") == "consul" for m in consul.agent.members() if m["Status"] == _ALIVE}
+
+
 def alive(pool: Iterable[Mapping[str, Any]]) -> dict[str, bool]:
     """The same, of a list of members as the API gives it."""
     return {str(m["Name"]): m["Status"] == _ALIVE for m in pool}
 
 
-__all__ = ["PORT", "Consul", "ConsulApiError", "ConsulException", "addresses_of_members", "alive", "members"]
+__all__ = [
+    "PORT", "Consul", "ConsulApiError", "ConsulException", "addresses_of_members", "alive", "living_members", "members",
+]  # fmt: skip

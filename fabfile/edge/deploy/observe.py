@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -60,6 +60,17 @@ def refuse_if_busy(facts: Mapping[str, Facts]) -> None:
     for fact in facts.values():
         if fact.lock and fact.lock.expires > fact.now and not lock.is_dead(fact.lock):
             raise lock.busy(fact.lock)
+
+
+def refuse_unlisted(fleet: Fleet, facts: Mapping[str, Facts], say: Callable[[str], None], leaving: str = "") -> None:
+    """As `guards.check_all_listed`. Where no manager can tell who lives, the deploy goes on: it may be what mends them."""
+    from ..consul.client import living_members
+    from ..consul.overview import first_answer
+
+    with suppress(HostError):
+        living = first_answer(fleet.of(running_managers(fleet.cluster, facts)), living_members)
+        for warning in guards.check_all_listed(fleet.cluster, living, leaving):
+            say(f"warning: {warning}")
 
 
 def refuse_strays(fleet: Fleet, facts: Mapping[str, Facts], selected: Collection[Host]) -> None:

@@ -1,4 +1,4 @@
-"""What a deploy asks Consul before it is decided: only where a host is new, or loses the role worker."""
+"""What a deploy asks Consul before it is decided: of hosts that are new, unlisted, or lose the role worker."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from fabfile.core.errors import Refused
 from fabfile.core.model.cluster import Host
-from fabfile.edge.deploy.observe import refuse_strays
+from fabfile.edge.deploy.observe import refuse_strays, refuse_unlisted
 from tests.support.samples import CLUSTER, active, bare_facts, facts_of, wanted
 
 MEMBERS = [{"Name": "w1", "Status": 1, "Addr": "10.0.0.2"}, {"Name": "lb1", "Status": 4, "Addr": "10.0.0.3"}]
@@ -49,3 +49,17 @@ def test_a_usual_deploy_asks_nothing() -> None:
     fleet: Any = Manager()
     refuse_strays(fleet, {name: facts_of(wanted(name)) for name in ("m1", "w1")}, CLUSTER.hosts)
     assert fleet.asked == []
+
+
+def test_a_living_manager_is_not_shut_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless it is being removed. A worker is warned of, and the dead do not count."""
+    pool = (("m1", 1, "consul"), ("m8", 4, "consul"), ("m9", 1, "consul"), ("w9", 1, "node"))
+    monkeypatch.setitem(globals(), "MEMBERS", [{"Name": n, "Status": s, "Tags": {"role": r}} for n, s, r in pool])
+    fleet: Any = Manager()
+    silent: Any = Manager(500)
+    facts, said = {"m1": facts_of(wanted("m1"))}, list[str]()
+    with pytest.raises(Refused, match="does not name m9:"):
+        refuse_unlisted(fleet, facts, said.append)
+    refuse_unlisted(silent, facts, said.append)
+    refuse_unlisted(fleet, facts, said.append, leaving="m9")
+    assert [line.split()[1] for line in said] == ["w9"]
