@@ -107,12 +107,14 @@ def check_names(cluster: Cluster, found: Mapping[str, Identity]) -> None:
 
 def check_rollback(host: str, previous: Manifest, now: Identity | None) -> None:
     """Refused where the previous generation has a lower security level, whose agents the other hosts no longer accept,
-    or secrets that were replaced since."""
+    secrets that were replaced since, or other roles: only a deploy looks after quorum, services and tokens then."""
     content = next((f.content for f in previous.files if f.path == IDENTITY), None)
     try:
-        level, serial = _security_and_serial(json.loads(content) if content else {})
+        fields = json.loads(content) if content else {}
+        level, serial = _security_and_serial(fields)
+        roles = sorted(map(str, fields.get("roles", ())))
     except (ValueError, TypeError, AttributeError):  # damaged on the host: counts as open, like a missing one
-        level = serial = 0
+        level, serial, roles = 0, 0, []
     if now and level == now.security and serial < now.secrets:
         raise Refused(
             f"{host}: the secrets of the generation before have been rotated since and are void",
@@ -121,6 +123,11 @@ def check_rollback(host: str, previous: Manifest, now: Identity | None) -> None:
     if now and level < now.security:
         raise Refused(
             f"{host}: in the generation before, the cluster was less secure (level {level}, now {now.security})",
+            "change hosts.yml and deploy instead",
+        )
+    if now and now.roles and roles and roles != sorted(now.roles):
+        raise Refused(
+            f"{host}: in the generation before, it had other roles ({', '.join(roles)})",
             "change hosts.yml and deploy instead",
         )
 
