@@ -21,7 +21,7 @@ from ...core.model.image import ServiceImages
 from ...core.model.secrets import Secrets
 from ...core.model.service import Services, routes
 from ...core.model.service_changes import differences
-from ...core.state import guards, identity, other_firewalls, security_levels
+from ...core.state import going_back, guards, identity, other_firewalls, security_levels
 from ...core.state.consul import FULL_LEVEL
 from ...core.state.desired import ClusterContext, desired
 from ...core.state.facts import Facts
@@ -238,11 +238,14 @@ def rollback_draft(
     published: the services that the cluster knows of
     """
     identities, _ = _check_identity(cluster, facts)
+    ports = service_ports(Services(), published, cluster.hosts)
     plans = {}
     for host in selected:
         previous = facts[host.name].previous
         if previous is not None:
             identity.check_rollback(host.name, previous, identities.get(host.name))
+            needed = open_service_ports(facts[host.name].files) if ports is None else ports[host.name]
+            going_back.check_ports(host.name, previous, needed)
             before = next((f.content for f in previous.files if f.path == identity.IDENTITY), None)
             hint = "in the generation before they are; change hosts.yml and deploy instead"
             check_agents((published or {}).get("services", {}), {host.name: format_of(before)}, hint)

@@ -11,6 +11,7 @@ import pytest
 from fabfile.core.errors import Refused
 from fabfile.core.model.cluster import Cluster
 from fabfile.core.state.manifest import Manifest
+from fabfile.core.state.service_ports import OpenPort
 from fabfile.edge.deploy.draft import rollback_draft
 from fabfile.edge.disk.state import State
 from fabfile.edge.disk.vault import Vault
@@ -39,3 +40,17 @@ def test_a_rollback_changes_no_roles(cluster: Cluster) -> None:
     before = wanted("mw1", context=replace(CONTEXT, cluster=without_worker(cluster)))
     with pytest.raises(Refused, match="other roles"):
         roll_back(cluster, "mw1", wanted("mw1"), before)
+
+
+@pytest.mark.parametrize("ufw", [frozenset(), frozenset({"w1"})])
+def test_a_rollback_leaves_the_ports_of_services(cluster: Cluster, ufw: frozenset[str]) -> None:
+    def rules(*ports: OpenPort) -> Manifest:
+        return wanted("w1", context=replace(CONTEXT, ufw=ufw, service_ports={"w1": ports}))
+
+    for published in ({"services": {"web": {"name": "web", "port": 8080}}}, None):
+        with pytest.raises(Refused, match="closes port 8080/tcp"):
+            roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), published)
+        roll_back(cluster, "w1", rules(OpenPort(8080)), rules(OpenPort(8080), OpenPort(8081)), published)
+    with pytest.raises(Refused, match="opens to everyone port 5432/tcp"):
+        roll_back(cluster, "w1", rules(), rules(OpenPort(5432, public=True)), {})
+    roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), {})  # the deploy ended before it published the service

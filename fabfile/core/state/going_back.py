@@ -1,0 +1,26 @@
+"""What a rollback must not put back, for the rest of the cluster does not go back with it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ..errors import Refused
+from .firewall import ALLOWANCES, RULES
+from .manifest import Manifest
+from .service_ports import OpenPort, read_nft, read_ufw
+
+
+def check_ports(host: str, previous: Manifest, needed: Collection[OpenPort]) -> None:
+    """Refused where the rules of before close a port of the services, or open another to everyone."""
+    for file in previous.files:
+        if file.path not in (RULES, ALLOWANCES) or file.content is None:
+            continue
+        before = (read_nft if file.path == RULES else read_ufw)(file.content.decode("utf-8", "replace"))
+        opened = {port for port in before - set(needed) if port.public}
+        for ports, does in ((opened, "opens to everyone"), (set(needed) - before, "closes")):
+            if ports:
+                first, more = min(ports), f" and {len(ports) - 1} more" if len(ports) > 1 else ""
+                raise Refused(
+                    f"{host}: the firewall of the generation before {does} port {first.number}/{first.protocol}{more}",
+                    "services are not rolled back: change services.yml or hosts.yml and deploy instead",
+                )
