@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from fnmatch import fnmatchcase
 
 from ..errors import Refused
 from .firewall import ALLOWANCES, RULES
@@ -24,3 +25,11 @@ def check_ports(host: str, previous: Manifest, needed: Collection[OpenPort]) -> 
                     f"{host}: the firewall of the generation before {does} port {first.number}/{first.protocol}{more}",
                     "services are not rolled back: change services.yml or hosts.yml and deploy instead",
                 )
+
+
+def check_tokens(host: str, previous: Manifest, current: Manifest) -> None:
+    """Refused where a token's file would come back: the deploy that took it away has deleted the token in Consul."""
+    for path in sorted({file.path for file in previous.files} - {file.path for file in current.files}):
+        if fnmatchcase(path, "/etc/nexus/secret-*-token"):
+            raise Refused(f"{host}: the generation before has {path}, whose token has been deleted since",
+                          "change hosts.yml and deploy instead")  # fmt: skip

@@ -246,6 +246,7 @@ def rollback_draft(
             identity.check_rollback(host.name, previous, identities.get(host.name))
             needed = open_service_ports(facts[host.name].files) if ports is None else ports[host.name]
             going_back.check_ports(host.name, previous, needed)
+            going_back.check_tokens(host.name, previous, facts[host.name].manifest)
             before = next((f.content for f in previous.files if f.path == identity.IDENTITY), None)
             hint = "in the generation before they are; change hosts.yml and deploy instead"
             check_agents((published or {}).get("services", {}), {host.name: format_of(before)}, hint)

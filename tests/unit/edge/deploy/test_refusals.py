@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.core.errors import Refused
 from fabfile.core.model.cluster import Cluster
-from fabfile.core.state.manifest import Manifest
+from fabfile.core.state.manifest import Manifest, text_file
 from fabfile.core.state.service_ports import OpenPort
 from fabfile.edge.deploy.draft import rollback_draft
 from fabfile.edge.disk.state import State
@@ -54,3 +54,11 @@ def test_a_rollback_leaves_the_ports_of_services(cluster: Cluster, ufw: frozense
     with pytest.raises(Refused, match="opens to everyone port 5432/tcp"):
         roll_back(cluster, "w1", rules(), rules(OpenPort(5432, public=True)), {})
     roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), {})  # the deploy ended before it published the service
+
+
+def test_a_rollback_brings_no_deleted_token_back(cluster: Cluster) -> None:
+    plain = wanted("w1")
+    alerting = replace(plain, files=(*plain.files, text_file("/etc/nexus/secret-alerts-token", "t")))
+    with pytest.raises(Refused, match="secret-alerts-token"):
+        roll_back(cluster, "w1", plain, alerting)
+    roll_back(cluster, "w1", alerting, plain)
