@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
 from ..errors import Refused
+from .consul import CONFIG_FOLDER
+from .facts import Facts
 from .firewall import ALLOWANCES, RULES
 from .manifest import Manifest
 from .service_ports import OpenPort, read_nft, read_ufw
+
+_CONFIG = f"{CONFIG_FOLDER}/consul.hcl"
 
 
 def check_ports(host: str, previous: Manifest, needed: Collection[OpenPort]) -> None:
@@ -33,3 +38,20 @@ def check_tokens(host: str, previous: Manifest, current: Manifest) -> None:
         if fnmatchcase(path, "/etc/nexus/secret-*-token"):
             raise Refused(f"{host}: the generation before has {path}, whose token has been deleted since",
                           "change hosts.yml and deploy instead")  # fmt: skip
+
+
+def check_consul(manager: str, previous: Manifest, running: Collection[Facts]) -> None:
+    """Refused where a manager would get an older minor version than a server that runs. So an upgrade whose first server
+    does not start can be taken back."""
+    before = _minor(next((file.content for file in previous.files if file.path == _CONFIG), None))
+    now = max((_minor(fact.files[_CONFIG].content) for fact in running if _CONFIG in fact.files), default=())
+    if before and before < now:
+        old, new = (".".join(map(str, version)) for version in (before, now))
+        raise Refused(f"{manager}: Consul {new} runs, and its servers do not go back: {old} may not read their data",
+                      "the only way back is a snapshot of before: docs/SETUP_GUIDE.md, Back to an older Consul")  # fmt: skip
+
+
+def _minor(config: bytes | None) -> tuple[int, ...]:
+    """By the first line of consul.hcl; empty where it does not say."""
+    found = re.match(rb"# Consul (\d+)\.(\d+)", config or b"")
+    return tuple(map(int, found.groups())) if found else ()

@@ -247,6 +247,8 @@ def rollback_draft(
             needed = open_service_ports(facts[host.name].files) if ports is None else ports[host.name]
             going_back.check_ports(host.name, previous, needed)
             going_back.check_tokens(host.name, previous, facts[host.name].manifest)
+            if host.has("manager"):
+                going_back.check_consul(host.name, previous, [facts[h.name] for h in running_managers(cluster, facts)])
             before = next((f.content for f in previous.files if f.path == identity.IDENTITY), None)
             hint = "in the generation before they are; change hosts.yml and deploy instead"
             check_agents((published or {}).get("services", {}), {host.name: format_of(before)}, hint)

@@ -62,3 +62,11 @@ def test_a_rollback_brings_no_deleted_token_back(cluster: Cluster) -> None:
     with pytest.raises(Refused, match="secret-alerts-token"):
         roll_back(cluster, "w1", plain, alerting)
     roll_back(cluster, "w1", alerting, plain)
+
+
+def test_a_rollback_gives_no_server_an_older_consul(cluster: Cluster) -> None:
+    with pytest.raises(Refused, match="do not go back"):
+        roll_back(cluster, "m1", wanted("m1"), wanted("m1", "1.21.0"))
+    roll_back(cluster, "m1", wanted("m1"), wanted("m1", "1.21.0"), units={})  # the new one did not start
+    roll_back(cluster, "m1", wanted("m1"), wanted("m1", "1.22.1"))
+    roll_back(cluster, "w1", wanted("w1"), wanted("w1", "1.21.0"))
