@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from ..config.fault import Fault
 from ..errors import HostError, InputError, Refused, Several
 from ..model.cluster import Cluster, Host
 from ..model.service import Services
+from .consul import CONFIG_FOLDER
 from .facts import Facts
 from .firewall import RULES
 from .manifest import Manifest
@@ -20,6 +22,7 @@ from .other_firewalls import FIREWALLD_NAME, strict_firewalls
 from .topology import Address
 
 _ADDRESS = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
+_DATACENTER = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 OLDEST_PYTHON = (3, 10)
 OLDEST_SYSTEMD = 245  # Debian 11 has 247, Ubuntu 20.04 has 245
 PROGRAMS, PACKAGES = "/usr/local/bin", "/var/lib/dpkg"  # folders from which systemd runs Consul and Caddy, dpkg its scripts
@@ -211,3 +214,15 @@ def check_all_listed(cluster: Cluster, living: Mapping[str, bool], leaving: str 
         f"{name} is alive and not in {file}: a deploy shuts it out. Put its entry back, then: inv host.remove {name}"
         for name in unlisted
     ]
+
+
+def check_datacenter(cluster: Cluster, deployed: Collection[Facts]) -> None:
+    """Refused for another datacenter than most hosts have: agents of two do not talk. A few that differ may come back."""
+    configs = (fact.files.get(f"{CONFIG_FOLDER}/consul.hcl") for fact in deployed)
+    names = Counter(found[1].decode() for file in configs if file and (found := _DATACENTER.search(file.content or b"")))
+    for name, count in names.most_common(1):
+        if names[cluster.datacenter] < count:
+            raise Refused(
+                f"the cluster runs as datacenter {name}, not {cluster.datacenter}: Consul cannot rename it",
+                f"write `datacenter: {name}` in {cluster.source.name}; nothing was changed",
+            )

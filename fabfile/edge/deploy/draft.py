@@ -116,6 +116,7 @@ def draft(
     check_ports_left(offered, published or {})
     state = State(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
+    guards.check_datacenter(cluster, [facts[name] for name in identities])
     if cluster_id is None or cluster_id != state.cluster_id:
         cluster_id = state.make_cluster_id(cluster_id)
     host_addresses, former = _addresses(cluster, facts, state)

@@ -10,9 +10,11 @@ import pytest
 
 from fabfile.core.errors import Refused
 from fabfile.core.model.cluster import Cluster
+from fabfile.core.model.service import Services
+from fabfile.core.state import guards
 from fabfile.core.state.manifest import Manifest, text_file
 from fabfile.core.state.service_ports import OpenPort
-from fabfile.edge.deploy.draft import rollback_draft
+from fabfile.edge.deploy.draft import draft, rollback_draft
 from fabfile.edge.disk.state import State
 from fabfile.edge.disk.vault import Vault
 from tests.support.samples import ADDRESSES, CLUSTER, CONTEXT, facts_of, wanted
@@ -70,3 +72,15 @@ def test_a_rollback_gives_no_server_an_older_consul(cluster: Cluster) -> None:
     roll_back(cluster, "m1", wanted("m1"), wanted("m1", "1.21.0"), units={})  # the new one did not start
     roll_back(cluster, "m1", wanted("m1"), wanted("m1", "1.22.1"))
     roll_back(cluster, "w1", wanted("w1"), wanted("w1", "1.21.0"))
+
+
+def test_the_datacenter_keeps_its_name(cluster: Cluster) -> None:
+    """Also where one manager has the new name already; that one can be brought back."""
+    renamed, secrets = replace(cluster, datacenter="dc2"), Vault(cluster.state).load()
+    facts = {host.name: facts_of(wanted(host.name)) for host in cluster.hosts}
+    for m1 in (facts["m1"], facts_of(wanted("m1", context=replace(CONTEXT, cluster=renamed)))):
+        facts["m1"] = m1
+        with pytest.raises(Refused, match="datacenter dc1, not dc2"):
+            draft(renamed, Services(), renamed.hosts, facts, (), print)
+        guards.check_datacenter(cluster, facts.values())
+    assert Vault(cluster.state).load() == secrets
