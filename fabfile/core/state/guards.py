@@ -188,6 +188,16 @@ def check_former_workers(former: Collection[Host], there: Mapping[str, Collectio
             )
 
 
+def check_homes(former: Collection[Host], homes: Mapping[str, str]) -> None:
+    """Refused where hosts are to be no workers any more, and have data that services would wait for. homes: by volume"""
+    for host in former:
+        if names := sorted(name for name, home in homes.items() if home == host.name):
+            raise Refused(
+                f"{host.name} is to be no worker any more, and has the data of {', '.join(names)}",
+                f"give it the role back in hosts.yml, and first: inv volume.move {names[0]} HOST",
+            )
+
+
 def check_namesakes(bare: Collection[Host], facts: Mapping[str, Facts], alive: Mapping[str, str]) -> None:
     """Refused where another machine is alive under the name of one that has nothing of ours yet. alive: name -> address"""
     for host in bare:

@@ -117,6 +117,8 @@ def draft(
     state = State(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
     guards.check_datacenter(cluster, [facts[name] for name in identities])
+    retiring = [host for host in identity.former("worker", cluster, identities) if host in selected]
+    guards.check_homes(retiring, (published or {}).get("homes", {}))
     if cluster_id is None or cluster_id != state.cluster_id:
         cluster_id = state.make_cluster_id(cluster_id)
     host_addresses, former = _addresses(cluster, facts, state)

@@ -84,3 +84,9 @@ def test_the_datacenter_keeps_its_name(cluster: Cluster) -> None:
             draft(renamed, Services(), renamed.hosts, facts, (), print)
         guards.check_datacenter(cluster, facts.values())
     assert Vault(cluster.state).load() == secrets
+
+
+def test_the_home_of_a_volume_stays_a_worker(cluster: Cluster) -> None:
+    changed, facts = without_worker(cluster), {"mw1": facts_of(wanted("mw1"))}
+    with pytest.raises(Refused, match=r"has the data of db$"):
+        draft(changed, Services(), [changed.host("mw1")], facts, (), print, published={"homes": {"db": "mw1", "x": "w1"}})
