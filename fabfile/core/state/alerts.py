@@ -38,6 +38,7 @@ def alerts_part(
         "balancers": {b.name: addresses[b.name].advertise for b in cluster.having("loadbalancer")},
         "units": _units(host), "snapshots": host.has("manager"), "certificate": secrets.certs[host.name].cert,
         "channels": _channels(alerts, values), "rules": dict(alerts.rules), "repeat": alerts.repeat,
+        "drills": list(cluster.drills.only) if cluster.drills else [],
         "heartbeat": filled_in(alerts.heartbeat, values), "secrets": [values[name] for name in secrets_of_alerts(alerts)],
     }  # fmt: skip
     files = (

@@ -71,7 +71,10 @@ class Watcher:
             self._write(seen.told_index, {**new, "by": self._host, "beat": at}, operations)
 
     def _concerns(self, condition: i.Condition) -> bool:
-        """Whether hosts.yml still has its rule and its host; otherwise it is forgotten without a word."""
+        """Whether hosts.yml still has its rule, its host and its drill; otherwise it is forgotten without a word."""
+        drills = self._settings.get("drills")  # settings of an earlier version do not say
+        if condition.rule == "drill" and drills is not None and condition.id.removeprefix("drill:") not in drills:
+            return False
         return condition.rule in self._settings["rules"] and condition.host in ("", *self._settings["hosts"])
 
     def _conditions(self, seen: Seen, told: Mapping[str, Any], before: i.Incidents, at: float) -> Iterator[i.Condition]:

@@ -216,3 +216,11 @@ def test_the_heartbeat_is_called_while_somebody_is_primary(cluster: Cluster) -> 
     sender = Courier(cluster.api, cluster.settings("m1"), PROGRAM)
     sender.start()
     until(lambda: [path for path, _, _ in cluster.receiver.requests] == ["/ping"], lambda: sender.update(cluster.entries()))
+
+
+def test_a_failed_drill_is_forgotten_when_it_is_scheduled_no_more(cluster: Cluster) -> None:
+    cluster.put(f"{kv_schema.DRILL_RUNS}1", {"drill": "stop-primary", "verdict": "FAIL", "why": "too slow"})
+    for drills in (["stop-primary"], ["kill-service"], ["stop-primary"], []):
+        cluster.watchers["m1"] = Watcher(cluster.api.clone(), {**cluster.settings("m1"), "drills": drills}, ["m1"])
+        cluster.turn("m1")
+        assert ("drill:stop-primary" in str(cluster.api.read(kv_schema.TOLD)[1])) == ("stop-primary" in drills)

@@ -32,6 +32,7 @@ def test_every_host_may_have_to_send(host: str) -> None:
     settings = json.loads(own.content or b"")
     assert settings["channels"] == {"slack": {"url": "https://x.example/s3cr3t"}}
     assert settings["secrets"] == ["s3cr3t"]  # so that no log shows one
+    assert settings["drills"] == []
     assert settings["order"][:3] == ["m1", "mw1", "all1"]
     assert settings["balancers"] == {"lb1": "10.0.0.3", "all1": "203.0.113.5"}
     assert ALERTS_UNIT in {unit.name for unit in manifest.units} <= set(UNITS)
