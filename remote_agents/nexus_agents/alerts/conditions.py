@@ -88,13 +88,20 @@ def of_services(seen: Seen, rules: Rules, whole: Any) -> Iterator[Condition]:
     if "loop" in rules:
         yield from _loops(seen, rules["loop"])
     for name, release in sorted(seen.below(kv_schema.RELEASES).items()):
-        if release.get("state") == "failed" and "release" in rules:
+        if release.get("state") == "failed" and "release" in rules and _is_wanted(seen, name, release.get("revision")):
             yield Condition(
                 f"release:{name}:{plain(release, 'run')}", "release",
                 f"the release of {name}'s new version has failed: {plain(release, 'why') or 'no reason is known'}",
                 f"the failed release of {name} is dealt with", "the version before goes on; the new one does not start",
                 f"inv service.logs {name}; inv service.deploy runs it again", patience=rules["release"],
             )  # fmt: skip
+
+
+def _is_wanted(seen: Seen, name: str, revision: Any) -> bool:
+    """The record of a failed release stays when the operator goes back to the version before."""
+    specs = seen.mapping(kv_schema.WANTED).get("services")
+    spec = specs.get(name) if isinstance(specs, dict) else None
+    return isinstance(spec, dict) and spec.get("revision") == revision
 
 
 def whole_services(seen: Seen, before: Any) -> list[str]:

@@ -152,6 +152,7 @@ def test_services_disks_and_silences(cluster: Cluster) -> None:
     cluster.put(f"{kv_schema.FACTS}w1", facts)
     cluster.put(kv_schema.report_key("w1"), {"services": {"web": {"state": "looping", "note": "crashed 5 times"}}})
     cluster.put(f"{kv_schema.RELEASES}web", {"state": "failed", "why": "exit code 3", "run": "r1"})
+    cluster.put(f"{kv_schema.RELEASES}new", {"state": "failed", "run": "r2", "revision": "taken back"})  # is over
     cluster.put(f"{kv_schema.CHECKS}w1", {"differs": ["/etc/nexus/worker.json was edited"]})
     for at, drill, verdict in ((1, "kill-service", "FAIL"), (2, "kill-service", "PASS"), (3, "stop-host", "FAIL"),
                                (4, "stop-host", "ABORTED")):  # fmt: skip
