@@ -19,14 +19,15 @@ if TYPE_CHECKING:
     positional=["name"],
     help={"name": "the host, by its name in hosts.yml", "dead": "it does not answer, and never comes back",
           "leave_volumes": "data of services that are on it stay behind, and their services stand still",
-          "allow_downtime": "stop what can run nowhere else", "dry_run": "show what would happen, and change nothing"},
+          "allow_downtime": "stop what can run nowhere else; the only load balancer may go",
+          "dry_run": "show what would happen, and change nothing"},
 )  # fmt: skip
 def remove(
     c: Context, name: str, dead: bool = False, leave_volumes: bool = False, allow_downtime: bool = False,
     dry_run: bool = False, inventory_: str = "", yes: bool = False, debug: bool = False,
 ) -> None:  # fmt: skip
     """Take a host out for good: emptied, out of Consul and hosts.yml, cleaned. Cut off: run it again, it goes on."""
-    from ...core.state.departure import check_departure
+    from ...core.state.departure import check_departure, check_last_balancer
     from ...edge.disk.host_entry import remove_host
     from ...edge.disk.service_secrets import require_secrets
     from ...edge.ssh.fleet import Fleet
@@ -41,6 +42,8 @@ def remove(
     with Fleet(cluster) as fleet:
         leaving = look(fleet, host, dead, leave_volumes)
         check_departure(leaving)
+        if not allow_downtime:
+            check_last_balancer(leaving, [service.name for service in services if service.offered])
         remove_host(cluster.source, name, write=False)  # what cannot be written is told before the host is emptied
         show(leaving)
         if dry_run:

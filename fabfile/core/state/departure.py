@@ -79,6 +79,13 @@ def check_departure(leaving: Departure) -> None:
         raise Refused(f"{name} has the data of {what}", f"{way}; to do without them: --leave-volumes")
 
 
+def check_last_balancer(leaving: Departure, offered: Collection[str]) -> None:
+    """Refused where users would be shut out. offered: the services that have a domain"""
+    if offered and not leaving.dead and tuple(leaving.cluster.having("loadbalancer")) == (leaving.host,):
+        raise Refused(f"{leaving.host.name} is the only load balancer: nobody would reach {', '.join(offered)}",
+                      f"first inv host.add ADDRESS --roles loadbalancer; or {leaving.again} --allow-downtime")  # fmt: skip
+
+
 def check_unlisted(cluster: Cluster, name: str, alive: bool | None, drained_for: str | None) -> None:
     """Refused for a living member whose entry was deleted by hand: it would be shut out with all that runs on it."""
     if alive and drained_for != LEAVES:

@@ -168,3 +168,12 @@ def test_a_host_that_only_consul_knows(
     """Nothing changes in a dry run, without a yes, or while it is alive and in use."""
     monkeypatch.setattr(departure, "traces_of", lambda *_: traces)
     assert (typed("host.remove", "w9", *words.split())[0], world.done) == (code, done)
+
+
+def test_the_only_load_balancer_goes_with_leave_only(world: World, typed: Typed, tmp_path: Path) -> None:
+    """--yes alone takes no site off the net."""
+    (tmp_path / "hosts.yml").write_text(HOSTS + "  lb1: {ssh: d, roles: [loadbalancer]}\n")
+    (tmp_path / "services.yml").write_text("services: {web: {command: run, port: 8080, domain: example.org}}\n")
+    code, _, err = typed("host.remove", "lb1", "--yes")
+    assert (code, "nobody would reach web" in err, world.done) == (1, True, [])
+    assert typed("host.remove", "lb1", "--yes", "--allow-downtime")[0] == 0
