@@ -167,6 +167,7 @@ def test_services_disks_and_silences(cluster: Cluster) -> None:
         assert part in text
     assert "service new" not in text  # it may still pull its image
     assert "disk" not in text
+    assert "release of new" not in text
     assert "kill-service" not in text  # it has passed since
 
 
