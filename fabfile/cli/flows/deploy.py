@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -183,9 +183,20 @@ def _carry_out(fleet: Fleet, planned: _Planned, options: Options, progress: Prog
         if step is Step.LET_IN:
             let_in(fleet, stage, options.what, progress)
         else:
-            roll_out(fleet, replace(stage, images=images), options.what, progress)
+            roll_out(fleet, replace(stage, images=images), options.what, progress, _home_finder(fleet, stage, progress))
             images = ServiceImages()  # they are there now
     note_state(fleet.of(first.reachable_managers()), cluster)
+
+
+def _home_finder(fleet: Fleet, drafted: Draft, progress: Progress) -> Callable[[Sequence[Remote]], None]:
+    def find(servers: Sequence[Remote]) -> None:
+        from ...edge.volumes.found_data import record_homes
+        from ...edge.volumes.homes import Homes
+
+        workers = fleet.of(host for host in fleet.cluster.having("worker") if host.name in drafted.facts)
+        record_homes(Homes(servers), workers, drafted.services, progress.step)
+
+    return find
 
 
 def _passes(drafted: Draft) -> list[tuple[int, Step]]:

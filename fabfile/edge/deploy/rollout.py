@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from ...core.errors import ApplyError, HostError, Several
 from ...core.foreign import understood
@@ -62,9 +62,13 @@ def refuse_foreign_primary(fleet: Fleet, draft: Draft) -> None:
     check_primary(draft.cluster, primary_of(fleet.of(running)), [host.name for host in running])
 
 
-def roll_out(fleet: Fleet, draft: Draft, what: str, progress: ProgressListener) -> None:
+def roll_out(
+    fleet: Fleet, draft: Draft, what: str, progress: ProgressListener,
+    before_publishing: Callable[[Sequence[Remote]], None] = lambda _: None,
+) -> None:  # fmt: skip
     """Applies all plans under the cluster's lock, wave by wave, and verifies. `what` tells others who are locked out.
 
+    before_publishing: called with the managers, where services change
     ApplyError, or Several, at the first wave that fails; the waves after it are not begun.
     """
     running = draft.running_managers()
@@ -100,6 +104,7 @@ def roll_out(fleet: Fleet, draft: Draft, what: str, progress: ProgressListener) 
             # the running ones first: SSH may reach a host whose Consul does not answer
             servers = fleet.of(sorted(draft.reachable_managers(), key=lambda h: h not in running))
             refuse_forgotten(servers, fleet.of(h for h in draft.cluster.having("worker") if h.name in draft.facts))
+            before_publishing(servers)
             assets_on_hosts.bring(fleet, draft.services, _with_docker(draft), draft.facts, progress)
             progress.step("services", ", ".join(draft.service_changes))
             keep_former(servers, draft.services)
