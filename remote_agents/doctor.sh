@@ -59,6 +59,12 @@ units() {
   say
 }
 
+# Caddy's unit sets this where the kernel lets it; an admin's sysctl may have set it back.
+migration() {
+  setting=$root/proc/sys/net/ipv4/tcp_migrate_req
+  if [ -w "$setting" ] && [ "$(cat "$setting")" = 0 ]; then say no-migration; fi
+}
+
 # Debian and Ubuntu leave this file where an update is in force only after a reboot.
 reboot() {
   mark=$root/run/reboot-required
@@ -142,6 +148,7 @@ main() {
   memory
   load
   units "$2"
+  migration
   reboot
   kernels
   names

@@ -66,6 +66,14 @@ def test_units_that_failed_are_asked_with_ours(shell: str, root: Path) -> None:
     assert look(shell, root, "consul.service,caddy.service").units == {"caddy.service": ("failed", 1_797_618_982.0)}
 
 
+def test_caddys_kernel_setting_is_read_from_the_kernel(shell: str, root: Path) -> None:
+    """An old kernel has none, which is no fault."""
+    assert not look(shell, root).no_migration
+    for value in (0, 1):
+        put(root, "proc/sys/net/ipv4/tcp_migrate_req", f"{value}\n")
+        assert look(shell, root).no_migration == (not value)
+
+
 def test_a_due_reboot_is_told(shell: str, root: Path) -> None:
     """Since when, and for which packages, each once."""
     put(root, "run/reboot-required", "*** System restart required ***\n")

@@ -128,6 +128,12 @@ def _failed_units(seen: Seen) -> Iterator[Case]:
                 yield Case((name,), {"unit": visible(unit)}, Harm.BROKEN if needed else None, since)
 
 
+def _no_migration(seen: Seen) -> Iterator[Case]:
+    for host in seen.health.cluster.having("loadbalancer"):
+        if host.name in seen.vitals and seen.vitals[host.name].no_migration:
+            yield Case((host.name,))
+
+
 def _reboot(seen: Seen) -> Iterator[Case]:
     for name, vitals in seen.vitals.items():
         if why := vitals.reboot_reason:
@@ -184,6 +190,9 @@ CHECKS: tuple[Check[Seen], ...] = (
           on_hosts("cat /etc/resolv.conf"), _mute_name_servers),
     Check("old files", "no unit runs files that an update has replaced", Harm.RISK,
           "an update has replaced files that these still run: {units}", "inv host.update {hosts}", _stale_units),
+    Check("sysctl", "the load balancers' kernel setting is in force", Harm.RISK,
+          "net.ipv4.tcp_migrate_req is 0: a reload of Caddy may cut new connections",
+          on_hosts("sysctl net.ipv4.tcp_migrate_req=1"), _no_migration),
     Check("reboot", "no update waits for a reboot", Harm.RISK, "a reboot is due: {why}",
           "inv host.reboot {hosts} --if-required", _reboot),
 )  # fmt: skip

@@ -43,6 +43,7 @@ class Vitals:
     no_udp: hosts that Consul there has reached by TCP alone, in the last minutes
     stale: units that run files which were replaced on the disk
     mute: name servers of the host that give no answer; these three only by a whole look
+    no_migration: net.ipv4.tcp_migrate_req is 0, and could be set
     """
 
     disks: tuple[Disk, ...] = ()
@@ -59,6 +60,7 @@ class Vitals:
     no_udp: tuple[str, ...] = ()
     stale: tuple[str, ...] = ()
     mute: tuple[str, ...] = ()
+    no_migration: bool = False
 
     def beside(self, whole: Vitals | None) -> Vitals:
         """With what only a whole look finds, from the last one."""
@@ -93,8 +95,12 @@ def _vitals(lines: list[str], files: Mapping[str, bytes]) -> Vitals:
         (float(snapshot[0]), float(snapshot[1])) if snapshot else None,
         visible(newer_kernel(kernels[0], kernels[1:])[:_LONGEST]),
         next((float(w[0]) for w in _rows("load", lines) if w and re.fullmatch(r"[0-9]{1,6}\.[0-9]{1,3}", w[0])), None),
-        *(tuple(visible(" ".join(words)[:_LONGEST]) for words in _rows(key, lines)) for key in ("no-udp", "stale", "mute")),
+        _texts("no-udp", lines), _texts("stale", lines), _texts("mute", lines), "no-migration" in lines,
     )  # fmt: skip
+
+
+def _texts(key: str, lines: Iterable[str]) -> tuple[str, ...]:
+    return tuple(visible(" ".join(words)[:_LONGEST]) for words in _rows(key, lines))
 
 
 def _rows(key: str, lines: Iterable[str]) -> Iterator[list[str]]:
