@@ -105,7 +105,14 @@ def test_a_lost_operator_ends_the_program(tmp_path: Path) -> None:
     terminal.driver.kill()
     terminal.driver.wait()
     pid = int(file.read_text())
-    until(lambda: not Path(f"/proc/{pid}").exists() or "State:\tZ" in Path(f"/proc/{pid}/status").read_text())
+
+    def ended() -> bool:
+        try:
+            return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
+        except OSError:
+            return True
+
+    until(ended)
 
 
 def test_a_host_that_answers_no_more_can_be_left(tmp_path: Path) -> None:
