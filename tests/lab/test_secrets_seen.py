@@ -185,7 +185,8 @@ def test_lost_secrets_stop_everything_before_a_change(lab: Lab, tmp_path_factory
     before = deployed_files(lab)
     file.rename(kept)
     try:
-        for words in (("plan",), ("deploy", "--yes"), ("deploy", "--yes", "--adopt"), ("rollback", "--yes")):
+        looks = (("status",), ("verify",), ("doctor",), ("service.list",), ("events",))  # none may tell of a lost quorum
+        for words in (("plan",), ("deploy", "--yes"), ("deploy", "--yes", "--adopt"), ("rollback", "--yes"), *looks):
             done = lab.inv(*words)
             assert done.returncode == 1, done.stdout
             assert "run with secrets that" in done.stderr

@@ -31,10 +31,12 @@ _NEWEST = 10  # messages that are shown
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show what is wrong by the alerts, the last messages and whom they reached, and what is silenced."""
     from ...edge.consul import alerts
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.ssh.fleet import Fleet
 
     cluster = _with_alerts(load_inventory(inventory_))
     with Fleet(cluster) as fleet:
+        refuse_blind(fleet)
         told, resting = alerts.told(fleet), alerts.resting(fleet)
     if json:
         print_json({**told.json(), "resting": resting})

@@ -35,6 +35,7 @@ def doctor(
 ) -> None:  # fmt: skip
     """Look at everything that can be wrong: the worst first, each with what mends it. Exit code 1 when something is."""
     from ...core.judge.doctor import diagnose
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.deploy.examination import examine
     from ...edge.ssh.fleet import Fleet
     from ..views.doctor_view import show
@@ -42,6 +43,7 @@ def doctor(
     cluster, files = inputs(inventory_)
     target = _new_file(bundle)
     with Fleet(cluster) as fleet:
+        refuse_blind(fleet)
         seen = examine(fleet, files)
         diagnosis, mended = diagnose(seen), list[str]()
         if fix and diagnosis.fixable:

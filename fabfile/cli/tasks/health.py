@@ -15,11 +15,13 @@ from ..console.output import print_json
 @command()
 def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show the cluster: primary, raft leader, hosts, units, services. Exit code 1 when something is wrong."""
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.consul.overview import assess_cluster
     from ...edge.ssh.fleet import Fleet
     from ..views.health_view import show
 
     with Fleet(load_inventory(inventory_)) as fleet:
+        refuse_blind(fleet)
         health = assess_cluster(fleet)
     if json:
         print_json(health.json())
@@ -33,12 +35,14 @@ def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = F
 def verify(c: Context, history: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Run the success criteria as checks, one line each. Exit code 1 when one fails."""
     from ...edge.consul.history import history_checks, read_trace
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.consul.overview import assess_cluster
     from ...edge.consul.verify import verify as checks
     from ...edge.ssh.fleet import Fleet
 
     results = []
     with Fleet(load_inventory(inventory_)) as fleet:
+        refuse_blind(fleet)
         for check in history_checks(read_trace(fleet)) if history else checks(fleet, assess_cluster(fleet)):
             results.append(check)
             if not json:

@@ -42,10 +42,12 @@ def events(
     c: Context, follow: bool = False, lines: int = 50, json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Show what the primaries did: elections, placements, moves, scaling; oldest first."""
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.consul.service_operations import events as read_events
     from ...edge.ssh.fleet import Fleet
 
     with Fleet(load_inventory(inventory_)) as fleet:
+        refuse_blind(fleet)
         past = list(read_events(fleet, forever=False))
         for event in past[-lines:] if lines else past:
             _print_event(event, json)

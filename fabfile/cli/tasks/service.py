@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show the services: wanted, passing, hosts. Exit code 1 when one lacks an instance."""
     from ...core.judge.service_health import maintenance_lines
+    from ...edge.consul.known_state import refuse_blind
     from ...edge.consul.overview import services_health
     from ...edge.consul.service_operations import managers
     from ...edge.ssh.fleet import Fleet
@@ -31,6 +32,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 
     cluster, _ = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
+        refuse_blind(fleet)
         health = services_health(managers(fleet))
     if json:
         print_json([s.json() for s in health.services])

@@ -15,12 +15,14 @@ from typing import Any
 
 from ...core.errors import HostError, Refused
 from ...core.model.cluster import Cluster
+from ...core.state.identity import check_secrets, identities
 from ...core.state.shared_secrets import Copy, state_id
 from ...core.text import local_time
 from ..disk.shared_file import path_of
 from ..disk.state import State
 from ..disk.vault import Vault
 from ..ssh.connection import Remote
+from ..ssh.fleet import Fleet
 
 KEY = "nexus/state"
 
@@ -39,6 +41,14 @@ def refuse_outdated(servers: Iterable[Remote], cluster: Cluster) -> None:
         hint = "there: inv secrets.export FILE; here: inv secrets.import FILE --replace"
     why = f"{cluster.name} was deployed with newer secrets than those in {cluster.state}, by {who}"
     raise Refused(why, f"{hint}. Are they lost for good: inv deploy --adopt goes on with these")
+
+
+def refuse_blind(fleet: Fleet) -> None:
+    """Refused where the cluster has secrets and this state folder has none. Without a token, Consul shows an empty cluster
+    without a leader."""
+    if Vault(fleet.cluster.state).load() is None:
+        managers = fleet.of(fleet.cluster.having("manager"))
+        check_secrets(fleet.cluster, identities(fleet.probe(managers)[0]), None)
 
 
 def note_state(servers: Iterable[Remote], cluster: Cluster, anyhow: bool = True) -> None:

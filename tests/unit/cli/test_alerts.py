@@ -31,6 +31,9 @@ HOSTS = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager]}, w1: {ssh: 1
 class _Fleet(types.SimpleNamespace):
     """Managers whose Consul is the real one."""
 
+    def probe(self, _: object) -> tuple[dict[str, object], list[object]]:
+        return {}, []
+
     def of(self, hosts: Any) -> list[Any]:
         clock = types.SimpleNamespace(out=f"{time.time():.0f}\n".encode())
         return [types.SimpleNamespace(host=h, token="", http=self.api, run=lambda *_, **__: clock) for h in hosts]
