@@ -82,6 +82,7 @@ def test_the_command_fails_where_a_promise_is_broken(
     """Text or JSON, exit code 1, and the broken promise with its evidence."""
     stale = Act(8, 101.0, 1, "m2", "s-2", "place")
     trace = replace(SOUND, acts=(*SOUND.acts, stale)) if forged else SOUND
+    monkeypatch.setattr("fabfile.edge.consul.known_state.refuse_blind", lambda _: None)
     monkeypatch.setattr(health, "load_inventory", lambda _: CLUSTER)
     monkeypatch.setattr(history, "read_trace", lambda _: trace)
     monkeypatch.setattr(fleets.Fleet, "__init__", lambda *_: None)
