@@ -95,6 +95,9 @@ EOF
   [ -z "$fresh" ] || printf '%s\n' "${fresh#?}" | xargs sha256sum -- | while read -r sum path; do
     say "sum ${path#"$root"} $sum"
   done
+  [ -z "$fresh" ] || printf '%s\n' "${fresh#?}" | xargs stat -L -c '%.9Y %n' -- | while read -r seconds path; do
+    say "written ${path#"$root"} $seconds"
+  done
 }
 
 has_file() {
@@ -226,6 +229,17 @@ kept() {
   fi
 }
 
+# When we last started or reloaded each unit (its stamp), and when it started last, by whomever (systemd makes that link at
+# each start): `turned UNIT SECONDS`, `turned invocation:UNIT SECONDS`. Both are of the clock that dates an edit of a file.
+turns() {
+  set --
+  for stamp in "$state"/stamps/*.service; do
+    link=$root/run/systemd/units/invocation:${stamp##*/}
+    if [ -L "$link" ]; then set -- "$@" "$stamp" "$link"; fi
+  done
+  [ $# -eq 0 ] || find "$@" -maxdepth 0 -printf 'turned %f %T@\n' 2>/dev/null || :
+}
+
 # Faults that drills left here, in the words of their own script: `left ID FAULT STAGE SECONDS`.
 faults() {
   for kept in "$state"/faults/*/fault.sh; do
@@ -276,6 +290,7 @@ main() {
   network
   access
   kept
+  turns
   units "$unit_names"
   firewall
   faults

@@ -64,7 +64,8 @@ def test_an_older_hosts_id_is_kept_and_a_clash_is_told(lab: Lab) -> None:
     eventually(lambda: re.search(r"^m2 .* (failed|left) ", lab.consul("m1", "members"), re.MULTILINE) is not None, 30)
     lab.consul("m1", "force-leave m2")
     lab.run("m2", "systemctl start consul")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    edited = "m2: consul.service has started with an edit of /etc/consul.d/consul.hcl; inv deploy --hosts m2"
+    eventually(lambda: problems(lab) == edited, 60, lambda: lab.status()["problems"])
     own = lab.run("m2", "cat /var/lib/consul/node-id").strip()
     lab.deploy()
     assert own == node_id(lab, "m2")

@@ -51,6 +51,24 @@ def test_plan_tells_drift_by_its_exit_code_and_deploy_mends_it(restored_lab: Lab
     assert restored_lab.run("w1", "sha256sum /etc/consul.d/consul.hcl /usr/local/bin/consul") == good
 
 
+@pytest.mark.parametrize("put_back", [False, pytest.param(True, marks=pytest.mark.long)], ids=["left", "put back by hand"])
+def test_an_edit_that_consul_has_started_with_ends_with_the_deploy(restored_lab: Lab, put_back: bool) -> None:
+    """An admin opens the API to the network, and restarts Consul. The right file alone does not close it again."""
+    lab, listens = restored_lab, "ss -Hltn 'sport = :8500' | awk '{ print $4 }'"
+    edit = "sed -i 's/^client_addr = .*/client_addr = \"{}\"/' /etc/consul.d/consul.hcl"
+    lab.run("w1", edit.format("0.0.0.0") + "; systemctl restart consul")
+    lab.eventually("w1", f"{listens} | grep -v 127.0.0.1")
+    if put_back:
+        lab.run("w1", edit.format("127.0.0.1"))
+    else:
+        assert "w1: consul.service has started with an edit of /etc/consul.d/consul.hcl" in str(lab.status()["problems"])
+    assert "restart consul.service (may have started with an edit of" in lab.inv("plan").stdout
+    lab.deploy()
+    lab.eventually("w1", f"{listens} | grep 127.0.0.1")
+    assert lab.run("w1", listens).split() == ["127.0.0.1:8500"]
+    assert lab.inv("plan").returncode == 0
+
+
 def test_a_stopped_unit_and_a_lost_file_come_back(restored_lab: Lab) -> None:
     """A unit that was stopped, disabled or deleted by hand is a change, and deploy mends it."""
     broken = "systemctl disable --now consul; rm /etc/systemd/system/consul.service; systemctl daemon-reload"

@@ -87,6 +87,7 @@ def test_a_unit_that_systemd_has_not_read_again_is_seen_and_mended(restored_lab:
     """A unit's file that was changed and put back, with systemd told half of it, shows in plan and status."""
     lab = restored_lab
     unit = "/etc/systemd/system/consul.service"
+    lab.run("w2", "touch /var/lib/nexus/stamps/consul.service")  # it runs as we started it, whatever other tests did
     lab.run("w2", f"cp -p {unit} /root/kept; echo '# by hand' >>{unit}; systemctl daemon-reload; cp /root/kept {unit}")
     line = "systemd has another text than the file of consul.service"
     assert f"> daemon-reload ({line})" in lab.inv("plan", "--brief").stdout

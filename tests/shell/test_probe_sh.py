@@ -284,6 +284,27 @@ def test_units_are_read_from_systemctl(shell: str, root: Path, tmp_path: Path) -
     }
 
 
+@pytest.mark.parametrize(("started", "restarted"), [(999.5, None), (1000.0, None), (1000.25, 1000.25)])
+def test_a_start_after_our_own_is_told(
+    shell: str, root: Path, tmp_path: Path, started: float, restarted: float | None
+) -> None:
+    """By the link that systemd makes at each start, and the stamp that we write after ours."""
+    place = put(tmp_path, "bin/systemctl", SYSTEMCTL.encode(), 0o755)
+    put(root, "/etc/systemd/system/consul.service", b"[Service]\n")
+    os.utime(put(root, "/var/lib/nexus/stamps/consul.service", b"a b\n"), (1000, 1000))
+    link = put(root, "/run/systemd/units/other", b"").with_name("invocation:consul.service")
+    link.symlink_to("c2903be6589c47978815a4c7f929738f")
+    os.utime(link, (started, started), follow_symlinks=False)
+    assert probe(shell, root, units="consul.service", programs=place.parent).units["consul.service"].restarted == restarted
+
+
+def test_only_a_file_that_others_have_touched_has_a_time(shell: str, root: Path) -> None:
+    os.utime(put(root, HCL, b"x"), (1000.25, 1000.25))
+    assert probe(shell, root, HCL).files[HCL].written == 1000.25
+    ledger(root, HCL, sha(b"x"))
+    assert probe(shell, root, HCL).files[HCL].written is None
+
+
 def test_our_agents_words_are_told(shell: str, root: Path, tmp_path: Path) -> None:
     """What an agent tells systemd of itself comes whole; other units are not asked, and silence is no entry."""
     place = put(tmp_path, "bin/systemctl", SYSTEMCTL.encode(), 0o755)

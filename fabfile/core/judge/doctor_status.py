@@ -52,7 +52,7 @@ CHECKS: tuple[Check[Seen], ...] = (
     Check("unit", "our units are active", Harm.BROKEN, "{unit} is {state}", DEPLOY,
           words=r"(?P<unit>\S+\.service) is (?P<state>.*)"),
     Check("in force", "firewall and units are in force as deployed", Harm.BROKEN, "{what}", DEPLOY,
-          words=r"(?P<what>the firewall: .*|systemd has another text .*); inv deploy .*"),
+          words=r"(?P<what>the firewall: .*|systemd has another text .*|\S+ has started with an edit .*); inv deploy .*"),
     Check("drill's fault", "no drill has left a fault", Harm.BROKEN, "a drill's fault is left: {fault}", "inv chaos.heal",
           words=r"a drill's fault is left on it: (?P<fault>.*); inv chaos\.heal", remedy=Remedy("heal")),
     Check("deaf agent", "the agents read and write Consul", Harm.BROKEN, "{agent} {why}",

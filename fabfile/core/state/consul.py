@@ -26,6 +26,7 @@ CONFIG_FOLDER = "/etc/consul.d"
 # A folder of its own: Consul warns about each PEM file directly in its config folder (measured).
 TLS_FOLDER = f"{CONFIG_FOLDER}/tls"
 SETTINGS = f"{CONFIG_FOLDER}/consul.hcl"
+KEYRING = f"{CONFIG_FOLDER}/secret-gossip.hcl"
 NODE_ID_FILE = "/var/lib/consul/node-id"  # Consul's own, where the settings named no id at its first start
 UNIT = "/etc/systemd/system/consul.service"
 LEVELS = (1, 2, 3)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from .edits_read import surely_started_with
 from .facts import Facts, RulesFact
 from .firewall import ALLOWANCES, OTHERS, RULES, SCRIPT, has_loader
 from .manifest import Manifest
@@ -60,4 +61,6 @@ def drift(manifest: Manifest, facts: Facts) -> tuple[str, ...]:
     return (
         *((f"the firewall: {fault}",) if fault else ()),
         *((f"systemd has another text than the file of {', '.join(misread)}",) if misread else ()),
-    )
+        *(f"{u.name} has started with an edit of {path}"
+          for u in manifest.units if (path := surely_started_with(u.name, facts))),
+    )  # fmt: skip

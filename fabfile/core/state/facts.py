@@ -23,7 +23,10 @@ _INNER_DEVICE = re.compile(r"^(docker|br-|veth|virbr|cni|flannel|cali|lxc|lxd|po
 
 @dataclass(frozen=True, slots=True)
 class FileFact:
-    """A regular file at a managed path. mode: four octal digits; size: bytes; content: of files up to 64 KiB."""
+    """A regular file at a managed path. mode: four octal digits; size: bytes; content: of files up to 64 KiB.
+
+    written: its mtime in unix seconds, where somebody has touched it since we placed it
+    """
 
     sha256: str
     mode: str
@@ -31,6 +34,7 @@ class FileFact:
     group: str
     size: int
     content: bytes | None = field(default=None, repr=False)  # may hold secrets
+    written: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +42,7 @@ class UnitFact:
     """The state of a unit that has a file, in systemd's own words.
 
     enabled: it starts at boot; outdated: its file has changed since systemd read it
+    restarted: when it started last, in unix seconds, where that was after our own last start or reload of it
     """
 
     load: str
@@ -45,6 +50,7 @@ class UnitFact:
     sub: str
     enabled: bool
     outdated: bool = False
+    restarted: float | None = None
 
     @property
     def misread(self) -> bool:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from .drift import misread_units, others_fault, rules_fault
+from .edits_read import perhaps_reloaded_with, perhaps_started_with
 from .facts import Facts, FileFact, UnitFact
 from .firewall import UNIT_NAME as FIREWALL_UNIT
 from .manifest import Account, File, Manifest, Unit
@@ -125,7 +126,7 @@ def _unit_changes(wanted: Manifest, facts: Facts) -> Iterator[UnitChange]:
             yield UnitChange(Verb.STOP, name, "no longer a part of this host")
     for unit in wanted.units:
         actual = facts.units.get(unit.name)
-        change = _unit_change(unit, actual, facts.stamps.get(unit.name))
+        change = _past_edits(unit.name, facts, _unit_change(unit, actual, facts.stamps.get(unit.name)))
         # to start what runs loads no rules; with any verb the unit starts at boot again
         idle = change is None or (change.verb is Verb.START and actual is not None and actual.running)
         if idle and unit.name == FIREWALL_UNIT and (
@@ -134,6 +135,18 @@ def _unit_changes(wanted: Manifest, facts: Facts) -> Iterator[UnitChange]:
             change = UnitChange(Verb.RELOAD, unit.name, fault)
         if change:
             yield change
+
+
+def _past_edits(unit: str, facts: Facts, change: UnitChange | None) -> UnitChange | None:
+    """`change`, or what more it takes to end an edit that the running process may have read."""
+    verb, actual = change.verb if change else None, facts.units.get(unit)
+    if verb is Verb.RESTART or actual is None or not actual.running:
+        return change
+    if path := perhaps_started_with(unit, facts):
+        return UnitChange(Verb.RESTART, unit, f"may have started with an edit of {path}")
+    if verb is not Verb.RELOAD and (path := perhaps_reloaded_with(unit, facts)):
+        return UnitChange(Verb.RELOAD, unit, f"may have read the edit of {path}")
+    return change
 
 
 def _unconfirmed(facts: Facts) -> str | None:

@@ -157,19 +157,28 @@ def _manifest(prefix: str, lines: Iterable[str], contents: Mapping[str, bytes] |
 def _files(lines: list[str], contents: Mapping[str, bytes]) -> dict[str, FileFact]:
     """A sum that was computed now comes before the one that the host has on record for an untouched file."""
     computed = {words[0]: words[1] for words in _rows("sum", lines)}
+    written = _mtimes("written", lines)
     return {
-        path: FileFact(computed.get(path, recorded), mode.rjust(4, "0"), owner, group, _number(size), contents.get(path))
+        path: FileFact(computed.get(path, recorded), mode.rjust(4, "0"), owner, group, _number(size), contents.get(path),
+                       written.get(path))
         for path, mode, owner, group, size, recorded in _rows("file", lines)
-    }
+    }  # fmt: skip
+
+
+def _mtimes(key: str, lines: Iterable[str]) -> dict[str, float]:
+    """From lines `KEY NAME SECONDS`. They are only compared with each other, so they need be in no calendar."""
+    return {name: float(seconds) for name, seconds in _rows(key, lines)}
 
 
 def _units(lines: Sequence[str]) -> Iterator[tuple[str, UnitFact]]:
     """systemd lists only the units that it has loaded; another one that has a file is inactive."""
     listed = {match[1]: (match[2], match[3], match[4]) for line in lines if (match := _UNIT.match(line))}
-    outdated = _outdated(lines)
+    outdated, times = _outdated(lines), _mtimes("turned", lines)
     for name, word in _rows("unit", lines):
         state = listed.get(name, ("loaded", "inactive", "dead"))
-        yield name, UnitFact(*state, enabled=word == "enabled", outdated=name in outdated)
+        started = times.get(f"invocation:{name}")
+        restarted = started if started is not None and started > times.get(name, math.inf) else None
+        yield name, UnitFact(*state, enabled=word == "enabled", outdated=name in outdated, restarted=restarted)
 
 
 def _outdated(lines: Iterable[str]) -> set[str]:
