@@ -51,7 +51,12 @@ def m1(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
     monkeypatch.setattr(changes._Running, "recorder", flow.Trail())
     before = set(threading.enumerate())
     yield host
-    for writer in set(threading.enumerate()) - before:  # one that nobody waited for would write into the next test
+    join_writers(before)
+
+
+def join_writers(before: set[threading.Thread]) -> None:
+    """One that nobody waited for ends with its command's process. Here it would take the next command's words."""
+    for writer in set(threading.enumerate()) - before:
         writer.join(30)
 
 
@@ -129,13 +134,14 @@ def test_a_cluster_that_cannot_take_it_stops_nothing(
     assert "note: the audit has no record of this yet (m1: nobody answers at port 8500)" in capsys.readouterr().err
     assert [r.outcome for r in Unrecorded(m1.cluster.state).all()] == ["done"]
     assert len(m1.journal) == 2, "the host has its beginning and its end all the same"
-    m1.down, m1.slow = False, 0.5
+    m1.down, m1.slow = False, 2.0
     monkeypatch.setattr(flow, "_BEGIN", 0.05)
     monkeypatch.setattr(flow, "_END", 0.05)
-    began = time.monotonic()
+    before, began = set(threading.enumerate()), time.monotonic()
     assert run(m1, body, monkeypatch, "slow") == 0
-    assert time.monotonic() - began < 0.45
+    assert time.monotonic() - began < m1.slow
     m1.slow = 0.0
+    join_writers(before)
     monkeypatch.setattr(flow, "_END", 10.0)
     monkeypatch.setattr(changes._Running, "recorder", flow.Trail())
     assert run(m1, body, monkeypatch, "third") == 0
