@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from contextlib import suppress
 
 import pytest
 
@@ -54,12 +55,23 @@ def test_a_host_without_its_data_folder_comes_back_as_itself(lab: Lab, host: str
     assert "nothing changed" in lab.deploy()
 
 
+def clashes_after_a_loss(lab: Lab) -> bool:
+    """Not where the start takes so long that m2 is called dead meanwhile: then Consul gives its name to the new id."""
+    eventually(lambda: "m2" in lab.status()["raft_voters"], 60, lambda: lab.status()["problems"])
+    lab.run("m2", _LOSE_FOLDER)
+    with suppress(AssertionError):
+        eventually(lambda: "m2: Consul runs as node" in problems(lab), 20)
+        return True
+    return False
+
+
 @pytest.mark.long
-def test_an_older_hosts_id_is_kept_and_a_clash_is_told(lab: Lab) -> None:
+def test_an_older_hosts_id_is_kept_and_a_clash_is_told(restored_lab: Lab) -> None:
     """As before an upgrade, Consul made the id: a clash shows in status, the runbook's way out works, and
     from the next deploy on its settings name that id."""
-    lab.run("m2", "sed -i /node_id/d /etc/consul.d/consul.hcl; " + _LOSE_FOLDER)
-    eventually(lambda: "m2: Consul runs as node" in problems(lab), 60, lambda: lab.status()["problems"])
+    lab = restored_lab
+    lab.run("m2", "sed -i /node_id/d /etc/consul.d/consul.hcl")
+    assert any(clashes_after_a_loss(lab) for _ in range(5)), problems(lab)
     lab.run("m2", "systemctl stop consul")
     eventually(lambda: re.search(r"^m2 .* (failed|left) ", lab.consul("m1", "members"), re.MULTILINE) is not None, 30)
     lab.consul("m1", "force-leave m2")
