@@ -31,6 +31,7 @@ from ..console.output import say
 from .drain import empty
 
 IsDue = Callable[[str, Vitals, bool], bool]
+_QUIET = 1800.0  # seconds without alerts of a host that is worked on: it may never come back, and nobody may be watching
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +151,7 @@ def _one(fleet: Fleet, remote: Remote, before: Before, job: HostWork) -> bool:
     await_reserve(fleet, name, say)
     before = replace(before, drained=before.drained or _is_theirs(fleet, name, job.command))
     if not before.drained:
-        drains.drain(fleet, name, job.why, job.allow_downtime)
+        drains.drain(fleet, name, job.why, job.allow_downtime, _QUIET)
     try:
         _empty(fleet, remote.host, before.drained)
         job.work(remote, before)

@@ -25,10 +25,13 @@ def state_of(health: ServicesHealth, host: str) -> DrainedHost | None:
     return next((drained for drained in health.drained if drained.host == host), None)
 
 
-def drain(fleet: Fleet, host: str, why: str, downtime: bool) -> None:
-    """Has the primary empty the host. Drained already: with the new reason, and no downtime that is not asked for again."""
-    by = f"{getpass.getuser()}@{socket.gethostname()}"
-    value = {"since": round(time.time()), "by": by, "why": why, "downtime": downtime}
+def drain(fleet: Fleet, host: str, why: str, downtime: bool, quiet: float | None = None) -> None:
+    """Has the primary empty the host. Drained already: with the new reason, and no downtime that is not asked for again.
+
+    quiet: seconds after which its alerts are told again; None: not while it is drained
+    """
+    by, since = f"{getpass.getuser()}@{socket.gethostname()}", round(time.time())
+    value = {"since": since, "by": by, "why": why, "downtime": downtime, **({"until": since + quiet} if quiet else {})}
     first_answer(managers(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{HOSTS}{host}/drained", value))
 
 

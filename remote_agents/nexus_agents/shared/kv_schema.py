@@ -74,7 +74,8 @@ JOBS    one key each, JOBS + its name: {"schedule", "at": unix s, "next": unix s
          run's order. JOBS + name + "/now": an operator wants a run now
 SCALES  {service: replicas}: the autoscaler's current numbers
 HOSTS   HOSTS + host + "/drained": {"since": unix s, "by", "why", "downtime": what can run nowhere else may stop}. An
-        operator wants the host empty, for as long as the key is there; the primary never writes it
+        operator wants the host empty, for as long as the key is there; the primary never writes it. With "until" (unix s),
+        as for a reboot, its alerts are silent only so long
         HOSTS + host + "/paused", and HOSTS + "all/paused": {"since", "until": unix s, "by", "why"}. Until then nothing is
         placed or moved there, or anywhere
 HEEDED  {"hosts": {"HOST/drained": {"text", "downtime", "left": {service: {"why", "stuck": it stays until somebody acts}}}},

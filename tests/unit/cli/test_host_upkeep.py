@@ -110,7 +110,8 @@ def machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machines:
         name = remote.host.name
         return Before(str(made.boots[name]), drained=drained), Vitals(kernel="6.2" if name in made.due else "")
 
-    def drain(_: object, name: str, why: str, __: bool) -> None:
+    def drain(_: object, name: str, why: str, __: bool, quiet: float) -> None:
+        assert quiet > 0, "a host that never returns has to be told of"
         made.step("drain", name)
         made.drained[name] = why
 
