@@ -10,6 +10,7 @@ from .conftest import HOSTS, Lab
 
 pytestmark = pytest.mark.lab
 DROPIN = "/etc/systemd/system/consul.service.d/mine.conf"
+OVERRIDE = "/etc/consul.d/mine.hcl"
 
 
 def looked(lab: Lab, host: str) -> dict[str, Any]:
@@ -30,11 +31,13 @@ def test_what_was_changed_by_hand_is_told(restored_lab: Lab) -> None:
     lab = restored_lab
     lab.run("w1", "echo >>/etc/nexus/worker.json; systemctl stop nexus-worker; nft delete table inet nexus")
     lab.run("w1", f"mkdir -p $(dirname {DROPIN}); printf '[Service]\\nNice=1\\n' >{DROPIN}; systemctl daemon-reload")
+    lab.run("w1", f"echo 'client_addr = \"0.0.0.0\"' >{OVERRIDE}")
     found = looked(lab, "w1")["differs"]
-    lab.run("w1", f"rm -r $(dirname {DROPIN}); systemctl daemon-reload")
+    lab.run("w1", f"rm -r {OVERRIDE} $(dirname {DROPIN}); systemctl daemon-reload")
     assert found == [
         "/etc/nexus/worker.json was edited", f"consul.service is changed by {DROPIN}", "nexus-worker.service is inactive",
         "the firewall: its rules are not in force (/etc/nexus/firewall.nft)",
+        f"consul.service is changed by {OVERRIDE}, which sets client_addr",
     ]  # fmt: skip
     assert "w1 was not as deployed at " in lab.inv("status").stderr
     lab.deploy()

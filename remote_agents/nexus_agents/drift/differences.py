@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from .values import Host, Record, Rights, Rules
@@ -9,11 +10,23 @@ from .values import Host, Record, Rights, Rules
 _AT_BOOT = ("enabled", "static", "indirect", "alias", "generated", "")  # words for units that need no more; empty: not known
 _RUNNING = ("active", "reloading", "refreshing")
 _OF_ALL = (".service.d", ".timer.d")  # of one unit; a folder `service.d` is for every unit, and the system's own business
+# Who may speak with Consul, and what they may have it do. Others' files may well name services and checks of their own.
+_GUARDS = re.compile(
+    r"(?<![\w.-])(acl\w*|encrypt\w*|verify_\w+|ca_(?:file|path)|(?:client|bind)_addr|addresses|ports"
+    r"|enable_(?:local_)?script_checks|disable_remote_exec)\"?\s*[=:{]"
+)
+_COMMENT = re.compile(r"^\s*(?:#|//).*", re.MULTILINE)
 
 
 def differences(record: Record, host: Host) -> list[str]:
     """Empty: all is as it was deployed."""
-    return [*_files(record, host), *_missing(record, host), *_units(record, host), *_rules(record, host)]
+    return [*_files(record, host), *_missing(record, host), *_units(record, host), *_rules(record, host), *_overrides(host)]
+
+
+def _overrides(host: Host) -> Iterator[str]:
+    for path, text in host.consul_files.items():
+        if names := sorted(set(_GUARDS.findall(_COMMENT.sub("", text)))):
+            yield f"consul.service is changed by {path}, which sets {', '.join(names)}"
 
 
 def _files(record: Record, host: Host) -> Iterator[str]:

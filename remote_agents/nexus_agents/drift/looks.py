@@ -15,6 +15,7 @@ from pathlib import Path
 from .values import Host, Record, Rights, Rules
 
 NFT_RULES, UFW_RULES, OTHERS = (f"/etc/nexus/firewall.{kind}" for kind in ("nft", "ufw", "others"))
+_CONSUL_FOLDER = "/etc/consul.d"
 _PROPERTIES = ("LoadState", "ActiveState", "UnitFileState", "NeedDaemonReload", "DropInPaths")
 _ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 _PATIENCE = 60.0  # seconds for a program to answer
@@ -26,7 +27,16 @@ def look(record: Record, root: Path = Path("/")) -> Host:
     packages = _installed(record.packages) if record.packages else set()
     gone = {name for name in record.accounts if name not in accounts} | {p for p in record.packages if p not in packages}
     files = {path: found for path in record.files if (found := _file(root / path.lstrip("/"))) is not None}
-    return Host(files, _units(record.units), dict(_rules(record, root)), frozenset(gone))
+    return Host(files, _units(record.units), dict(_rules(record, root)), frozenset(gone), dict(_consul_files(record, root)))
+
+
+def _consul_files(record: Record, root: Path) -> Iterable[tuple[str, str]]:
+    """Consul reads these two kinds, and no folder below."""
+    folder = root / _CONSUL_FOLDER.lstrip("/")
+    for path in sorted([*folder.glob("*.hcl"), *folder.glob("*.json")]):
+        if (name := f"{_CONSUL_FOLDER}/{path.name}") not in record.files and path.is_file():
+            with path.open(errors="replace") as file:
+                yield name, file.read(1 << 20)
 
 
 def _file(path: Path) -> Rights | str | None:

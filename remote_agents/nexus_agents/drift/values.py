@@ -40,9 +40,11 @@ class Rules:
 @dataclass(frozen=True, slots=True)
 class Host:
     """files: by path; a text says why one cannot be read. units: by name, systemd's own words. rules: by the file that has
-    them. missing: packages and accounts that are not there"""
+    them. missing: packages and accounts that are not there. consul_files: by path, the text of others' files that
+    Consul reads with ours"""
 
     files: Mapping[str, Rights | str] = field(default_factory=dict)
     units: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     rules: Mapping[str, Rules] = field(default_factory=dict)
     missing: frozenset[str] = frozenset()
+    consul_files: Mapping[str, str] = field(default_factory=dict)

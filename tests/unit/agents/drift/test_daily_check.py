@@ -113,6 +113,19 @@ def test_what_somebody_has_changed_is_found(host: HostOfTests, hurt: Callable[[H
     assert host.differs == []
 
 
+@pytest.mark.parametrize(("name", "text", "sets"), [
+    ("zz.hcl", 'acl {\n default_policy = "allow"\n}\nclient_addr = "0.0.0.0"\n', "acl, client_addr"),
+    ("zz.json", '{"enable_script_checks": true, "verify_incoming":false}', "enable_script_checks, verify_incoming"),
+    ("web.hcl", 'service {\n port = 80\n tagged_addresses {}\n check { tls_skip_verify = true }\n}\n# acl = x\n', ""),
+    ("zz.hcl.bak", 'client_addr = "0.0.0.0"', ""),
+])  # fmt: skip
+def test_another_file_that_opens_consul_is_found(host: HostOfTests, name: str, text: str, sets: str) -> None:
+    """Consul reads its whole folder. A service of somebody's own there is no difference."""
+    host.path("/etc/consul.d").mkdir()
+    host.path(f"/etc/consul.d/{name}").write_text(text)
+    assert host.differs == [f"consul.service is changed by /etc/consul.d/{name}, which sets {sets}"] * bool(sets)
+
+
 def test_a_package_that_a_deploy_has_installed_is_missed(host: HostOfTests) -> None:
     """One that came along with it may give way to another one in an upgrade."""
     (state_of(host.root) / "engine").write_text("group docker\npackage docker.io\npackage libslirp0\n")
