@@ -31,10 +31,13 @@ begin() {
   trap 'exit 129' HUP INT TERM PIPE
 }
 
-# Consul's command reads through what it has got, and sums it up, before the file gets a name.
+save() { "$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1; }
+
+# Consul's command reads through what it has got, and sums it up, before the file gets a name. Twice: a connection may be
+# reset, or a leader elected just then, and the timer's next turn is an hour away.
 take() {
   begin
-  said=$("$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1) ||
+  save >/dev/null || { sleep 3; said=$(save); } ||
     fail "no snapshot was taken: $(printf %s "$said" | tr '\n' ' ' | cut -c 1-300)"
   place "$(date -u +%Y%m%dT%H%M%SZ)-$(uname -n | tr -dc 'A-Za-z0-9-')-$1.snap" "$2"
 }

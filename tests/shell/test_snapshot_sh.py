@@ -67,6 +67,13 @@ def test_the_oldest_of_a_kind_go(shell: str, root: Path) -> None:
     ]  # fmt: skip
 
 
+def test_one_that_breaks_off_is_taken_again(shell: str, root: Path) -> None:
+    first = '[ -e "$0.tried" ] || { : >"$0.tried"; echo half >"$4"; echo "connection reset by peer" >&2; exit 1; }\n'
+    (root / "usr/local/bin/consul").write_text(CONSUL.replace("\n", f"\n{first}", 1))
+    name = run(shell, root, "take", "scheduled", "3").stdout.decode().strip()
+    assert (kept(root), run(shell, root, "get", name).stdout) == ([name], b"state\n")
+
+
 def test_what_is_not_whole_gets_no_name(shell: str, root: Path) -> None:
     """Neither one that broke off on its way, nor one that Consul refused; the reason is said."""
     broken = run(shell, root, "keep", "20260101T000000Z-deploy.snap", "2", "10", stdin=b"x")
