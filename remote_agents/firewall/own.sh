@@ -9,19 +9,39 @@ rules() {
   fi
 }
 
-numbers_of_ours() { ufw status numbered | sed -n 's/^\[ *\([0-9]*\)\].*# nexus$/\1/p' | sort -rn; }
+# The numbers of our rules in ufw that the file names no more, the highest first. ufw lists them in words of its own:
+# `[ 3] 8080/tcp (v6) on docker0  ALLOW IN  Anywhere (v6)  # nexus`.
+stale_numbers() {
+  ufw status numbered | awk '
+    part == "file" && /^(in|proto) / {
+      wanted[$NF "/" $(NF - 6) ($1 == "in" ? " on " $3 : "") " ALLOW IN " ($(NF - 4) == "any" ? "Anywhere" : $(NF - 4))]
+    }
+    part == "rules" && sub(/ *# nexus$/, "") && sub(/^\[ */, "") {
+      number = $0 + 0
+      sub(/^[0-9]*\] */, ""); gsub(/ \(v6\)/, ""); gsub(/  */, " ")
+      if (!($0 in wanted)) print number
+    }' part=file "$allowances" part=rules - | sort -rn
+}
 
-load_ufw() {
-  # Whoever flushes all tables takes ufw's away, too. One that the operator has disabled stays so.
-  if grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf" && ! ufw status | grep -q '^Status: active$'; then
-    ufw --force enable >/dev/null
-  fi
-  for number in $(numbers_of_ours); do ufw --force delete "$number" >/dev/null; done
+# ufw skips a rule that it has.
+allow_all() {
   while read -r line; do
     case "$line" in '' | '#'*) continue ;; esac
     # shellcheck disable=SC2086  # the words of a rule, written by our own template
     ufw allow $line comment nexus >/dev/null
   done <"$allowances"
+}
+
+# New rules first, old ones last: ufw takes a quarter of a second for each, and the cluster must be let in all the while.
+load_ufw() {
+  # Whoever flushes all tables takes ufw's away, too. One that the operator has disabled stays so.
+  if grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf" && ! ufw status | grep -q '^Status: active$'; then
+    ufw --force enable >/dev/null
+  fi
+  allow_all
+  stale=$(stale_numbers)
+  for number in $stale; do ufw --force delete "$number" >/dev/null; done
+  [ -z "$stale" ] || allow_all               # ufw may have spelled a wanted one in a way that was not known
 }
 
 # The record is there before the rules are: a flush that comes between them and the record finds it, and loads them again.

@@ -172,14 +172,18 @@ def test_rules_that_nft_refuses_are_an_error(nft: Firewall) -> None:
     assert in_force(nft.probed("after"), file)
 
 
+# It lists rules as ufw 0.36.2 does; tests/lab/test_ufw.py has the real one.
 UFW = """
 rules=DIR/rules
 case "$*" in
   status) if [ -e DIR/on ]; then echo "Status: active"; echo; cat $rules; else echo "Status: inactive"; fi ;;
   "status numbered") [ -e DIR/on ] || exit 0; awk '{ printf "[%2d] %s\\n", NR, $0 }' $rules ;;
   "--force enable") : >DIR/on; echo x >>DIR/enabled ;;
-  "--force delete "*) sed -i "$3d" $rules ;;
-  "allow "*) printf '%-26s %-12s%s # nexus\\n' "$*" ALLOW Anywhere >>$rules ;;
+  "--force delete "*) sed -n "$3p" $rules >>DIR/deleted; sed -i "$3d" $rules ;;
+  "allow "*)
+    shift; on=; [ "$1" != in ] || { on=" on $3"; shift 3; }
+    rule=$(printf '%-26s ALLOW IN    %-26s # nexus' "$8/$2$on" "$(echo "$4" | sed s/^any$/Anywhere/)")
+    grep -qxF "$rule" $rules || echo "$rule" >>$rules ;;
   *) echo "ufw: $*" >&2; exit 1 ;;
 esac
 """
@@ -205,6 +209,18 @@ def test_ufws_allowances_are_seen_to_be_in_force(ufw: Firewall) -> None:
     allowed = [x for x in rules_of(8080, ufw=True)[1].decode().splitlines() if x and not x.startswith("#")]
     assert len((ufw.folder / "rules").read_text().splitlines()) == len(allowed) + 2
     assert lines in (ufw.folder / "rules").read_text()
+
+
+def test_an_allowance_that_stays_is_never_taken_away(ufw: Firewall) -> None:
+    """A new port of a service shuts neither the gossip out for a moment, nor is the old port left open."""
+    ufw.put(8080, ufw=True)
+    ufw.run("load; load")
+    assert not (ufw.folder / "deleted").exists()
+    file = ufw.put(9090, ufw=True)
+    ufw.run("load; probe now")
+    assert {line.split()[0] for line in (ufw.folder / "deleted").read_text().splitlines()} == {"8080/tcp"}
+    assert "8080" not in (ufw.folder / "rules").read_text()
+    assert in_force(ufw.probed("now"), file)
 
 
 def test_a_deleted_allowance_is_seen(ufw: Firewall) -> None:
