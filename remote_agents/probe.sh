@@ -151,7 +151,7 @@ firewall() {
     while read -r sum _; do say "rules-loaded $sum"; done <"$root/run/nexus-firewall.loaded"
   fi
   if [ -f "$root/etc/nexus/firewall.ufw" ]; then
-    rules=$(ufw status 2>/dev/null | sed -n '/^Status: active$/p; s/ *# nexus$//p')
+    rules=$(ufw status 2>/dev/null | sed -n '/^Status: active$/p; s/ *# nexus$//p'; nft list table inet nexus 2>/dev/null || :)
     case "$rules" in "Status: active"*) ;; *) rules= ;; esac
   else
     rules=$(nft list table inet nexus 2>/dev/null) || rules=

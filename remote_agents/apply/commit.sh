@@ -14,7 +14,9 @@ swap() {
   done
   rows drop "$generation/actions" | while read -r path; do
     rm -f "$root$path"
-    if [ "$path" = /etc/nexus/firewall.nft ] && [ -z "$root" ]; then nft delete table inet nexus 2>/dev/null || :; fi
+    case "$root$path" in                     # here, for the script of an older release does not know the second
+      /etc/nexus/firewall.nft | /etc/nexus/firewall.forward) nft delete table inet nexus 2>/dev/null || : ;;
+    esac
     say "step drop $path"
   done
 }

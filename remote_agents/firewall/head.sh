@@ -3,7 +3,7 @@
 # Where ufw manages the firewall, they are ufw rules, each with the comment `nexus`. Other rules are left alone, but where
 # firewall.others names their chains: these get a jump to a chain of ours as their first rule.
 #
-# usage: firewall.sh load [ROOT]     loads /etc/nexus/firewall.nft, or the allowances in /etc/nexus/firewall.ufw, and
+# usage: firewall.sh load [ROOT]     loads /etc/nexus/firewall.nft, or /etc/nexus/firewall.ufw with firewall.forward, and
 #                                    /etc/nexus/firewall.others; takes away what is no longer in the latter
 #        firewall.sh again [ROOT]    the same, but only where they are loaded already: another program has just set its rules
 #        firewall.sh drop [ROOT]     takes our table away, and ours from the others' tables

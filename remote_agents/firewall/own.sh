@@ -1,9 +1,10 @@
-# Our own rules: the table inet nexus, or ufw's rules with the comment `nexus`.
+# Our own rules: the table inet nexus, or ufw's rules with the comment `nexus`, and that table for containers alone.
 
 # What is in force. probe.sh prints the sum of the very same lines.
 rules() {
   if [ -f "$allowances" ]; then
     ufw status | sed -n '/^Status: active$/p; s/ *# nexus$//p'
+    nft list table inet nexus 2>/dev/null || :
   else
     nft list table inet nexus
   fi
@@ -44,11 +45,23 @@ load_ufw() {
   [ -z "$stale" ] || allow_all               # ufw may have spelled a wanted one in a way that was not known
 }
 
+# A host with ufw need not have nft; a plan warns where its containers are open for that.
+load_forward() {
+  if [ -f "$root/etc/nexus/firewall.forward" ] && command -v nft >/dev/null 2>&1; then
+    nft -f "$root/etc/nexus/firewall.forward"
+  else
+    drop_forward
+  fi
+}
+
+drop_forward() { if nft list table inet nexus >/dev/null 2>&1; then nft delete table inet nexus; fi; }
+
 # The record is there before the rules are: a flush that comes between them and the record finds it, and loads them again.
 load() {
   : >>"$record"
   if [ -f "$allowances" ]; then
     file=$allowances
+    load_forward
     load_ufw
   else
     file=$root/etc/nexus/firewall.nft
@@ -65,6 +78,5 @@ drop() {
   rm -f "$record" "$others_record"
   others=/dev/null
   put_others || echo "accepts of ours may be left in front of another firewall's rules" >&2
-  if [ -f "$allowances" ]; then return 0; fi
-  nft delete table inet nexus
+  if [ -f "$allowances" ]; then drop_forward; else nft delete table inet nexus; fi
 }

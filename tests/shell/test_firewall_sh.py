@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.core.state.facts import RulesFact
-from fabfile.core.state.firewall import ALLOWANCES, RULES, UNIT, cluster_addresses, firewall_part, firewall_view
+from fabfile.core.state.firewall import ALLOWANCES, FORWARD, RULES, UNIT, cluster_addresses, firewall_part, firewall_view
 from fabfile.core.state.probe_output import parse
 from fabfile.core.state.service_ports import OpenPort
 from tests.support.samples import ADDRESSES, CLUSTER
@@ -20,12 +20,11 @@ from tests.support.stand_ins import PATH, script_file
 RECORD = "run/nexus-firewall.loaded"
 
 
-def rules_of(port: int, ufw: bool = False) -> tuple[str, bytes]:
-    """Path and content of the rules that a worker gets whose services have this port."""
+def files_of(port: int, ufw: bool = False) -> dict[str, bytes]:
+    """By path, the rules that a worker gets whose services have this port."""
     let_in = cluster_addresses(ADDRESSES.values())
     part = firewall_part(firewall_view(CLUSTER, CLUSTER.host("w1"), let_in, (22,), ufw, (OpenPort(port),)))
-    (file,) = (f for f in part.files if f.path in (RULES, ALLOWANCES))
-    return file.path, file.content or b""
+    return {f.path: f.content or b"" for f in part.files if f.path in (RULES, ALLOWANCES, FORWARD)}
 
 
 class Firewall:
@@ -48,10 +47,11 @@ class Firewall:
         (self.programs / name).chmod(0o755)
 
     def put(self, port: int, ufw: bool = False) -> str:
-        """The rules are written to their file. Returns its sum."""
-        path, content = rules_of(port, ufw)
-        (self.root / path.lstrip("/")).write_bytes(content)
-        return sha(content)
+        """The rules are written to their files. Returns the sum of the main one."""
+        files = files_of(port, ufw)
+        for path, content in files.items():
+            (self.root / path.lstrip("/")).write_bytes(content)
+        return sha(files[ALLOWANCES if ufw else RULES])
 
     def run(self, text: str) -> str:
         loader = f"{self.shell} {self.loader}"
@@ -129,8 +129,7 @@ def test_rules_of_another_file_are_seen(nft: Firewall) -> None:
     before = nft.put(8080)
     nft.run("load; probe before")
     assert nft.put(9090) != before
-    _, old = rules_of(8080)
-    (nft.folder / "old.nft").write_bytes(old)
+    (nft.folder / "old.nft").write_bytes(files_of(8080)[RULES])
     nft.run(f"load; probe after; nft -f {nft.folder}/old.nft; probe old")
     assert (nft.probed("before").file, nft.probed("before").loaded) == (before, nft.probed("old").now)
     assert not in_force(nft.probed("old"), nft.probed("after").file or "")
@@ -190,8 +189,8 @@ esac
 
 
 @pytest.fixture
-def ufw(shell: str, tmp_path: Path) -> Firewall:
-    host = Firewall(shell, tmp_path)
+def ufw(nft: Firewall, tmp_path: Path) -> Firewall:
+    host = nft
     host.program("ufw", UFW.replace("DIR", str(tmp_path)))
     (host.root / "etc/ufw/ufw.conf").write_text("ENABLED=yes\n")
     (tmp_path / "rules").write_text("22/tcp                     ALLOW       Anywhere\n")
@@ -206,7 +205,7 @@ def test_ufws_allowances_are_seen_to_be_in_force(ufw: Firewall) -> None:
     ufw.run(f"load; load; probe one; sed -i '1i 443/tcp  ALLOW Anywhere' {ufw.folder}/rules; probe two")
     assert in_force(ufw.probed("one"), file)
     assert in_force(ufw.probed("two"), file)
-    allowed = [x for x in rules_of(8080, ufw=True)[1].decode().splitlines() if x and not x.startswith("#")]
+    allowed = [x for x in files_of(8080, ufw=True)[ALLOWANCES].decode().splitlines() if x and not x.startswith("#")]
     assert len((ufw.folder / "rules").read_text().splitlines()) == len(allowed) + 2
     assert lines in (ufw.folder / "rules").read_text()
 
@@ -229,6 +228,16 @@ def test_a_deleted_allowance_is_seen(ufw: Firewall) -> None:
     ufw.run(f"load; sed -i '$d' {ufw.folder}/rules; probe bad; load; probe good")
     assert not in_force(ufw.probed("bad"), file)
     assert in_force(ufw.probed("good"), file)
+
+
+def test_the_table_for_containers_is_looked_at_and_goes_with_its_file(ufw: Firewall) -> None:
+    file, tables = ufw.put(8080, ufw=True), "nft list tables"
+    assert ufw.run(f"load; {tables}; nft delete table inet nexus; probe bad; again; probe good; drop; {tables}") == (
+        "table inet nexus\n"
+    )
+    assert (in_force(ufw.probed("bad"), file), in_force(ufw.probed("good"), file)) == (False, True)
+    assert ufw.run(f"load; rm {ufw.root}{FORWARD}; load; {tables}; probe without") == ""
+    assert in_force(ufw.probed("without"), file)
 
 
 def test_an_ufw_that_was_flushed_is_put_in_force(ufw: Firewall) -> None:

@@ -21,6 +21,7 @@ from .topology import Address
 
 RULES = "/etc/nexus/firewall.nft"
 ALLOWANCES = "/etc/nexus/firewall.ufw"
+FORWARD = "/etc/nexus/firewall.forward"  # beside ufw: who may reach the services' containers
 SCRIPT = "/usr/local/lib/nexus/firewall.sh"
 UNIT_NAME = "nexus-firewall.service"
 UNIT = f"/etc/systemd/system/{UNIT_NAME}"
@@ -29,7 +30,7 @@ OTHERS = "/etc/nexus/firewall.others"  # accepts of ours in front of the rules o
 # What loads the rules of iptables at boot takes ours away; these drop-ins put them there again.
 XTABLES_UNITS = ("netfilter-persistent.service", "iptables.service")
 XTABLES = tuple(f"/etc/systemd/system/{unit}.d/nexus-firewall.conf" for unit in XTABLES_UNITS)
-PATHS = (RULES, ALLOWANCES, OTHERS, SCRIPT, UNIT, NFTABLES, *XTABLES)
+PATHS = (RULES, ALLOWANCES, FORWARD, OTHERS, SCRIPT, UNIT, NFTABLES, *XTABLES)
 _INTO = re.compile(r"^into (\S+) (.+)$", re.MULTILINE)
 # A container engine's bridges. What comes in by one is of this host's own containers; it leaves for other hosts with the
 # host's own address.
@@ -164,7 +165,9 @@ def firewall_part(view: FirewallView) -> Manifest:
         rules = text_file(RULES, render("firewall/nexus.nft.j2", view))
     loader = text_file(SCRIPT, script("firewall"), "0755")
     others = _others(view) if view.others else ()
-    reload_stamp = stamp((rules.sha256, loader.sha256, *(f.sha256 for f in others if f.path == OTHERS)))
+    if view.ufw and view.cluster_services:
+        others += (text_file(FORWARD, render("firewall/nexus.forward.nft.j2", view)),)
+    reload_stamp = stamp((rules.sha256, loader.sha256, *(f.sha256 for f in others if f.path in (OTHERS, FORWARD))))
     dropins = (NFTABLES, *(f.path for f in others if f.path in XTABLES))
     folders = ("/etc/nexus", "/usr/local/lib/nexus", *map(os.path.dirname, dropins))
     return Manifest(

@@ -101,6 +101,11 @@ def warnings(facts: Mapping[str, Facts], changing: Iterable[str], coexist: Colle
     `coexist`: the hosts where the deploy puts accepts in front of them
     """
     for name in changing:
+        if facts[name].ufw and facts[name].docker != "none" and facts[name].other_firewalls is None:
+            yield (
+                f"{name}: Docker opens the ports of containers to everyone, past ufw, and there is no nft to shut them: "
+                f"install nftables there, then inv host.restart {name} --unit nexus-firewall"
+            )
         strict = strict_firewalls(facts[name].other_firewalls)
         if strict and name not in coexist:
             key = "" if FIREWALLD_NAME in strict else ", or have deploy do it (firewall_coexist: true in hosts.yml)"

@@ -89,10 +89,12 @@ def _installed(packages: Iterable[str]) -> set[str]:
 def _rules(record: Record, root: Path) -> Iterable[tuple[str, Rules]]:
     """As the operator's probe does: by the sums that firewall.sh has written down when it loaded them."""
     loaded, others = root / "run/nexus-firewall.loaded", root / "run/nexus-firewall.others"
+    table = ["nft", "list", "table", "inet", "nexus"]
     if NFT_RULES in record.files:
-        yield NFT_RULES, Rules(*_sums(loaded), _sum(_said(["nft", "list", "table", "inet", "nexus"])))
+        yield NFT_RULES, Rules(*_sums(loaded), _sum(_said(table)))
     elif UFW_RULES in record.files:
-        yield UFW_RULES, Rules(*_sums(loaded), _sum(_ufw_rules(_said(["ufw", "status"]))))
+        allowed = _ufw_rules(_said(["ufw", "status"]))
+        yield UFW_RULES, Rules(*_sums(loaded), _sum(allowed and allowed + _said(table)))
     if OTHERS in record.files:
         script = str(root / "usr/local/lib/nexus/firewall.sh")
         yield OTHERS, Rules(*_sums(others), _sum(_said(["sh", script, "others"])))

@@ -8,12 +8,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import pytest
 
-from fabfile.core.state.firewall import RULES, cluster_addresses, firewall_part, firewall_view
+from fabfile.core.state.firewall import FORWARD, RULES, cluster_addresses, firewall_part, firewall_view
 from fabfile.core.state.service_ports import OpenPort
 from tests.support.samples import ADDRESSES, CLUSTER
 
@@ -128,9 +128,14 @@ table ip nat {{
 @pytest.fixture(scope="module")
 def host() -> Iterator[Host]:
     public = [OpenPort(port, protocol, public=True) for port in (PUBLISHED, BOXED) for protocol in ("tcp", "udp")]
-    ports = (OpenPort(SERVICE), OpenPort(SERVICE, "udp"), *public)
-    view = firewall_view(CLUSTER, CLUSTER.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), False, ports)
-    (rules,) = (f.content for f in firewall_part(view).files if f.path == RULES)
+    with behind_rules((OpenPort(SERVICE), OpenPort(SERVICE, "udp"), *public), ufw=False) as made:
+        yield made
+
+
+@contextmanager
+def behind_rules(ports: tuple[OpenPort, ...], ufw: bool) -> Iterator[Host]:
+    view = firewall_view(CLUSTER, CLUSTER.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, ports)
+    (rules,) = (f.content for f in firewall_part(view).files if f.path in (RULES, FORWARD))
     with ExitStack() as stack:
         inside = namespace(stack)
         others = {who: namespace(stack) for who in WAYS}
@@ -160,3 +165,12 @@ def test_what_a_service_publishes_is_reached_by_everyone(host: Host, protocol: s
     seen = {who: [port for port in (SERVICE, PUBLISHED, BOXED, BOXED + 1) if host.reaches(who, port, protocol)]
             for who in ("neighbour", "stranger")}  # fmt: skip
     assert seen == {"neighbour": [SERVICE, PUBLISHED, BOXED, BOXED + 1], "stranger": [PUBLISHED, BOXED]}
+
+
+def test_beside_ufw_a_services_container_is_reached_by_the_cluster_alone() -> None:
+    """ufw does not see what Docker forwards. A port that is no service's is its owner's business."""
+    with behind_rules((OpenPort(BOXED), OpenPort(BOXED, "udp")), ufw=True) as host:
+        for protocol in ("tcp", "udp"):
+            seen = {who: [port for port in (BOXED, BOXED + 1) if host.reaches(who, port, protocol)]
+                    for who in ("neighbour", "stranger")}  # fmt: skip
+            assert seen == {"neighbour": [BOXED, BOXED + 1], "stranger": [BOXED + 1]}

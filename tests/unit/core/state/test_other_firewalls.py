@@ -128,6 +128,16 @@ def test_a_deploy_warns_of_rules_that_refuse_the_rest() -> None:
     assert not list(warnings(facts, ["m1", "w1"], ["w1"]))
 
 
+def test_containers_that_nothing_can_shut_beside_ufw_are_warned_of() -> None:
+    """Without nft the probe knows nothing of other firewalls."""
+    facts = {
+        "w1": bare_facts(ufw=True, docker="ready"), "w2": bare_facts(ufw=True),
+        "w3": bare_facts(ufw=True, docker="ready", other_firewalls=()),
+    }  # fmt: skip
+    (warning,) = warnings(facts, facts, [])
+    assert warning.startswith("w1: Docker opens the ports of containers to everyone")
+
+
 def test_firewalld_is_not_offered_what_it_would_drop() -> None:
     """The warning of firewalld does not name the key, which cannot open it."""
     (warning,) = warnings({"w1": bare_facts(other_firewalls=(OtherFirewall("firewalld", True),))}, ["w1"], [])
