@@ -30,6 +30,7 @@ def test_a_deleted_token_is_seen_and_put_back(lab: Lab) -> None:
     assert planned.returncode == 2
     assert json.loads(planned.stdout)["acl_drift"] == ["+ token worker/w1"]
     assert "nothing changed" not in lab.deploy()
+    assert "ACL not found" not in problems(lab)
     eventually(lambda: "w1" not in problems(lab), 60, lambda: lab.status()["problems"])
     assert "nothing changed" in lab.deploy()
     assert "reads and writes Consul" in lab.run("w1", "systemctl show -P StatusText nexus-worker")

@@ -9,7 +9,7 @@ import pytest
 
 from fabfile.lab import service_image as images
 
-from .conftest import HOSTS, Lab, wipe
+from .conftest import HOSTS, Lab, eventually, wipe
 from .test_grow import fingerprint
 
 pytestmark = pytest.mark.lab
@@ -114,4 +114,4 @@ def test_a_cluster_is_gone_and_can_be_built_anew(lab: Lab) -> None:
     finally:
         assert "verified" in lab.deploy()
     assert lab.secrets()["management"] != secrets
-    assert lab.status()["healthy"]
+    eventually(lambda: lab.status()["healthy"], 30, lambda: lab.status()["problems"])  # the first election

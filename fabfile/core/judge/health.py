@@ -204,10 +204,15 @@ def _host_problems(health: HostHealth) -> Iterator[str]:
             yield f"{name}: a drill's fault is left on it: {fault.fault} ({fault.outlook}); inv chaos.heal"
 
 
+def is_refused(words: str) -> bool:
+    """Whether an agent says with these words that Consul does not take its token."""
+    return words.startswith(CANNOT) and any(reason in words for reason in ("ACL not found", "Permission denied"))
+
+
 def _deaf_problems(health: HostHealth) -> Iterator[str]:
     """An agent that runs, and does not hear Consul or is not heard."""
     for unit, words in health.deaf.items():
-        refused = any(reason in words for reason in ("ACL not found", "Permission denied"))
+        refused = is_refused(words)
         yield f"{health.host.name}: {unit.removesuffix('.service')} {words}" + (": inv deploy mends its token" * refused)
 
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from ...core.errors import ApplyError, HostError, Several
 from ...core.foreign import understood
 from ...core.judge.acl import digest, wanted
 from ...core.model.cluster import Host
+from ...core.state.facts import Facts
 from ...core.state.guards import check_primary
 from ...core.state.identity import identities, joining
 from ...core.state.managers import former_managers
@@ -32,6 +33,7 @@ from .images_on_hosts import bring as bring_images
 from .images_on_hosts import tidy
 from .moving import leave_old_address
 from .progress import ProgressListener
+from .refused_agents import await_tokens
 from .restore import give_epoch, refuse_forgotten
 from .retire import retire_orchestrators
 from .source_uploads import bring as bring_sources
@@ -95,7 +97,9 @@ def roll_out(
             lock.take(_hosts_to_lock(fleet, draft), me)  # again: the lock's half hour starts over
             _apply(fleet, draft, wave, f"{me.who} {what}", progress)
             gates.after(wave)
-        _verify(fleet, draft)
+        verified = _verify(fleet, draft)
+        if acl_sync.has_synced:
+            await_tokens(fleet, {name: verified.get(name, draft.facts[name]) for name in draft.plans}, progress)
         if draft.images.sending:
             bring_images(fleet, draft.images, progress)
         if draft.releases:
@@ -182,6 +186,7 @@ class AclSync:
         self._fleet, self._draft, self._progress = fleet, draft, progress
         self._pending = {h.name for h in draft.cluster.having("manager") if not _unchanged(draft, h)}
         self._due = draft.acl_stale or not draft.running_managers() or draft.secrets.management is None
+        self.has_synced = False
 
     def before_waves(self) -> None:
         """Syncs before anything changes where the servers have ACLs already: a new host needs its token to exist.
@@ -210,7 +215,7 @@ class AclSync:
                 remote.token = secrets.management
             State(cluster.state).keep_acl(digest(wanted(cluster, secrets)))
             Vault(cluster.state).forget_removed(cluster)  # Consul knows their tokens no more
-            self._due = False
+            self._due, self.has_synced = False, True
 
 
 def _unchanged(draft: Draft, host: Host) -> bool:
@@ -218,8 +223,8 @@ def _unchanged(draft: Draft, host: Host) -> bool:
     return plan is None or plan.empty
 
 
-def _verify(fleet: Fleet, draft: Draft) -> None:
-    """Probes again. ApplyError when a host still differs from what was wanted."""
+def _verify(fleet: Fleet, draft: Draft) -> Mapping[str, Facts]:
+    """Probes the changed hosts again, and returns their facts. ApplyError when a host still differs from what was wanted."""
     changed = [fleet[name] for name, plan in draft.plans.items() if not plan.empty]
     facts, faults = fleet.probe(changed)
     if faults:
@@ -233,3 +238,4 @@ def _verify(fleet: Fleet, draft: Draft) -> None:
     state = State(draft.cluster.state)
     keep_caddy_version(state, draft.cluster, draft.builds, {**draft.facts, **facts})
     state.keep_verified(time.time())
+    return facts
