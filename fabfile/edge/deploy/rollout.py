@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from ...core.errors import ApplyError, HostError, Several
 from ...core.foreign import understood
-from ...core.judge.acl import digest, wanted
 from ...core.model.cluster import Host
 from ...core.state.facts import Facts
 from ...core.state.guards import check_primary
@@ -16,16 +15,16 @@ from ...core.state.managers import former_managers
 from ...core.state.plan import diff
 from ...core.state.plan_text import describe, summary
 from ...core.state.waves import Wave, waves
-from ..consul import acl, snapshots
+from ..consul import snapshots
 from ..consul.client import Consul
 from ..consul.published_services import publish
 from ..consul.service_versions import keep_former
 from ..disk.state import State
-from ..disk.vault import Vault
 from ..ssh.connection import Remote
 from ..ssh.fanout import UPLOADS, for_each_host
 from ..ssh.fleet import Fleet
 from . import assets_on_hosts, container_engine, firewall_undo, gate, lock
+from .acl_sync import AclSync
 from .apply import apply_plan, upload_size
 from .binaries import keep_caddy_version, keep_versions
 from .draft import Draft
@@ -177,50 +176,6 @@ def _apply(fleet: Fleet, draft: Draft, wave: Wave, who: str, progress: ProgressL
     _, faults = for_each_host([fleet[n] for n in wave.hosts], work, done, UPLOADS)
     if faults:
         raise Several(faults)
-
-
-class AclSync:
-    """Consul's ACLs during a rollout: synced once, as soon as the servers can take it and before a host needs it."""
-
-    def __init__(self, fleet: Fleet, draft: Draft, progress: ProgressListener) -> None:
-        self._fleet, self._draft, self._progress = fleet, draft, progress
-        self._pending = {h.name for h in draft.cluster.having("manager") if not _unchanged(draft, h)}
-        self._due = draft.acl_stale or not draft.running_managers() or draft.secrets.management is None
-        self.has_synced = False
-
-    def before_waves(self) -> None:
-        """Syncs before anything changes where the servers have ACLs already: a new host needs its token to exist.
-
-        Not where they wait for the managers of this deploy to elect their first leader.
-        """
-        running = self._draft.running_managers()
-        if not (self._due and running and all(self._draft.deployed.get(h.name, 0) > 0 for h in running)):
-            return
-        servers = self._fleet.of(running)
-        if not self._pending or gate.has_leader(servers):
-            self._sync(servers)
-
-    def after_wave(self, names: Collection[str]) -> None:
-        """Syncs once the last server that has to change has done so. `names`: the hosts of a wave that is done."""
-        self._pending -= set(names)
-        if not self._pending:
-            self._sync(self._fleet.of(self._draft.reachable_managers()))
-
-    def _sync(self, servers: list[Remote]) -> None:
-        if self._due:
-            cluster = self._draft.cluster
-            self._progress.step(servers[0].host.name, "bringing Consul's ACLs in line")
-            secrets = acl.sync(servers, cluster, self._draft.secrets)
-            for remote in self._fleet:
-                remote.token = secrets.management
-            State(cluster.state).keep_acl(digest(wanted(cluster, secrets)))
-            Vault(cluster.state).forget_removed(cluster)  # Consul knows their tokens no more
-            self._due, self.has_synced = False, True
-
-
-def _unchanged(draft: Draft, host: Host) -> bool:
-    plan = draft.plans.get(host.name)
-    return plan is None or plan.empty
 
 
 def _verify(fleet: Fleet, draft: Draft) -> Mapping[str, Facts]:

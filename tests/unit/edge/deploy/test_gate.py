@@ -14,7 +14,7 @@ import pytest
 from fabfile.core.model.cluster import Cluster, Host
 from fabfile.core.state.plan import HostPlan, diff
 from fabfile.core.state.waves import Wave
-from fabfile.edge.deploy import gate, rollout
+from fabfile.edge.deploy import acl_sync, gate
 from fabfile.edge.deploy.draft import Draft
 from fabfile.edge.deploy.retire import _retire
 from fabfile.edge.deploy.wave_gates import WaveGates
@@ -155,14 +155,14 @@ def test_a_first_deploy_that_failed_on_one_manager_goes_on(
         asked.append(servers)
         raise InterruptedError
 
-    monkeypatch.setattr(rollout.acl, "sync", sync)
+    monkeypatch.setattr(acl_sync.acl, "sync", sync)
     fleet: Any = Servers({n: server(n, {LEADER: (200, f'"{leader}"')}) for n in ("m1", "m2", "m3", "w1")})
     facts = {n: bare_facts(units={"consul.service": active()}) for n in ("m1", "m2")}
     plans = {new: diff(new, wanted("m1"), bare_facts())}
     draft = Draft(CLUSTER, facts, (), {}, plans, {}, SECRETS, {"m1": 3, "m2": 3}, (), True)
     progress: Any = SimpleNamespace(step=lambda *_: None)
     with suppress(InterruptedError):
-        rollout.AclSync(fleet, draft, progress).before_waves()
+        acl_sync.AclSync(fleet, draft, progress).before_waves()
     assert bool(asked) == synced
 
 

@@ -1,0 +1,60 @@
+"""When a rollout brings Consul's policies and tokens in line."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ...core.judge.acl import digest, wanted
+from ...core.model.cluster import Host
+from ..consul import acl
+from ..disk.state import State
+from ..disk.vault import Vault
+from ..ssh.connection import Remote
+from ..ssh.fleet import Fleet
+from . import gate
+from .draft import Draft
+from .progress import ProgressListener
+
+
+class AclSync:
+    """Consul's ACLs during a rollout: synced once, as soon as the servers can take it and before a host needs it."""
+
+    def __init__(self, fleet: Fleet, draft: Draft, progress: ProgressListener) -> None:
+        self._fleet, self._draft, self._progress = fleet, draft, progress
+        self._pending = {h.name for h in draft.cluster.having("manager") if not _unchanged(draft, h)}
+        self._due = draft.acl_stale or not draft.running_managers() or draft.secrets.management is None
+        self.has_synced = False
+
+    def before_waves(self) -> None:
+        """Syncs before anything changes where the servers have ACLs already: a new host needs its token to exist.
+
+        Not where they wait for the managers of this deploy to elect their first leader.
+        """
+        running = self._draft.running_managers()
+        if not (self._due and running and all(self._draft.deployed.get(h.name, 0) > 0 for h in running)):
+            return
+        servers = self._fleet.of(running)
+        if not self._pending or gate.has_leader(servers):
+            self._sync(servers)
+
+    def after_wave(self, names: Collection[str]) -> None:
+        """Syncs once the last server that has to change has done so. `names`: the hosts of a wave that is done."""
+        self._pending -= set(names)
+        if not self._pending:
+            self._sync(self._fleet.of(self._draft.reachable_managers()))
+
+    def _sync(self, servers: list[Remote]) -> None:
+        if self._due:
+            cluster = self._draft.cluster
+            self._progress.step(servers[0].host.name, "bringing Consul's ACLs in line")
+            secrets = acl.sync(servers, cluster, self._draft.secrets)
+            for remote in self._fleet:
+                remote.token = secrets.management
+            State(cluster.state).keep_acl(digest(wanted(cluster, secrets)))
+            Vault(cluster.state).forget_removed(cluster)  # Consul knows their tokens no more
+            self._due, self.has_synced = False, True
+
+
+def _unchanged(draft: Draft, host: Host) -> bool:
+    plan = draft.plans.get(host.name)
+    return plan is None or plan.empty
