@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Iterator
@@ -125,6 +126,24 @@ def test_a_manager_that_was_installed_anew_votes_again(reinstalled: Lab) -> None
     assert lab.inventory.read_text() == before
     assert not load.failed(), load.failed()[:5]
     assert "PASS" in lab.inv_ok("verify", "--history")
+
+
+@pytest.mark.long
+def test_a_new_manager_votes_before_the_two_others_restart(services_lab: Lab) -> None:
+    """They restart for its address. Before it votes, each restart would leave the cluster without a leader."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    try:
+        with Load(HELLO, rate=10) as load:
+            said = _replace(lab, "m3", "127.0.7.7")
+        assert (voters(lab), address_of(lab, "m3")) == ({"m1", "m2", "m3"}, "198.18.7.17")
+        assert re.findall(r"s  manager: (\w+)", said)[0] == "m3"
+        assert "no leader while" not in said
+        assert not load.failed(), load.failed()[:5]
+    finally:
+        if lab.inventory.read_text() != before:
+            _replace(lab, "m3", "127.0.7.3")
+    assert lab.inventory.read_text() == before
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
 
 
 @pytest.mark.long

@@ -200,9 +200,10 @@ def _home_finder(fleet: Fleet, drafted: Draft, progress: Progress) -> Callable[[
 
 
 def _passes(drafted: Draft) -> list[tuple[int, Step]]:
-    """Each with its security level. Hosts that change their address take three steps."""
+    """Each with its security level. Hosts that change their address take three steps, a manager that joins first two."""
     if not (drafted.moving and drafted.cluster.firewall):
-        return [(level, Step.SETTLE) for level in drafted.levels]
+        let_in = [(drafted.levels[0], Step.LET_IN)] if drafted.joining_first() and drafted.cluster.firewall else []
+        return [*let_in, *((level, Step.SETTLE) for level in drafted.levels)]
     moves = [(level, Step.MOVE) for level in drafted.levels]
     return [(drafted.levels[0], Step.LET_IN), *moves, (drafted.levels[-1], Step.SETTLE)]
 

@@ -8,6 +8,7 @@ from ..errors import Refused
 from ..model.cluster import Cluster, Host
 from .facts import Facts
 from .identity import former, identities
+from .plan import HostPlan
 
 
 def reachable_managers(cluster: Cluster, facts: Mapping[str, Facts]) -> list[Host]:
@@ -36,6 +37,19 @@ def stopped_managers(cluster: Cluster, facts: Mapping[str, Facts]) -> list[Host]
 def former_managers(cluster: Cluster, facts: Mapping[str, Facts]) -> list[Host]:
     """Hosts that were deployed as managers and are to be none any more."""
     return former("manager", cluster, identities(facts))
+
+
+def joining_first(cluster: Cluster, facts: Mapping[str, Facts], plans: Mapping[str, HostPlan]) -> tuple[str, ...]:
+    """New managers that have to vote before the running ones restart: these are two, as in a replacement, and neither may
+    be away. Else none: the running ones go first, and their rules let the new ones in with that. A host that loses
+    the role is a third voter until its own turn, and must keep a server's rules so long."""
+    running = running_managers(cluster, facts)
+    if former_managers(cluster, facts):
+        return ()
+    if len(running) != 2 or not any(h.name in plans and plans[h.name].restarts("consul.service") for h in running):
+        return ()
+    known = (*running, *stopped_managers(cluster, facts))
+    return tuple(h.name for h in cluster.having("manager") if h.name in plans and h not in known)
 
 
 def reserve(count: int) -> str:

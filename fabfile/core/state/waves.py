@@ -21,27 +21,28 @@ class Wave:
 
 def waves(
     cluster: Cluster, plans: Mapping[str, HostPlan], running: Collection[str], leader: str | None,
-    moving: Collection[str] = (), former: Collection[str] = (), joining: Collection[str] = (),
+    first: Collection[str] = (), former: Collection[str] = (), joining: Collection[str] = (),
 ) -> list[Wave]:  # fmt: skip
     """Running managers one by one, the raft leader last; then new managers one by one, for the others' firewalls must let
     them in first; then hosts that are managers no more, one by one; then workers in batches; then load balancers one by one,
     new ones last: an ACME authority's question for a new one may reach an old one, which has to know whom to pass it to.
 
     Managers with a new address come first: they may be down until they have it, and the others' gates would wait for them.
+    So do new ones without which the running ones would have no majority while they restart.
 
     Without a running manager there is no quorum to protect: then all hosts change at once. Hosts with nothing to change
     are in no wave.
 
     running: names of managers whose Consul runs now as a server; leader: the raft leader's host name, None: not known
-    moving: names of hosts that get a new address; former: of hosts that were managers and are none any more; joining: of
-    those that become load balancers
+    first: names of both these kinds, which all firewalls let in already; former: of hosts that were managers and are none
+    any more; joining: of those that become load balancers
     """
     changing = [h for h in cluster.hosts if h.name in plans and not plans[h.name].empty]
     if not running:
         return [Wave("first start", tuple(h.name for h in changing))] if changing else []
     managers = sorted(
         (h.name for h in changing if h.has("manager")),
-        key=lambda name: (name not in running and name not in moving, name == leader, name not in moving),
+        key=lambda name: (name not in running and name not in first, name == leader, name not in first),
     )
     leaving = [h.name for h in changing if not h.has("manager") and h.name in former]
     others = [h for h in changing if not h.has("manager") and h.name not in leaving]

@@ -26,7 +26,13 @@ from ...core.state.consul import FULL_LEVEL
 from ...core.state.desired import ClusterContext, desired
 from ...core.state.facts import Facts
 from ...core.state.firewall import known_chains, open_service_ports
-from ...core.state.managers import check_majority_stays, reachable_managers, running_managers, stopped_managers
+from ...core.state.managers import (
+    check_majority_stays,
+    joining_first,
+    reachable_managers,
+    running_managers,
+    stopped_managers,
+)
 from ...core.state.moves import Step, former_addresses, let_in_besides, rules_only
 from ...core.state.node_ids import kept_node_ids
 from ...core.state.plan import HostPlan, diff
@@ -88,6 +94,10 @@ class Draft:
     def changes(self) -> bool:
         """Whether a deploy would do anything at all."""
         return bool(self.changing or self.acl_stale or self.service_changes or self.images.sending)
+
+    def joining_first(self) -> tuple[str, ...]:
+        """New managers that vote before the running ones restart."""
+        return joining_first(self.cluster, self.facts, self.plans)
 
     def reachable_managers(self) -> list[Host]:
         """Managers that answered the probe."""

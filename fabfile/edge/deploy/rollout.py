@@ -90,7 +90,8 @@ def roll_out(
         acl_sync.before_waves()
         former = [h.name for h in former_managers(draft.cluster, draft.facts)]
         new = [h.name for h in joining("loadbalancer", draft.cluster, identities(draft.facts))]
-        for wave in waves(draft.cluster, draft.plans, [h.name for h in running], leader, draft.moving, former, new):
+        first = (*draft.moving, *draft.joining_first())
+        for wave in waves(draft.cluster, draft.plans, [h.name for h in running], leader, first, former, new):
             progress.wave(wave.title, wave.hosts)
             gates.before(wave)
             lock.take(_hosts_to_lock(fleet, draft), me)  # again: the lock's half hour starts over

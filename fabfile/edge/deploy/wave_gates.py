@@ -70,6 +70,9 @@ class WaveGates:
             return
         servers = [self._fleet[n] for n in managers]
         self._await_servers(servers)
+        if self._quorum:
+            ill = {name: fault for name, fault in self._quorum.others.items() if name not in managers}
+            self._quorum = Quorum(self._quorum.well | {*managers}, ill)
         if servers:
             self._acls_after_wave([*self._passed_over, *wave.hosts])
             if self._first_start:

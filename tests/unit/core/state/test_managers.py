@@ -14,10 +14,13 @@ from fabfile.core.state.identity import IDENTITY
 from fabfile.core.state.managers import (
     check_majority_stays,
     former_managers,
+    joining_first,
     reachable_managers,
     running_managers,
     stopped_managers,
 )
+from fabfile.core.state.manifest import Manifest
+from fabfile.core.state.plan import HostPlan, UnitChange, Verb
 from tests.support.samples import active, bare_facts, cluster_of
 
 CLUSTER = cluster_of(m1="manager", m2="manager", m3="manager", m4="manager", w1="worker")
@@ -43,6 +46,19 @@ def test_a_consul_that_nobody_of_us_deployed_counts() -> None:
     facts = {"m1": host(), "m2": host(runs=False), "m3": bare_facts()}
     assert [h.name for h in running_managers(CLUSTER, facts)] == ["m1"]
     assert stopped_managers(CLUSTER, facts) == []
+
+
+@pytest.mark.parametrize(("m3", "verb", "first"), [
+    (bare_facts(), Verb.RESTART, ("m3", "m4")), (host("manager", runs=False), Verb.RESTART, ("m4",)),
+    (host("manager"), Verb.RESTART, ()), (bare_facts(), Verb.RELOAD, ()),
+])  # fmt: skip
+def test_new_managers_go_first_where_two_have_to_restart(m3: Facts, verb: Verb, first: tuple[str, ...]) -> None:
+    """Of three one may be away, and a reload takes nobody away."""
+    facts = {"m1": host("manager"), "m2": host("manager"), "m3": m3, "m4": host("worker")}
+    change = (UnitChange(verb, "consul.service", ""),)
+    plans = {name: HostPlan(name, Manifest(), "-", frozenset(), units=change) for name in facts}
+    assert joining_first(CLUSTER, facts, plans) == first
+    assert joining_first(CLUSTER, {**facts, "w1": host("manager")}, plans) == (), "it votes until its own turn"
 
 
 def fleet(managers: int, former: int, down: int = 0, silent: int = 0) -> tuple[Cluster, dict[str, Facts]]:
