@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from voluptuous import Invalid, MultipleInvalid, Required, Schema
+from voluptuous import Invalid, MultipleInvalid, Schema
 
 from ..model.balancing import Balancing, Certificate, Maintenance
 from . import schema as s
@@ -19,7 +19,7 @@ from .env_files import file_name
 from .fault import Fault, shown
 from .fault import Path as Place
 from .forward_auth import forward_auth
-from .keys import Key
+from .keys import Key, fields, mapping_schema
 from .service_texts import variable
 from .yaml_tree import Tree
 
@@ -79,14 +79,11 @@ def basic_auth(value: object) -> dict[str, str]:
 
 _NO_FILE = "is missing: the file with the certificate, and those between it and its authority, in PEM form"
 _NO_KEY = "is missing: the name of the secret with the private key (inv secrets.set NAME --file key.pem)"
-_CERTIFICATE = Schema(s.mapping({Required("certificate", _NO_FILE): file_name, Required("key", _NO_KEY): variable}))
-_FORM = {
-    "type": "object", "properties": {"certificate": file_name.schema, "key": variable.schema},
-    "required": ["certificate", "key"], "additionalProperties": False,
-}  # fmt: skip
+_TLS_KEYS = (Key("certificate", file_name, "a file", missing=_NO_FILE), Key("key", variable, "a secret", missing=_NO_KEY))
+_CERTIFICATE = Schema(fields(_TLS_KEYS))
 
 
-@described(_FORM, "`{certificate: FILE, key: SECRET}`")
+@described(mapping_schema(_TLS_KEYS), "`{certificate: FILE, key: SECRET}`")
 def tls(value: object) -> Certificate:
     if not isinstance(value, dict):
         raise Invalid("is not of the form {certificate: site.pem, key: SITE_KEY}")

@@ -12,7 +12,7 @@ from . import service_values as v
 from . import value_checks as c
 from .checks import described
 from .fault import shown
-from .keys import Key, fields
+from .keys import Key, fields, mapping_schema
 
 _uri = c.matching(r"/[A-Za-z0-9._~%&+,;=:@/?-]*", "a path such as /api/verify, with a query if need be", 1024)
 _header = c.matching(r"[A-Za-z0-9]+(-[A-Za-z0-9]+){0,6}", "a header's name such as Remote-User", 128)
@@ -22,13 +22,9 @@ _KEYS = (
     Key("copy_headers", [_header], "of its answer, to the request", schema={"type": "array", "items": _header.schema}),
 )
 _MAPPING = Schema(fields(_KEYS))
-_FORM = {
-    "type": "object", "properties": {key.name: key.value_schema for key in _KEYS}, "required": ["service", "uri"],
-    "additionalProperties": False,
-}  # fmt: skip
 
 
-@described(_FORM, "`{service, uri, copy_headers}`")
+@described(mapping_schema(_KEYS), "`{service, uri, copy_headers}`")
 def forward_auth(value: object) -> ForwardAuth:
     if not isinstance(value, dict):
         raise Invalid("is not of the form {service: authelia, uri: /api/authz/forward-auth, copy_headers: [Remote-User]}")

@@ -6,7 +6,7 @@ the schemas for editors (`json_schema`) are made from them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -58,6 +58,14 @@ class Key:
 def fields(keys: Iterable[Key], *answer: Answer) -> dict[Any, Any]:
     """The voluptuous mapping of these keys; `answer` as `schema.mapping` has it."""
     return mapping({Required(k.name, k.missing) if k.missing else Optional(k.name): k.check for k in keys}, *answer)
+
+
+def mapping_schema(keys: Sequence[Key]) -> JsonSchema:
+    """The JSON Schema of a small mapping that has these keys, and no others."""
+    return {
+        "type": "object", "properties": {key.name: key.value_schema for key in keys},
+        "required": [key.name for key in keys if key.missing], "additionalProperties": False,
+    }  # fmt: skip
 
 
 def lacking(keys: Iterable[Key], values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

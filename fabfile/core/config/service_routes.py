@@ -15,7 +15,7 @@ from . import value_checks as c
 from .checks import described
 from .fault import Fault, shown
 from .forward_auth import unfit_service
-from .keys import Key, as_written, fields
+from .keys import Key, as_written, fields, mapping_schema
 from .schema import name_of_entry
 from .service_ports import Place, ports_of
 from .yaml_tree import Tree
@@ -32,10 +32,7 @@ ROUTE_KEYS = (
     *b.BALANCING_KEYS,
 )  # fmt: skip
 _ROUTES = Schema([fields(ROUTE_KEYS)])
-_SCHEMA = {
-    "type": "object", "properties": {key.name: key.value_schema for key in ROUTE_KEYS}, "required": ["domain"],
-    "additionalProperties": False,
-}  # fmt: skip
+_SCHEMA = mapping_schema(ROUTE_KEYS)
 
 
 _RANGE = f"each with `domain`, and {', '.join(f'`{key.name}`' for key in ROUTE_KEYS[1:])} if need be"
