@@ -32,11 +32,17 @@ room() {
   printf 'free %s\n' "$(df --output=avail --block-size=1 "$1" | tail -n 1 | tr -d ' ')"
 }
 
+# The worker leaves a mark where a disk was mounted. Without that disk the empty folder is no volume: saved or moved, it would
+# take the place of the data.
+lacks_its_disk() {
+  [ -e ".disk-$1" ] && ! mountpoint -q "$1" && [ -z "$(find "$1/" -mindepth 1 -maxdepth 1 ! -name lost+found -print -quit)" ]
+}
+
 list() {
   room .
   [ $# -gt 0 ] || set -- *
   for folder in "$@"; do
-    [ -d "$folder" ] || continue
+    if [ ! -d "$folder" ] || lacks_its_disk "$folder"; then continue; fi
     if mountpoint -q "$folder"; then mount=mount; else mount=-; fi
     # a file with several names counts once
     find "$folder/" -printf '%n %D:%i %b %Ts\n' 2>/dev/null | awk -v name="$folder" -v mount="$mount" '
@@ -64,6 +70,7 @@ users() {
 }
 
 pack() {
+  ! lacks_its_disk "$1" || fail "$volumes/$1 is not mounted, as it was"
   cd "$1/"
   exec tar --create --file=- --format=posix --numeric-owner --sparse --acls --xattrs --use-compress-program='gzip -1' .
 }

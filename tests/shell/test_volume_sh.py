@@ -131,6 +131,17 @@ def test_the_list_has_size_and_last_change(shell: str, tmp_path: Path) -> None:
     assert len(run(shell, tmp_path, "list", "other").lines) == 1
 
 
+def test_the_empty_folder_of_a_disk_that_is_not_mounted_is_no_volume(shell: str, tmp_path: Path) -> None:
+    """It is neither listed nor packed. With files in it, somebody has put the data there."""
+    (volumes(tmp_path) / "data/lost+found").mkdir(parents=True)
+    (volumes(tmp_path) / ".disk-data").touch()
+    assert run(shell, tmp_path, "list").every("folder") == []
+    refused = run(shell, tmp_path, "pack", "data")
+    assert (refused.code, refused.lines, "is not mounted, as it was" in refused.err) == (3, (), True)
+    (volumes(tmp_path) / "data/file").touch()
+    assert len(run(shell, tmp_path, "list").every("folder")) == 1
+
+
 def test_users_are_orders_units_and_whoever_has_it_bound(shell: str, tmp_path: Path) -> None:
     """A disk that is mounted there on the host itself is no user, nor is another volume whose name begins alike, nor who
     watches the whole host and so keeps Docker's mount."""
