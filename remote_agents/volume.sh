@@ -52,16 +52,30 @@ list() {
   done
 }
 
+# How mountinfo names the volume where it is bound: `DEVICE PATH/`, with the path inside its own file system.
+place_of() {
+  real=$(readlink -m "$volumes/$1")
+  awk -v path="${real#"$root"}/" '
+    { at = $5 == "/" ? "" : $5 }
+    index(path, at "/") == 1 && length(at) >= longest {
+      longest = length(at); place = $3 " " ($4 == "/" ? "" : $4) substr(path, longest + 1)
+    }
+    END { print place ? place : "none /" }' "$root/proc/1/mountinfo" 2>/dev/null || echo "none /"
+}
+
 users() {
   orders=$root/var/lib/nexus-worker/orders.json # after a reboot the worker starts what these name
   [ ! -s "$orders" ] || printf 'orders %s\n' "$(tr -d '\n' <"$orders")"
   systemctl list-units --all --plain --no-legend --full 'nexus-svc-*.service' | awk '{ print "unit", $1, $3 }'
   # Whoever has it bound into a view of its own. What PID 1 sees, too, is a disk that is mounted there. A container that
   # watches the whole host keeps Docker's own mount of the volume, long after that is gone.
-  { grep -sHF "/nexus-volumes/$1" "$root"/proc/[0-9]*/mountinfo || :; } | awk -v volume="/nexus-volumes/$1/" -v own="/volumes/nexus-$1/_data" '
-    substr($5, length($5) - length(own) + 1) == own { next }
+  place=$(place_of "$1")
+  { grep -sHF -e "/nexus-volumes/$1" -e " ${place%/}" "$root"/proc/[0-9]*/mountinfo || :; } |
+    awk -v volume="/nexus-volumes/$1" -v place="$place" -v own="/volumes/nexus-$1/_data" '
+    function is_at(end) { return substr($5, length($5) - length(end) + 1) == end }
+    is_at(own) { next }
     { pid = $1; sub(/\/mountinfo:.*/, "", pid); sub(/.*\//, "", pid) }
-    !index($4 "/", volume) { next }
+    !index($4 "/", volume "/") && (index($3 " " $4 "/", place) != 1 || is_at("/var/lib" volume)) { next }
     pid == 1 { seen[$4 " " $5] = 1 }
     !(($4 " " $5) in seen) && !told[pid]++ { print pid }' | head -n 20 |
     while read -r pid; do

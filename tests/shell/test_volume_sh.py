@@ -154,18 +154,35 @@ def test_users_are_orders_units_and_whoever_has_it_bound(shell: str, tmp_path: P
     inside = "42 30 8:1 /var/lib/nexus-volumes/data/in /in rw - ext4 /dev/sda rw\n"
     watched = bound.format("data").replace(" /data ", " /host/var/lib/docker/volumes/nexus-data/_data ")
     views = {1: disk, 20: disk, 21: watched, 30: disk + bound.format("data"), 31: bound.format("data2"), 32: inside}
+    assert users(shell, tmp_path, views).lines == (
+        f"orders {orders}", "unit nexus-svc-db.service active", "process 30 program 30", "process 32 program 32",
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(("at", "inside"), [("/var/lib/nexus-volumes", "/data"), ("/var/lib/nexus-volumes/data", "/")])
+def test_who_has_it_bound_is_found_on_a_disk_of_its_own(shell: str, tmp_path: Path, at: str, inside: str) -> None:
+    """There the kernel names it by its path on that disk. Who only sees the disk where the host has it is no user."""
+    volumes(tmp_path)
+    host = f"25 1 8:1 / / rw - ext4 /dev/sda1 rw\n40 25 8:16 / {at} rw - ext4 /dev/sdb rw\n"
+    bound = "41 30 {} /srv rw - ext4 /dev/sdb rw\n"
+    views = {
+        1: host, 20: host, 21: host.replace(" /var/", " /host/var/"), 22: bound.format(f"8:1 {inside}"),
+        23: bound.format(f"8:160 {inside}"), 30: bound.format(f"8:16 {inside}"),
+    }  # fmt: skip
+    assert users(shell, tmp_path, views).every("process") == ["30 program 30"]
+
+
+def users(shell: str, root: Path, views: dict[int, str]) -> Outcome:
+    """Of the volume `data`. views: each process's mountinfo"""
     for pid, text in views.items():
-        (tmp_path / f"proc/{pid}").mkdir(parents=True)
-        (tmp_path / f"proc/{pid}/mountinfo").write_text(text)
-        (tmp_path / f"proc/{pid}/comm").write_text(f"program {pid}\n")
-    programs = tmp_path / "bin"
+        (root / f"proc/{pid}").mkdir(parents=True)
+        (root / f"proc/{pid}/mountinfo").write_text(text)
+        (root / f"proc/{pid}/comm").write_text(f"program {pid}\n")
+    programs = root / "bin"
     programs.mkdir()
     (programs / "systemctl").write_text("#!/bin/sh\necho 'nexus-svc-db.service loaded active running a service'\n")
     (programs / "systemctl").chmod(0o755)
-    done = call(shell, script_file("volume", tmp_path, programs), tmp_path, "users", "data")
-    assert done.lines == (
-        f"orders {orders}", "unit nexus-svc-db.service active", "process 30 program 30", "process 32 program 32",
-    )  # fmt: skip
+    return call(shell, script_file("volume", root, programs), root, "users", "data")
 
 
 def test_a_program_in_the_container_counts_by_its_own_exit_code(shell: str, tmp_path: Path) -> None:
