@@ -34,8 +34,8 @@ ExecStart=:{command}
 """
 # $1, $2: a user to be made, and its number; $3: who gets the empty folders, for chown. Then three words for each path:
 # its kind (`w`: ours, the service writes there; `r`: ours; `shared`; `-`: the host's), the path, and the file by which
-# ours may be made (`-`: needs none). The parent of ours keeps all other users out. A mark beside a folder says that a
-# disk was mounted there: without that, it is not the volume.
+# ours may be made (`-`: needs none). The parent of ours keeps all other users out, also where an admin has made it. A
+# mark beside a folder says that a disk was mounted there: without that, it is not the volume.
 _SCRIPT = (
     "set -eu; umask 022; user=$1; uid=$2; owner=$3; shift 3; "
     'fail() { echo "$1"; exit 1; }; '
@@ -49,7 +49,7 @@ _SCRIPT = (
     "else "
     'if [ ! -d "$2" ] && { [ "$3" = - ] || [ -e "$3" ]; }; then mkdir -p -m 0700 "${2%/*}"; mkdir -p "$2"; fi; '
     '[ -d "$2" ] || fail "$2 is not on this host, which has had data there"; '
-    '[ "$3" = - ] || rm -f "$3"; '
+    '[ "$3" = - ] || rm -f "$3"; chmod 0700 "${2%/*}" || :; '
     'if mountpoint -q "$2"; then : >"$mark"; elif [ -e "$mark" ]; then '
     '! empty "$2" || fail "$2 is not mounted on this host, as it was; if that is meant, delete $mark"; rm "$mark"; fi; '
     'if [ -n "$owner" ] && [ "$1" = w ] && empty "$2"; then chown "$owner" "$2/"; fi; '

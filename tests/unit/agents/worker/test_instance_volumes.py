@@ -101,6 +101,14 @@ def test_the_folders_are_made_and_nobody_else_looks_in(tmp_path: Path) -> None:
     assert modes == {"volumes": 0o700, "data": 0o711, "logs": 0o755}
 
 
+def test_nobody_else_looks_into_a_folder_that_was_there_first(tmp_path: Path) -> None:
+    """As where a disk is mounted for all volumes, or data were copied in before the first deploy."""
+    (tmp_path / "volumes/data").mkdir(parents=True)
+    (tmp_path / "volumes").chmod(0o755)
+    assert prepare(spec(DATA), tmp_path).returncode == 0
+    assert (tmp_path / "volumes").stat().st_mode & 0o777 == 0o700
+
+
 def test_what_the_host_should_have_is_not_made(tmp_path: Path) -> None:
     """Neither a folder nor a place for a shared volume: the service does not start, and the words say what is missing."""
     for volume in (Volume("/nowhere/at/all", "/a"), Volume("nfs", "/n", shared=True)):
