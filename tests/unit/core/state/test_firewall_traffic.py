@@ -28,6 +28,7 @@ WAYS = {
     "neighbour": ("eth0", HOST, "10.0.0.3"),
     "stranger": ("eth1", "198.18.9.1", "198.18.9.2"),
 }
+CONTAINER = WAYS["container"][2]
 SERVER = """
 import socket, sys, threading
 def serve(port):
@@ -77,8 +78,8 @@ class Host:
     inside: int
     others: dict[str, int]
 
-    def reaches(self, who: str, port: int, protocol: str = "tcp") -> bool:
-        argv = [sys.executable, "-c", _CLIENT if protocol == "tcp" else _UDP_CLIENT, HOST, str(port)]
+    def reaches(self, who: str, port: int, protocol: str = "tcp", at: str = HOST) -> bool:
+        argv = [sys.executable, "-c", _CLIENT if protocol == "tcp" else _UDP_CLIENT, at, str(port)]
         return enter(self.others[who], *argv, check=False).returncode == 0
 
 
@@ -167,6 +168,12 @@ def test_what_a_service_publishes_is_reached_by_everyone(host: Host, protocol: s
     assert seen == {"neighbour": [SERVICE, PUBLISHED, BOXED, BOXED + 1], "stranger": [PUBLISHED, BOXED]}
 
 
+def test_nobody_outside_routes_to_a_container(host: Host) -> None:
+    """This host is the stranger's gateway, as anybody on its segment can make it."""
+    assert not host.reaches("stranger", 22, at=CONTAINER)
+    assert host.reaches("container on a network of its own", 22, at=CONTAINER)
+
+
 def test_beside_ufw_a_services_container_is_reached_by_the_cluster_alone() -> None:
     """ufw does not see what Docker forwards. A port that is no service's is its owner's business."""
     with behind_rules((OpenPort(BOXED), OpenPort(BOXED, "udp")), ufw=True) as host:
@@ -174,3 +181,4 @@ def test_beside_ufw_a_services_container_is_reached_by_the_cluster_alone() -> No
             seen = {who: [port for port in (BOXED, BOXED + 1) if host.reaches(who, port, protocol)]
                     for who in ("neighbour", "stranger")}  # fmt: skip
             assert seen == {"neighbour": [BOXED, BOXED + 1], "stranger": [BOXED + 1]}
+        assert not host.reaches("stranger", 22, at=CONTAINER)
