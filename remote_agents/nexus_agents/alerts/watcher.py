@@ -51,9 +51,7 @@ class Watcher:
         at, told = wall_time(), seen.mapping(kv_schema.TOLD)
         sent = [t for t in stored if isinstance(t, (int, float))] if isinstance(stored := told.get("sent"), list) else []
         before = {name: one for name, one in i.load(told.get("incidents")).items() if self._concerns(one.condition)}
-        # Consul strikes a dead server off its lists after a while
-        struck_off = {one.condition.host for one in before.values() if one.condition.rule == "host_dead"} - seen.alive.keys()
-        seen = replace(seen, alive={**seen.alive, **dict.fromkeys(struck_off, False)})
+        seen = self._with_struck_off(seen, before, told.get("members"))
         is_muted = muted(seen, self._managers, at)
         found = [c for c in self._conditions(seen, told, before, at) if not (c.once and is_muted(c))]
         incidents = i.mark_owed(i.follow(before, found, lambda c: _is_hidden(c, seen), at), is_muted, at)
@@ -66,9 +64,16 @@ class Watcher:
             incidents, sent = i.after(incidents, notice, at), [*(t for t in sent if at - 3600 < t <= at), at]
         operations += self._heartbeat(seen, messages, at)
         new = {"incidents": i.dump(incidents), "sent": sent, "primary": seen.primary or told.get("primary"),
-               "whole": whole_services(seen, told.get("whole"))}  # fmt: skip
+               "whole": whole_services(seen, told.get("whole")), "members": sorted(seen.alive)}  # fmt: skip
         if operations or now() - self._beat_at >= BEAT or any(told.get(key) != value for key, value in new.items()):
             self._write(seen.told_index, {**new, "by": self._host, "beat": at}, operations)
+
+    def _with_struck_off(self, seen: Seen, before: i.Incidents, members: Any) -> Seen:
+        """A host of hosts.yml that has been a member, and is none, is dead. Consul strikes a dead server off its lists after
+        a while; after a power cut of all hosts it does so at once with whoever stays away, for nobody remembers it."""
+        known = {host for host in self._settings["hosts"] if isinstance(members, list) and host in members}
+        known |= {one.condition.host for one in before.values() if one.condition.rule == "host_dead"}
+        return replace(seen, alive={**dict.fromkeys(known, False), **seen.alive})
 
     def _concerns(self, condition: i.Condition) -> bool:
         """Whether hosts.yml still has its rule, its host and its drill; otherwise it is forgotten without a word."""

@@ -86,8 +86,9 @@ DRILL_TURN {"at": unix s, "host", "drill"}: the last drill that the cluster bega
 DRILL_RUNS one key each, DRILL_RUNS + unix s: the records of those (fabfile/drills/verdict/record.py), the newest 50
 CHECKS  one key each, CHECKS + host: {"at": unix s, "differs": [str]}: where the host was not as the last deploy had left
         it, by its own look (`drift`); empty: nowhere. That host writes it, once a day and after each deploy
-TOLD    {"by": host, "beat": int, "incidents": {id: …}, "sent": [unix s], "primary": {"host", "epoch"}}: which alerts people
-        know of, and who looks after them; the managers' alert agents write it, each only where nobody was faster
+TOLD    {"by": host, "beat": int, "incidents": {id: …}, "sent": [unix s], "primary": {"host", "epoch"}, "whole": [service],
+        "members": [host that has been in the catalogue]}: which alerts people know of, and who looks after them; the
+        managers' alert agents write it, each only where nobody was faster
 OUTBOX  one key each, OUTBOX + id: a message, who has it to send, and whom it has reached (`alerts/outbox`). Any host writes
         it
 FACTS   one key each, FACTS + host: {"at": unix s, "disks": {mount: percent}, "silent": {unit: why}, "snapshot": unix s |

@@ -110,6 +110,15 @@ def test_a_dead_host_is_one_message_and_its_return_another(cluster: Cluster) -> 
     assert cluster.messages()[1]["state"] == "resolved"
 
 
+def test_a_host_that_is_struck_off_without_having_failed_is_dead(cluster: Cluster) -> None:
+    """As one that stays off when all have lost their power. One that has never joined is not missed."""
+    for one in cluster.watchers.values():
+        one._settings["hosts"] = {**HOSTS, "w9": ["worker"]}  # type: ignore[index]
+    cluster.consul.call("PUT", "/v1/catalog/deregister", {"Node": "w1"})
+    until(cluster.messages, lambda: cluster.turn("m1"))
+    assert [message["title"] for message in cluster.messages()] == ["prod: w1 is dead: no other host hears its Consul"]
+
+
 def test_only_the_primarys_host_decides_and_another_takes_over(cluster: Cluster) -> None:
     """Both look at the same trouble; a lost primary is told by the next one, with who it was."""
     assert cluster.api.read(kv_schema.TOLD)[1]["by"] == "m1"
