@@ -14,6 +14,8 @@ from ..ssh.connection import Remote
 PATIENCE = 900.0  # seconds: a large server looks at its memory for ten minutes before it starts
 _TOLD_EVERY = 60.0  # seconds
 _PAUSE = 1.0
+# Seconds. `ufw limit ssh` refuses from the sixth connection within 30 s on, for as long as they keep coming so fast.
+_EAGER_FOR, _LONG_PAUSE = 15.0, 7.0
 PowerOn = Callable[[str], None]
 
 
@@ -61,4 +63,4 @@ def await_boot(remote: Remote, before: str, say: Callable[[str], None], power_on
         if time.monotonic() > next_word:
             say(f"{name}: {why} ({waited:.0f} s)")
             next_word += _TOLD_EVERY
-        time.sleep(_PAUSE)
+        time.sleep(_PAUSE if waited < _EAGER_FOR else _LONG_PAUSE)

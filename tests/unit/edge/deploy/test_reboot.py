@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -64,6 +65,16 @@ def test_the_old_start_does_not_count() -> None:
 def test_one_that_does_not_come_back_is_told(answer: str | HostError, said: str) -> None:
     with pytest.raises(HostError, match=f"it has not come back within .* minutes: {said}"):
         wait(Machine(answer))
+
+
+def test_a_long_boot_is_asked_no_more_often_than_ufws_limit_lets_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its rules are up before sshd is. Each try that it refuses counts anew."""
+    tries = [0.0]
+    clock = SimpleNamespace(monotonic=lambda: tries[-1], sleep=lambda seconds: tries.append(tries[-1] + seconds))
+    for name, value in (("time", clock), ("_PAUSE", 1.0), ("PATIENCE", 900.0)):
+        monkeypatch.setattr(reboot, name, value)
+    wait(Machine(*[AWAY] * 40, "b:1"))
+    assert len([at for at in tries if at >= tries[-1] - 30]) < 6
 
 
 def test_another_host_key_is_no_reboot() -> None:
