@@ -45,8 +45,9 @@ def issue(authority: KeyPair, names: Sequence[str]) -> KeyPair:
     alternatives: list[x509.GeneralName] = [x509.DNSName(n) for n in names]
     alternatives.append(x509.IPAddress(ipaddress.ip_address("127.0.0.1")))
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, *([] if names[0] == SCRAPE_NAME else [ExtendedKeyUsageOID.CLIENT_AUTH])]
+    days = min(CERT_DAYS, max(days_left(authority.cert), 0))  # it is void with its CA, and alerts go by its own end
     cert = (
-        _builder(subject, ca_cert.subject, key, x509.random_serial_number(), CERT_DAYS)
+        _builder(subject, ca_cert.subject, key, x509.random_serial_number(), days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(sign=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)

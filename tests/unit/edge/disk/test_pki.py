@@ -126,6 +126,13 @@ def test_days_left_are_whole_days(days: int, monkeypatch: pytest.MonkeyPatch) ->
     assert days_left(issue(ca(), ("x",)).cert) == days
 
 
+def test_no_certificate_outlives_its_ca(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where hosts are replaced every few years, the CA is what ends first."""
+    monkeypatch.setattr(pki, "CA_DAYS", 40)
+    old = make_authority("prod")
+    assert days_left(old.cert) - 1 <= days_left(issue(old, ("x",)).cert) <= days_left(old.cert)
+
+
 def test_days_left_of_new_ones() -> None:
     """A certificate just made has a day less than its term, since that day has begun."""
     assert (days_left(ca().cert), days_left(host().cert)) == (CA_DAYS - 1, CERT_DAYS - 1)
