@@ -26,14 +26,18 @@ refresh() {
   fetch_lists
   # one source that does not answer keeps nobody from the others
   printf '%s\n' "$said" | sed -n 's/^[EW]: /warning /p' | head -n 1
+  case "$said" in *[EW]:\ *) ;; *) fetched=$(date +%s) ;; esac   # also where no source had anything new
+}
+
+# When a list came last, in unix seconds; 0: there is none. Not by the folder `partial`: a fetch that fails touches it, too.
+last_fetch() {
+  set -- "$root"/var/lib/apt/lists/*_Packages*
+  [ -f "$1" ] || { say 0; return; }
+  find "$root/var/lib/apt/lists" -maxdepth 1 \( -name '*_Packages*' -o -name '*Release' \) -printf '%Cs\n' | sort -n | tail -n 1
 }
 
 look() {
-  fetched=0
-  for list in "$root"/var/lib/apt/lists/*_Packages*; do
-    [ ! -f "$list" ] || fetched=$(stat -c %Y "$root/var/lib/apt/lists/partial" 2>/dev/null) || fetched=0
-  done
-  say "lists $fetched"
+  say "lists ${fetched:-$(last_fetch)}"
   found=$(apt-get --simulate --with-new-pkgs upgrade)
   say "$found" | sed -n '/^Inst /p'
   stale_units
@@ -78,6 +82,7 @@ configure() {
 
 main() {
   root=$1
+  fetched=
   if ! command -v apt-get >/dev/null 2>&1; then
     say "other $(sed -n 's/^PRETTY_NAME=//p' "$root/etc/os-release" 2>/dev/null | tr -d '"')"
     return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -54,6 +55,16 @@ def test_a_look_changes_nothing(shell: str, tmp_path: Path) -> None:
     found = read_packages("w1", run(shell, tmp_path, "look").stdout)
     assert ([package.name for package in found.newer], found.fetched, found.stale) == (["bash"], 0.0, ())
     assert tree(tmp_path / "root") == before
+
+
+def test_a_fetch_that_has_failed_makes_no_list_younger(shell: str, tmp_path: Path) -> None:
+    """apt's daily try touches the folder `partial` all the same."""
+    lists = make_root(tmp_path / "root") / "var/lib/apt/lists"
+    (lists / "partial").mkdir(parents=True)
+    (lists / "x_Packages").touch()
+    came = int((lists / "x_Packages").stat().st_ctime)
+    os.utime(lists / "partial", (came + 200 * 86400,) * 2)
+    assert read_packages("w1", run(shell, tmp_path, "look").stdout).fetched == came
 
 
 def test_another_apt_is_waited_for(shell: str, tmp_path: Path) -> None:

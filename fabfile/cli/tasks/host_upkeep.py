@@ -86,7 +86,8 @@ def update(
         if lost := [fault for fault in faults if fault.host in planned.seen]:
             raise Several(lost)
         if not planned.order:
-            say(f"nothing to do: all packages are up to date on {', '.join(host.name for host in chosen)}")
+            known = " by the lists that could be fetched" * any(has.warning for has in found.values())
+            say(f"nothing to do: all packages are up to date on {', '.join(host.name for host in chosen)}{known}")
             return
         for host in planned.order:
             say(f"{host.name}: {found[host.name].text if host.name in found else 'it is on its way already'}")
