@@ -139,7 +139,7 @@ units() {
   done
   [ $# -gt 0 ] || return 0
   systemctl list-units --all --plain --no-legend --no-pager -- "$@" 2>/dev/null || :
-  systemctl show -p Id -p NeedDaemonReload -- "$@" 2>/dev/null || :
+  systemctl show -p Id -p NeedDaemonReload -- init.scope "$@" 2>/dev/null || :
   words "$@"
 }
 

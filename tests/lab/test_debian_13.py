@@ -99,6 +99,18 @@ def test_it_is_a_host_like_the_others(mixed_lab: Lab) -> None:
     assert "nexus" in mixed_lab.run("spare", "nft list tables")
 
 
+def test_a_unit_that_others_enable_without_a_reload_is_no_drift(mixed_lab: Lab) -> None:
+    """Its systemd then wants a reload of every unit."""
+    lab, other = mixed_lab, "/etc/systemd/system/another.service"
+    lab.run("spare", f"cat >{other}", stdin="[Service]\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n")
+    try:
+        lab.run("spare", "systemctl enable --no-reload another")
+        assert lab.run("spare", "systemctl show -P NeedDaemonReload consul").strip() == "yes"
+        assert lab.inv("plan", "--hosts", WORKER).returncode == 0
+    finally:
+        lab.run("spare", f"systemctl disable another; rm {other}; systemctl daemon-reload")
+
+
 def test_it_runs_a_command_and_an_image(mixed_lab: Lab) -> None:
     """Both by their label, both passing, both reached from another host of the cluster."""
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0, 60, lambda: mixed_lab.inv("service.list").stdout)

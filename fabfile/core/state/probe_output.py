@@ -182,14 +182,18 @@ def _units(lines: Sequence[str]) -> Iterator[tuple[str, UnitFact]]:
 
 
 def _outdated(lines: Iterable[str]) -> set[str]:
-    """The units with `NeedDaemonReload=yes`; `systemctl show` begins each unit with its Id."""
+    """The units with `NeedDaemonReload=yes`; `systemctl show` begins each unit with its Id.
+
+    From version 254 on systemd says so of all units once anybody has enabled one without a reload, as snapd does. Then it
+    says so of init.scope, too, which has no file, and the word means nothing.
+    """
     unit, found = "", set()
     for line in lines:
         if line.startswith("Id="):
             unit = line[3:]
         elif line == "NeedDaemonReload=yes":
             found.add(unit)
-    return found
+    return set() if "init.scope" in found else found
 
 
 def _rules(which: str, lines: Sequence[str]) -> RulesFact | None:

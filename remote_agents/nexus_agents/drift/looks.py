@@ -17,6 +17,8 @@ from .values import Host, Record, Rights, Rules
 NFT_RULES, UFW_RULES, OTHERS = (f"/etc/nexus/firewall.{kind}" for kind in ("nft", "ufw", "others"))
 _CONSUL_FOLDER = "/etc/consul.d"
 _PROPERTIES = ("LoadState", "ActiveState", "UnitFileState", "NeedDaemonReload", "DropInPaths")
+# From version 254 on systemd wants a reload of all units once anybody has enabled one without it: then of this one, too.
+_NO_FILE = "init.scope"
 _ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 _PATIENCE = 60.0  # seconds for a program to answer
 
@@ -73,9 +75,11 @@ def _group(about: os.stat_result) -> str:
 def _units(names: tuple[str, ...]) -> dict[str, dict[str, str]]:
     if not names:
         return {}
-    asked = ["systemctl", "show", f"--property={','.join(_PROPERTIES)}", "--", *names]
+    asked = ["systemctl", "show", f"--property={','.join(_PROPERTIES)}", "--", _NO_FILE, *names]
     blocks = _said(asked, check=True).decode("utf-8", "replace").strip().split("\n\n")
-    found = [dict(line.partition("=")[::2] for line in block.splitlines()) for block in blocks]
+    control, *found = [dict(line.partition("=")[::2] for line in block.splitlines()) for block in blocks]
+    if control.get("NeedDaemonReload") == "yes":
+        found = [{**unit, "NeedDaemonReload": ""} for unit in found]
     return dict(zip(names, found, strict=True))
 
 

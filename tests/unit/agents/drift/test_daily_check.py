@@ -40,7 +40,7 @@ class HostOfTests:
         (self.root / "run").mkdir()
         sums = (hashlib.sha256(text).hexdigest() for text in (b"table inet nexus {}\n", NFT))
         (self.root / "run/nexus-firewall.loaded").write_text("".join(f"{one}  -\n" for one in sums))
-        self.units: dict[str, dict[str, str]] = {"consul.service": UNIT, "nexus-check.timer": UNIT}
+        self.units: dict[str, dict[str, str]] = {"consul.service": UNIT, "nexus-check.timer": UNIT, "init.scope": UNIT}
         self.said: dict[str, bytes] = {"nft": NFT, "dpkg-query": b"docker.io installed\n"}
         self.told: list[Any] = []
         self.between: Callable[[], object] = lambda: None  # happens between two looks
@@ -124,6 +124,11 @@ def test_another_file_that_opens_consul_is_found(host: HostOfTests, name: str, t
     host.path("/etc/consul.d").mkdir()
     host.path(f"/etc/consul.d/{name}").write_text(text)
     assert host.differs == [f"consul.service is changed by /etc/consul.d/{name}, which sets {sets}"] * bool(sets)
+
+
+def test_a_reload_that_systemd_wants_for_all_units_is_no_difference(host: HostOfTests) -> None:
+    host.units = {name: {**UNIT, "NeedDaemonReload": "yes"} for name in host.units}
+    assert host.differs == []
 
 
 def test_a_package_that_a_deploy_has_installed_is_missed(host: HostOfTests) -> None:
