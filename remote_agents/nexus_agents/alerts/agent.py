@@ -26,6 +26,8 @@ from .watcher import Watcher
 
 TURN = 3.0  # seconds between two looks
 FACTS_EVERY, FACTS_AT_LEAST = 30.0, 300.0  # seconds between two looks at this host, and between two notes of it
+MUTE_AFTER = 600.0  # seconds without an answer of systemd, which no load explains
+_NO_ANSWER = "does not answer the agent of the alerts, so no unit is watched there; does dbus run?"
 START_GRACE = 90.0  # seconds after the start of this agent: Consul here, or the whole cluster, may only be starting, too
 _ASKED = (kv_schema.SILENCES, kv_schema.HOSTS)
 RETRY = 60.0  # seconds until a message without a cluster is tried again
@@ -48,6 +50,7 @@ class Alerts:
         self._led_until = wall_time()
         self._looked_at = self._noted_at = self._tried_at = float("-inf")
         self._noted: Mapping[str, Any] = {}
+        self._answered_at = now()  # by systemd
         self._asked = Seen()  # what operators do not want to hear, and on which hosts they work, when it was last known
         self._unsent: outbox.Message | None = None  # told without the cluster, and not taken by every channel yet
         self._stopped = Event()
@@ -93,7 +96,10 @@ class Alerts:
         self._members()  # Consul's agent knows our token without the managers only if it was shown before they went
         found = facts(self._settings)
         if found["silent"] is None:  # a host too busy to answer has mended nothing
-            found["silent"] = self._noted.get("silent", {})
+            mute = {"systemd": _NO_ANSWER} if now() - self._answered_at > MUTE_AFTER else {}
+            found["silent"] = {**self._noted.get("silent", {}), **mute}
+        else:
+            self._answered_at = now()
         timeless = {key: value for key, value in found.items() if key not in ("at", "snapshot")}
         if timeless != self._noted or now() - self._noted_at >= FACTS_AT_LEAST:
             self._consul.put(f"/v1/kv/{kv_schema.FACTS}{self._settings['host']}", found)

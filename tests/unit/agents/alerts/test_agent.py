@@ -209,3 +209,14 @@ def test_a_host_too_busy_to_answer_has_mended_nothing(
     until(lambda: root.read(f"{kv_schema.FACTS}w1")[1]["at"] > first["at"] + 1)
     found._stopped.set()
     assert root.read(f"{kv_schema.FACTS}w1")[1]["silent"] == first["silent"] == {"nexus-worker": "is failed"}
+
+
+def test_a_systemd_that_never_answers_is_told(
+    server: RealConsul, posted: Posted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without dbus it answers root alone, and a unit that ends would go unseen."""
+    monkeypatch.setattr(host_facts, "said", lambda _: "")
+    monkeypatch.setattr(agent, "MUTE_AFTER", 0.2)
+    found, root = start("w1", server, posted, tmp_path), Consul(None, f"127.0.0.1:{server.port}")
+    until(lambda: "does dbus run?" in str(root.read(f"{kv_schema.FACTS}w1")[1]))
+    found._stopped.set()
