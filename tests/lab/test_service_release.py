@@ -139,3 +139,15 @@ def test_a_release_runs_in_an_image_of_its_own(services_lab: Lab, shipped: str) 
         assert lab.run(home, f"cat {FOLDER}/pages/tool") == "its-own 7\n"
     finally:
         lab.run(home, f"docker rmi {image}")
+
+
+@pytest.mark.long
+def test_a_first_release_that_comes_before_its_database_runs_once_more(services_lab: Lab, shipped: str) -> None:
+    """One deploy brings both, and ends well."""
+    own = {
+        "slow": {"command": ["sh", "-c", "sleep 12; exec python3 -m http.server 8098"], "port": 8098},
+        "early": {"command": ["sleep", "infinity"], "release": ["curl", "-fsS", "-m", "2", "http://slow:8098/"]},
+    }
+    (services_lab.inventory.parent / "services.yml").write_text(shipped + with_releases(8) + lines_of(own))
+    assert "early: its release may have come before slow" in services_lab.inv_ok("service.deploy", "--yes", timeout=400)
+    assert services(services_lab)["early"]["passing"] == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from invoke.exceptions import Exit
@@ -12,7 +13,7 @@ from invoke.exceptions import Exit
 from ...core.errors import Several
 from ...core.model.cluster import Cluster, Host
 from ...core.model.image import ServiceImages
-from ...core.model.service import Services
+from ...core.model.service import Service, Services
 from ...core.model.start_time import start_time
 from ...core.state.managers import running_managers
 from ...core.state.moves import Step
@@ -27,7 +28,7 @@ from ...edge.ssh.connection import Remote
 from ...edge.ssh.fleet import Fleet
 from ..console.output import confirm, say
 from ..views.plan_view import Progress
-from .releases import FailedReleases, show_failed_releases
+from .releases import FailedReleases, run_early_ones_again, show_failed_releases
 from .sources import with_sources
 
 if TYPE_CHECKING:
@@ -65,6 +66,18 @@ class Options:
 
 
 @dataclass(frozen=True, slots=True)
+class Left:
+    """What a deploy that does not wait leaves to its caller.
+
+    ports: some are open still for versions that run on them: `close_left_ports`, once the services are as wanted
+    new:   the services that the cluster has not had before, for `wait_for_services`
+    """
+
+    ports: bool = False
+    new: tuple[Service, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class _Planned:
     """What was seen before the first change, and the draft that came of it.
 
@@ -81,10 +94,14 @@ class _Planned:
     failed: FailedReleases
     upgrade: bool
 
+    @property
+    def new(self) -> tuple[Service, ...]:
+        known = (self.published or {}).get("services") or {}
+        return tuple(service for service in self.services if service.name not in known)
 
-def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: Options) -> bool:
-    """Deploys the selected hosts; other commands use it, too (host.add, demo). Whether ports are open still for versions
-    that run on them: `close_left_ports`, once the services are as wanted."""
+
+def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: Options) -> Left:
+    """Deploys the selected hosts; other commands use it, too (host.add, demo)."""
     require_secrets(cluster, services)
     if options.new_sources:
         services = with_sources(cluster, services)
@@ -95,7 +112,7 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
             say(f"warning: {fault.message} (left alone)")
         if not planned.draft.changes:
             _change_nothing(fleet, planned, options, progress)
-            return False
+            return Left()
         _ask(fleet, planned, options, progress)
         _carry_out(fleet, planned, options, progress)
         _settle(fleet, planned, options.wait)
@@ -106,7 +123,7 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
     leaving = bool(planned.published and planned.published.get("leaving"))
     if leaving and options.wait:
         close_left_ports(cluster, planned.services, planned.selected, options.what, progress)
-    return leaving and not options.wait
+    return Left() if options.wait else Left(leaving, planned.new)
 
 
 def _plan(fleet: Fleet, services: Services, selected: tuple[Host, ...], options: Options) -> _Planned:
@@ -213,7 +230,7 @@ def _settle(fleet: Fleet, planned: _Planned, wait: bool) -> None:
     from ...edge.disk.state import State
 
     if (planned.failed.run_again() or planned.draft.service_changes) and wait:
-        wait_for_services(fleet, planned.services)
+        wait_for_services(fleet, planned.services, new=planned.new)
         State(fleet.cluster.state).keep_verified(time.time())  # log lines until now belong to the deploy
 
 
@@ -225,8 +242,11 @@ def close_left_ports(
     run_deploy(cluster, services, selected, Options(what, yes=True, needed=(), wait=False, progress=progress))
 
 
-def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None = None) -> None:
-    """Waits until the services are as services.yml says. Exit code 1, with the next step, when they are not in time."""
+def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None = None, new: Sequence[Service] = ()) -> None:
+    """Waits until the services are as services.yml says. Exit code 1, with the next step, when they are not in time.
+
+    new: those that the cluster has not had before
+    """
     from ...edge.consul.service_operations import wait_until_settled
 
     wanted = {s.name for s in services}
@@ -236,7 +256,8 @@ def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None =
 
     changed = [s for s in services if names is None or s.name in names]
     seconds = TIMEOUT + start_time(changed, len(fleet.cluster.having("worker")))
-    if wait_until_settled(fleet, names, seconds, lambda text: say(f"services: {text}"), lists_all):
+    settle = partial(wait_until_settled, fleet, names, seconds, lambda text: say(f"services: {text}"), lists_all)
+    if settle() or (run_early_ones_again(fleet, new) and settle()):
         say("services: as wanted")
         return
     show_failed_releases(fleet, changed)

@@ -34,6 +34,26 @@ class FailedReleases:
         return bool(self._found)
 
 
+def run_early_ones_again(fleet: Fleet, new: Sequence[Service]) -> bool:
+    """Has first releases run again that have failed beside new services which listen by now. Whether there are any.
+
+    Services start in no order, and a database takes longer to be pulled and made than a migration to miss it.
+    new: the services that this deploy has brought
+    """
+    from ...edge.consul.overview import services_health
+    from ...edge.consul.releases import run_again
+
+    servers = fleet.of(fleet.cluster.having("manager"))
+    found = _failed(servers, new)
+    others = {service.name for service in new if service.port} - {release.service for release in found}
+    if not (found and others and all(s.settled for s in services_health(servers).services if s.name in others)):
+        return False
+    for release in found:
+        say(f"{release.service}: its release may have come before {', '.join(sorted(others))}, and runs once more")
+    run_again(servers, found)
+    return True
+
+
 def show_failed_releases(fleet: Fleet, services: Iterable[Service]) -> None:
     """Their last lines."""
     from ...edge.consul.releases import last_lines

@@ -17,6 +17,7 @@ from ..console.output import confirm, print_json, say
 
 if TYPE_CHECKING:
     from ...core.model.service import Services
+    from ..flows.deploy import Left
 
 
 @command(name="list")
@@ -97,22 +98,21 @@ def _require_service(services: Services, name: str) -> None:
         raise InputError([f"{name} is not in {FILE}" + (f"; {suggestion}" if suggestion else "")], "inv service.list")
 
 
-def _publish(cluster: Cluster, services: Services, yes: bool, what: str, new_sources: bool = False) -> bool:
-    """Deploys to the reachable hosts: services must scale while a host is dead. It follows with the next deploy. Whether
-    ports are left to close."""
+def _publish(cluster: Cluster, services: Services, yes: bool, what: str, new_sources: bool = False) -> Left:
+    """Deploys to the reachable hosts: services must scale while a host is dead. It follows with the next deploy."""
     from ..flows.deploy import Options, run_deploy
 
     options = Options(what, yes, needed=(), wait=False, new_sources=new_sources)
     return run_deploy(cluster, services, cluster.hosts, options)
 
 
-def _wait(cluster: Cluster, services: Services, names: set[str] | None, left: bool) -> None:
+def _wait(cluster: Cluster, services: Services, names: set[str] | None, left: Left) -> None:
     from ...edge.ssh.fleet import Fleet
     from ..flows.deploy import close_left_ports, wait_for_services
 
     with Fleet(cluster) as fleet:
-        wait_for_services(fleet, services, names)
-    if left:
+        wait_for_services(fleet, services, names, left.new)
+    if left.ports:
         close_left_ports(cluster, services, cluster.hosts, "service.deploy")
 
 
