@@ -8,7 +8,7 @@ from typing import Any
 
 from ..model.cluster import Cluster
 from ..model.service import Service, Services
-from .databases import data_folder
+from .databases import data_folder, names_data_by_hostname
 from .fault import Fault
 from .option_warnings import option_doubts
 from .service_texts import for_a_shell
@@ -76,6 +76,9 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
     if service.image and service.schedule is None and not service.volumes and (folder := data_folder(service.image)):
         yield ("image",), (f"its data are in the container, and go with each restart; to keep them: volumes: "
                            f"[{service.name}:{folder}]")  # fmt: skip
+    if service.volumes and names_data_by_hostname(service.image or "", service.env):
+        yield ("env",), ("it keeps its data by its hostname, which is another on each host: moved, it would begin empty; "
+                         "before its first start say RABBITMQ_NODENAME: rabbit@localhost")  # fmt: skip
     if not count.all and count.max == 0 and service.schedule is None:
         yield ("replicas",), "0, so it runs nowhere"
     if service.offered and not cluster.having("loadbalancer"):

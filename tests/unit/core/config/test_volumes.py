@@ -164,18 +164,25 @@ def test_a_databases_folder_is_known(image: str, folder: str | None) -> None:
     assert data_folder(image) == folder
 
 
+def warned(**own: Any) -> tuple[str, ...]:
+    cluster = Cluster("c", (Host("w1", "w1", ("worker",)),), Path("/h.yml"), Path("/s"), "c")
+    return warnings(services.parse(json.dumps({"services": own}), Path("services.yml")), cluster)
+
+
 def test_a_database_that_forgets_is_warned_of() -> None:
     """At plan time, with the line that keeps its data."""
-    cluster = Cluster("c", (Host("w1", "w1", ("worker",)),), Path("/h.yml"), Path("/s"), "c")
-
-    def warned(**own: Any) -> tuple[str, ...]:
-        return warnings(services.parse(json.dumps({"services": own}), Path("services.yml")), cluster)
-
     (warning,) = warned(db={"image": "postgres:16"})
     assert warning.startswith("services.yml:1: services.db.image: its data are in the container")
     assert warning.endswith("volumes: [db:/var/lib/postgresql/data]")
     assert warned(db={"image": "postgres:16", "volumes": ["db:/var/lib/postgresql/data"]}) == ()
     assert warned(dump={"image": "postgres:16", "schedule": "0 3 * * *", "command": "pg_dumpall"}) == ()
+
+
+def test_a_queue_that_files_its_data_by_its_hostname_is_warned_of() -> None:
+    queue = {"image": "rabbitmq:4-management", "volumes": ["mq:/var/lib/rabbitmq"]}
+    (warning,) = warned(mq=queue)
+    assert warning.endswith("say RABBITMQ_NODENAME: rabbit@localhost")
+    assert warned(mq={**queue, "env": {"RABBITMQ_NODENAME": "rabbit@localhost"}}) == ()
 
 
 def test_other_images_are_warned_of_by_who_has_them() -> None:
