@@ -18,7 +18,7 @@ from fabfile.lab.power import LabPower, power_of
 from remote_agents.nexus_agents.shared import kv_schema
 from tests.support.receivers import Posted, http_receiver, mail_receiver
 
-from .conftest import MANAGERS, Lab, eventually, lines_of
+from .conftest import HOSTS, MANAGERS, Lab, eventually, lines_of
 from .footprint import AGENTS, footprints
 
 pytestmark = pytest.mark.lab
@@ -237,6 +237,23 @@ def test_without_managers_a_worker_tells_and_the_heartbeat_stops(told: Told, pow
         power.on(host)
     eventually(lambda: bool(told.about("w1 hears the cluster's leader again")), 240, lambda: told.posted.json("/hook"))
     eventually(lambda: told.beats > beats, 240)
+
+
+@pytest.mark.long
+def test_a_host_that_stays_off_after_a_power_cut_of_all_is_told(told: Told, power: LabPower) -> None:
+    """No Consul remembers it then, so none calls it dead."""
+    eventually(lambda: '"w2"' in told.lab.consul("m1", f"kv get {kv_schema.TOLD}"), 60)
+    try:
+        for host in HOSTS:
+            power.off(host)
+        for host in set(HOSTS) - {"w2"}:
+            power.start(host)
+        told.await_all("w2 is dead")
+        assert "w2" not in told.lab.run("m1", "consul members").split()
+    finally:
+        for host in HOSTS:
+            power.on(host)
+    told.await_all("w2 is back")
 
 
 @pytest.mark.long

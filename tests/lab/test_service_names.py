@@ -18,6 +18,20 @@ SOON = 2 + 5  # seconds: what is promised, and what a busy machine may need on t
 # Within what the process of the instance sees: its /etc/hosts, and the host's own resolver settings
 _IN_COMMAND = "nsenter -m -t $(systemctl show -P MainPID nexus-svc-hello) "
 _IN_CONTAINER = "docker exec -i nexus-svc-boxed /bin/busybox "
+# Prints the ports of the SRV records.
+_ASK_SRV = r"""
+import socket, struct
+own = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+own.settimeout(5)
+question = b"\5hello\7service\6consul\0" + struct.pack("!2H", 33, 1)
+own.sendto(struct.pack("!6H", 1, 0, 1, 0, 0, 0) + question, ("127.0.0.1", 8600))
+answer = own.recv(4096)
+at = 12 + len(question)
+for _ in range(struct.unpack_from("!H", answer, 6)[0]):
+    length, port = struct.unpack_from("!10xH4xH", answer, at)  # its name is a pointer to the question
+    print(port)
+    at += 12 + length
+"""
 
 
 def led_to(lab: Lab, host: str, name: str) -> set[str]:
@@ -51,6 +65,11 @@ def test_names_lead_to_services_from_both_kinds(services_lab: Lab) -> None:
         assert f"\tboxed-{home}\n" in hosts_file
     finally:
         lab.inv_ok("service.scale", "hello", "2", "--yes")
+
+
+def test_a_host_learns_the_port_by_srv(services_lab: Lab) -> None:
+    """A record for each instance, from Consul's DNS on its loopback."""
+    eventually(lambda: services_lab.run("w1", "python3 -", stdin=_ASK_SRV).split() == ["8080", "8080"], 30)
 
 
 def test_a_change_is_followed_without_a_restart(services_lab: Lab) -> None:

@@ -15,6 +15,7 @@ import pytest
 from tests.support import odd_files
 
 from .conftest import Lab, eventually, hosts_of
+from .test_services_drills import drill
 
 pytestmark = pytest.mark.lab
 NAME = "odd.data"
@@ -136,3 +137,32 @@ def test_saved_removed_and_restored(data_lab: Lab, tmp_path: Path) -> None:
     file.write_text(with_service)
     data_lab.deploy()
     assert hosts_of(data_lab, "keeper") == [target]
+
+
+@pytest.mark.long
+def test_data_keep_their_host_and_their_service(data_lab: Lab) -> None:
+    """The host is not removed with them, and a killed instance comes back beside them."""
+    lab, host = data_lab, home(data_lab)
+    before = tree(lab, host)
+    refused = lab.inv("host.remove", host, "--yes")
+    assert (refused.returncode, f"volume.move {NAME}" in " ".join(refused.stderr.split())) == (1, True), refused.stderr
+    record = drill(lab, "kill-service", "--target", "service:keeper", "--force", "it runs once")
+    assert record["verdict"] == "PASS", record["why"]
+    assert (hosts_of(lab, "keeper"), tree(lab, host)) == ([host], before)
+
+
+@pytest.mark.long
+def test_without_its_disk_a_volume_is_neither_saved_nor_moved(data_lab: Lab, tmp_path: Path) -> None:
+    """Its mount point is an empty folder then, as after a boot on which the disk was missing."""
+    lab, host, disk = data_lab, home(data_lab), "/var/lib/a-disk"
+    lab.run(host, f"mv {FOLDER} {disk} && mkdir {FOLDER} && mount --bind {disk} {FOLDER}")
+    try:
+        lab.inv_ok("service.restart", "keeper", "--yes")
+        lab.run(host, f"umount -l {FOLDER}")
+        other = "w2" if host != "w2" else "w1"
+        for words in (("volume.backup", NAME, str(tmp_path / "saved"), "--live"), ("volume.move", NAME, other, "--yes")):
+            refused = lab.inv(*words)
+            assert (refused.returncode, f"{host} has no data of" in refused.stderr) == (1, True), refused.stderr
+        assert list(tmp_path.iterdir()) == []
+    finally:
+        lab.run(host, f"umount -l {FOLDER}; rmdir {FOLDER} && mv {disk} {FOLDER}")
