@@ -164,8 +164,12 @@ def tried(services_lab: Lab) -> dict[str, BaseException | None]:
     def lane(host: str) -> list[tuple[str, BaseException | None]]:
         return [(_IDS[n], _wrong(services_lab, host, *SHAPES[n])) for n in lanes[host]]
 
-    with ThreadPoolExecutor(len(lanes)) as pool:
-        return {name: error for found in pool.map(lane, lanes) for name, error in found}
+    services_lab.inv_ok("pause", "--for", "15m", "--yes")  # else an instance may move off a host that is cut off for long
+    try:
+        with ThreadPoolExecutor(len(lanes)) as pool:
+            return {name: error for found in pool.map(lane, lanes) for name, error in found}
+    finally:
+        eventually(lambda: services_lab.inv("resume").returncode == 0, 60)
 
 
 def _wrong(lab: Lab, host: str, name: str, given: dict[str, str], _: str, proof: str) -> BaseException | None:
