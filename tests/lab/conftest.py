@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -29,7 +29,7 @@ from fabfile.lab import node_image as image
 from fabfile.lab import service_image as images
 from fabfile.lab.keys import key_file, known_hosts_file, write
 
-from . import forked_inv
+from . import forked_inv, host_events
 from .namespaces import exec_argv
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -49,6 +49,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         return "watched" not in fixtures, "services_lab" in fixtures, MIXED in fixtures
 
     items.sort(key=order)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """The report of a failed test also says what the hosts went through."""
+    report = yield
+    if report.failed and (events := host_events.recent()):
+        report.sections.append(("the hosts' last 90 s", events))
+    return report
 
 
 _AHEAD: list[subprocess.Popen[bytes]] = []
