@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from fabfile.lab import compose, debian_packages, nodes, releases
 from fabfile.lab import service_image as images
 from fabfile.lab.releases import NoMirror, Releases
 
+from . import host_events
 from .conftest import KEEP, Lab, eventually, hosts_of, wait_for_image
 
 pytestmark = pytest.mark.lab
@@ -119,12 +121,18 @@ def test_it_runs_a_command_and_an_image(mixed_lab: Lab) -> None:
         assert answer in mixed_lab.run("m1", f"curl -sf -m 5 http://{CLUSTER}:{port}/")
 
 
+def _kill(lab: Lab, service: str) -> subprocess.CompletedProcess[str]:
+    eventually(lambda: lab.inv("service.list").returncode == 0, 60, lambda: lab.inv("service.list").stdout)
+    return lab.inv("chaos.kill-service", "--yes", "--json", "--no-load", "--target", f"service:{service}", timeout=400)
+
+
 @pytest.mark.parametrize("service", ["boxed13", pytest.param("on13", marks=pytest.mark.long)])
 def test_a_killed_instance_on_it_is_back_in_time(mixed_lab: Lab, service: str) -> None:
     """A drill as on any other host: PASS, and no fault is left there."""
-    eventually(lambda: mixed_lab.inv("service.list").returncode == 0, 60, lambda: mixed_lab.inv("service.list").stdout)
-    target = ("--no-load", "--target", f"service:{service}")
-    done = mixed_lab.inv("chaos.kill-service", "--yes", "--json", *target, timeout=400)
+    done = _kill(mixed_lab, service)
+    if "it passes nowhere" in done.stdout:  # nothing was injected; a host that stalls for 2 s counts as failed for a moment
+        warnings.warn(f"{service} did not pass when its drill began:\n{host_events.recent()}", stacklevel=1)
+        done = _kill(mixed_lab, service)
     assert done.returncode == 0, done.stdout + done.stderr
     record = json.loads(done.stdout)
     assert record["verdict"] == "PASS"
