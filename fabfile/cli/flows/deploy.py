@@ -5,16 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import TYPE_CHECKING, Any
-
-from invoke.exceptions import Exit
+from typing import Any
 
 from ...core.errors import Several
 from ...core.model.cluster import Cluster, Host
 from ...core.model.image import ServiceImages
 from ...core.model.service import Service, Services
-from ...core.model.start_time import start_time
 from ...core.state.managers import running_managers
 from ...core.state.moves import Step
 from ...edge.consul.known_state import note_state, refuse_outdated
@@ -28,13 +24,9 @@ from ...edge.ssh.connection import Remote
 from ...edge.ssh.fleet import Fleet
 from ..console.output import confirm, say
 from ..views.plan_view import Progress
-from .releases import FailedReleases, run_early_ones_again, show_failed_releases
+from .releases import FailedReleases
+from .service_wait import wait_for_services
 from .sources import with_sources
-
-if TYPE_CHECKING:
-    from ...core.judge.service_health import ServicesHealth
-
-TIMEOUT = 120.0  # seconds for services to be as wanted, beyond what their start_period lets them take
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,27 +232,3 @@ def close_left_ports(
     """By a deploy that finds no version on them any more. A changed port is rare enough to take its seconds."""
     say("no version is on the old ports any more: the firewalls close them")
     run_deploy(cluster, services, selected, Options(what, yes=True, needed=(), wait=False, progress=progress))
-
-
-def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None = None, new: Sequence[Service] = ()) -> None:
-    """Waits until the services are as services.yml says. Exit code 1, with the next step, when they are not in time.
-
-    new: those that the cluster has not had before
-    """
-    from ...edge.consul.service_operations import wait_until_settled
-
-    wanted = {s.name for s in services}
-
-    def lists_all(health: ServicesHealth) -> bool:
-        return wanted <= {s.name for s in health.services}
-
-    changed = [s for s in services if names is None or s.name in names]
-    seconds = TIMEOUT + start_time(changed, len(fleet.cluster.having("worker")))
-    settle = partial(wait_until_settled, fleet, names, seconds, lambda text: say(f"services: {text}"), lists_all)
-    if settle() or (run_early_ones_again(fleet, new) and settle()):
-        say("services: as wanted")
-        return
-    show_failed_releases(fleet, changed)
-    say("error: not all services are as wanted")
-    say("hint: inv service.list; inv events; inv service.logs NAME")
-    raise Exit(code=1)

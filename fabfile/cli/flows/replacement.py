@@ -24,9 +24,9 @@ from ...edge.disk.yaml_edit import read
 from ...edge.ssh.fleet import Fleet
 from ..console.output import say
 from .departure import take_out
-from .deploy import wait_for_services
 from .growth import as_option_faults
 from .host_keys import pin
+from .service_wait import wait_for_services
 
 
 def edits_of(cluster: Cluster, host: Host, given: Mapping[str, str]) -> dict[str, str]:

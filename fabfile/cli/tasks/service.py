@@ -108,7 +108,8 @@ def _publish(cluster: Cluster, services: Services, yes: bool, what: str, new_sou
 
 def _wait(cluster: Cluster, services: Services, names: set[str] | None, left: Left) -> None:
     from ...edge.ssh.fleet import Fleet
-    from ..flows.deploy import close_left_ports, wait_for_services
+    from ..flows.deploy import close_left_ports
+    from ..flows.service_wait import wait_for_services
 
     with Fleet(cluster) as fleet:
         wait_for_services(fleet, services, names, left.new)

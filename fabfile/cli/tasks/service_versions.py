@@ -17,7 +17,7 @@ def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, deb
     from ...edge.consul.service_versions import plan_rollback, roll_back
     from ...edge.deploy.observe import observe, refuse_if_busy
     from ...edge.ssh.fleet import Fleet
-    from ..flows.deploy import wait_for_services
+    from ..flows.service_wait import wait_for_services
 
     cluster, services = load_with_services(inventory_)
     with Fleet(cluster) as fleet:

@@ -188,7 +188,7 @@ def _wait(fleet: Fleet, managers: list[Remote]) -> None:
     """Until there is a primary, and the services are as wanted. Exit code 1, with the next step, when they are not."""
     from ...edge.consul.overview import services_health
     from ...edge.consul.service_operations import wait_until_settled
-    from ..flows.deploy import TIMEOUT as SERVICES
+    from ..flows.service_wait import TIMEOUT as SERVICES
 
     until = time.monotonic() + TIMEOUT
     while not (health := services_health(managers)).primary and time.monotonic() < until:

@@ -43,7 +43,7 @@ def _work(inventory: str, what: str, name: str = "", only_to_read: bool = False)
 def _wait(work: Work, name: str, began: float) -> None:
     """Until its services run again; says how long they stood still. Exit code 1: they do not come back in time."""
     from ...edge.consul.service_operations import wait_until_settled
-    from ..flows.deploy import TIMEOUT
+    from ..flows.service_wait import TIMEOUT
 
     services = work.survey.services(name)
     if not services:
@@ -206,7 +206,7 @@ def restore(
 def _restore_output(work: Work, home: Home, own: Service, content: Iterator[bytes]) -> None:
     from ...edge.consul.service_operations import wait_until_settled
     from ...edge.volumes import own_commands
-    from ..flows.deploy import TIMEOUT
+    from ..flows.service_wait import TIMEOUT
 
     def wait() -> bool:
         patience = TIMEOUT + work.survey.start_time(home.name)

@@ -1,0 +1,44 @@
+"""The wait after a change, until the services are as wanted."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from invoke.exceptions import Exit
+
+from ...core.model.service import Service, Services
+from ...core.model.start_time import start_time
+from ...edge.ssh.fleet import Fleet
+from ..console.output import say
+from .releases import run_early_ones_again, show_failed_releases
+
+if TYPE_CHECKING:
+    from ...core.judge.service_health import ServicesHealth
+
+TIMEOUT = 120.0  # seconds for services to be as wanted, beyond what their start_period lets them take
+
+
+def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None = None, new: Sequence[Service] = ()) -> None:
+    """Waits until the services are as services.yml says. Exit code 1, with the next step, when they are not in time.
+
+    new: those that the cluster has not had before
+    """
+    from ...edge.consul.service_operations import wait_until_settled
+
+    wanted = {s.name for s in services}
+
+    def lists_all(health: ServicesHealth) -> bool:
+        return wanted <= {s.name for s in health.services}
+
+    changed = [s for s in services if names is None or s.name in names]
+    seconds = TIMEOUT + start_time(changed, len(fleet.cluster.having("worker")))
+    settle = partial(wait_until_settled, fleet, names, seconds, lambda text: say(f"services: {text}"), lists_all)
+    if settle() or (run_early_ones_again(fleet, new) and settle()):
+        say("services: as wanted")
+        return
+    show_failed_releases(fleet, changed)
+    say("error: not all services are as wanted")
+    say("hint: inv service.list; inv events; inv service.logs NAME")
+    raise Exit(code=1)
