@@ -22,7 +22,7 @@ from .facts import OtherChain
 from .firewall import PATHS as FIREWALL_PATHS
 from .firewall import XTABLES_UNITS, cluster_addresses, firewall_part, firewall_view
 from .identity import IDENTITY
-from .manifest import Account, File, Folder, Manifest, Unit, stamp, text_file
+from .manifest import CADDY, CADDYFILE, Account, File, Folder, Manifest, Unit, stamp, text_file
 from .node_ids import derived_node_id
 from .other_firewalls import FIREWALLD
 from .render import render
@@ -36,7 +36,6 @@ from .snapshots import TIMER, snapshots_part
 from .spec_format import FORMAT
 from .topology import Address
 
-CADDY = "/usr/local/bin/caddy"
 SYSTEMD = "/etc/systemd/system/"
 
 # Units and paths of all roles. The probe looks at all of them, because a host may have had other roles before.
@@ -51,7 +50,7 @@ PROBED_UNITS = (*UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD)
 # Of the parts that name their units themselves
 _OWN_PATHS = (*SNAPSHOT_PATHS, *DRILL_PATHS, *CHECK_PATHS, *ALERTS_PATHS, *metrics.PATHS)
 PATHS = (
-    CONSUL, CADDY, IDENTITY, "/etc/caddy/Caddyfile", *FIREWALL_PATHS,
+    CONSUL, CADDY, IDENTITY, CADDYFILE, *FIREWALL_PATHS,
     *(f"{CONFIG_FOLDER}/{name}" for name in ("consul.hcl", "secret-tokens.hcl", "secret-gossip.hcl")),
     *(f"{TLS_FOLDER}/{name}" for name in ("ca.pem", "cert.pem", "secret-key.pem")),
     *agents.PATHS, NODE_ID_FILE, *_OWN_PATHS,
@@ -170,7 +169,7 @@ def _consul(context: ClusterContext, host: Host, artifact: Artifact, level: int)
 
 def _balancer(context: ClusterContext, artifact: Artifact) -> Manifest:
     binary = File(CADDY, artifact.sha256, "0755", packed=artifact.packed, note=artifact.origin)
-    config = text_file("/etc/caddy/Caddyfile", render("caddy/Caddyfile.j2", context.cluster))
+    config = text_file(CADDYFILE, render("caddy/Caddyfile.j2", context.cluster))
     unit = text_file(SYSTEMD + "caddy.service", render("systemd/caddy.service.j2", context.cluster))
     return Manifest(
         accounts=(Account("caddy", "/var/lib/caddy"),),

@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from .agents import PROGRAM
 from .consul import CONFIG_FOLDER, CONSUL, KEYRING
 from .facts import Facts, FileFact
-from .manifest import File
+from .manifest import CADDY, CADDYFILE, File
 
 _AGENT = re.compile(r"nexus-(orchestrator|worker|balancer|metrics|alerts)\.service")
-_CADDY = ("/usr/local/bin/caddy", "/etc/caddy/Caddyfile")
 
 
 def reads(unit: str, path: str) -> bool:
@@ -24,7 +23,7 @@ def reads(unit: str, path: str) -> bool:
         return is_its_text or path == PROGRAM or re.match(rf"/etc/nexus/(secret-)?{agent[1]}[-.]", path) is not None
     if unit == "consul.service":
         return is_its_text or path == CONSUL or _is_consuls_setting(path)
-    return unit == "caddy.service" and (is_its_text or path in _CADDY)
+    return unit == "caddy.service" and (is_its_text or path in (CADDY, CADDYFILE))
 
 
 def surely_started_with(unit: str, facts: Facts) -> str | None:

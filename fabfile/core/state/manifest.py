@@ -13,6 +13,7 @@ from functools import cached_property
 from pathlib import Path
 
 STORE = "/var/lib/nexus/store/"  # on the host: the bytes of each placed file, named by their sum
+CADDY, CADDYFILE = "/usr/local/bin/caddy", "/etc/caddy/Caddyfile"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ class File:
     @property
     def check(self) -> str | None:
         """The check that the file must pass before it is placed: consul, caddy, nft or unit (systemd-analyze)."""
-        if self.path == "/etc/caddy/Caddyfile":
+        if self.path == CADDYFILE:
             return "caddy"
         if self.path.startswith("/etc/consul.d/") and self.path.endswith(".hcl"):
             return "consul"

@@ -10,11 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 
+from .consul import CONSUL
 from .drift import misread_units, others_fault, rules_fault
 from .edits_read import perhaps_reloaded_with, perhaps_started_with
 from .facts import Facts, FileFact, UnitFact
 from .firewall import UNIT_NAME as FIREWALL_UNIT
-from .manifest import Account, File, Manifest, Unit
+from .manifest import CADDY, Account, File, Manifest, Unit
 
 
 class ChangeKind(Enum):
@@ -184,7 +185,7 @@ def actions(plan: HostPlan, who: str) -> str:
 
 def _check(file: File, puts: set[str]) -> str | None:
     """`kind TAB path`. A config is checked when it changes, and when the program that reads it changes."""
-    program = {"consul": "/usr/local/bin/consul", "caddy": "/usr/local/bin/caddy"}.get(file.check or "")
+    program = {"consul": CONSUL, "caddy": CADDY}.get(file.check or "")
     if file.check is None or (file.path not in puts and program not in puts):
         return None
     path = os.path.dirname(file.path) if file.check == "consul" else file.path  # Consul reads its whole folder

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 
 from ...core.model.cluster import Arch, Binary, Cluster, Host
 from ...core.state.artifacts import Artifact, Program
-from ...core.state.desired import CADDY
 from ...core.state.facts import Facts
+from ...core.state.manifest import CADDY
 from ..artifacts import resolve as artifacts
 from ..disk.state import State
 
