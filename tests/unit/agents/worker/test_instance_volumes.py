@@ -145,6 +145,7 @@ def test_a_disk_that_is_not_mounted_is_no_volume(tmp_path: Path) -> None:
     assert (unmounted.returncode, unmounted.stdout) == (1, f"{volumes}/nfs is not mounted on this host\n")
     assert prepare(nfs, tmp_path, mounted="nfs").returncode == 0
     assert prepare(spec(DATA), tmp_path, mounted="data").returncode == 0
+    assert (volumes / ".disk-data").exists()  # volume.sh goes by the same mark
     done = prepare(spec(DATA), tmp_path)
     assert (done.returncode, f"{volumes}/data is not mounted on this host, as it was" in done.stdout) == (1, True)
     (volumes / "data/file").touch()  # the operator has copied the data there
