@@ -31,6 +31,11 @@ alerts:
   heartbeat: "{http}/${{secret:PING}}"
   rules: {{disk: false}}                # the lab's disk is that of this machine
 """
+CHATS = """
+  ntfy: {{url: "{http}/lab", token: "${{secret:PING}}"}}
+  slack: {{url: "{http}/slack/${{secret:PING}}"}}
+  telegram: {{url: "{http}", token: "${{secret:PING}}", chat: "@ops"}}
+"""
 NO_WAY_OUT = f"""
 add table inet nexus_fault_alerts
 add chain inet nexus_fault_alerts out {{ type filter hook output priority 0; }}
@@ -114,6 +119,23 @@ def test_a_test_reaches_every_receiver_from_every_host(told: Told) -> None:
     assert status["problems"] == []
     assert all(host["units"]["nexus-alerts.service"] == "active" for host in status["hosts"])
     assert told.lab.run("w1", "stat -c '%a %U' /etc/nexus/secret-alerts.json").strip() == "600 nexus-alerts"
+
+
+@pytest.mark.long
+def test_chats_get_their_messages_with_tokens_from_the_vault(told: Told) -> None:
+    """At a server that only takes what is posted: none of the three services is asked."""
+    lab, before = told.lab, told.lab.inventory.read_text()
+    with http_receiver(OPERATOR) as posted:
+        try:
+            lab.inventory.write_text(before + CHATS.format(http=posted.address))
+            lab.deploy()
+            assert lab.inv_ok("alerts.test").count("sent by") == 5
+        finally:
+            lab.inventory.write_text(before)
+            lab.deploy()
+    tests = {path: (headers, json.loads(body)) for path, headers, body in posted.requests if "a test" in body}
+    assert set(tests) == {"/", "/slack/ping-1", "/botping-1/sendMessage"}
+    assert (tests["/"][0]["Authorization"], tests["/"][1]["topic"]) == ("Bearer ping-1", "lab")
 
 
 def kill_while_sending(told: Told, power: LabPower, host: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.lab
 BALANCER, PORT = "127.0.7.6", 8096
 PASSWORD = "correct horse"
 
-# Answers each request with its path.
+# Answers each request with its path, and with whom it takes for the client.
 _PROGRAM = """
 import http.server as h, os
 class C(h.BaseHTTPRequestHandler):
@@ -25,6 +26,7 @@ class C(h.BaseHTTPRequestHandler):
         s.rfile.read(int(s.headers.get("Content-Length") or 0))
         s.send_response(200)
         s.send_header("Content-Type", "text/plain")
+        s.send_header("Seen-For", s.headers.get("X-Forwarded-For"))
         s.send_header("Content-Length", len(s.path))
         s.end_headers()
         s.wfile.write(s.path.encode())
@@ -137,3 +139,19 @@ def test_maintenance_closes_a_service_whose_instances_go_on(site_lab: Lab) -> No
     site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
     eventually(says("/x"), 10, lambda: site("/x"))
     assert site_lab.run(host, "systemctl show -P MainPID nexus-svc-site") == pid
+
+
+@pytest.mark.long
+def test_only_a_trusted_proxy_may_name_the_client(site_lab: Lab, tmp_path: Path) -> None:
+    def believed() -> bool:
+        answer = site("/x", headers={"X-Forwarded-For": "192.0.2.9"})
+        assert answer is not None
+        return answer.headers["Seen-For"].startswith("192.0.2.9")
+
+    assert not believed()
+    try:
+        site_lab.variant(tmp_path, "\nhosts:", "\ntrusted_proxies: [198.18.0.0/15]\nhosts:").deploy()
+        eventually(believed, 20)
+    finally:
+        site_lab.deploy()
+    eventually(lambda: not believed(), 20)

@@ -21,9 +21,9 @@ pytestmark = pytest.mark.lab
 
 
 @pytest.fixture
-def link(services_lab: Lab) -> Iterator[str]:
-    """Of a dashboard that runs. Ctrl-C ends it."""
-    argv = services_lab.argv("dashboard", "--no-open")
+def link(services_lab: Lab, request: pytest.FixtureRequest) -> Iterator[str]:
+    """Of a dashboard that runs, with the options that a test gives as a parameter. Ctrl-C ends it."""
+    argv = services_lab.argv("dashboard", "--no-open", *getattr(request, "param", "").split())
     with subprocess.Popen(argv, cwd=ROOT, env=services_lab.env(), stdout=-1, text=True,
                           preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)) as running:  # fmt: skip
         try:
@@ -96,6 +96,13 @@ def test_a_restart_is_asked_for_and_done(visitor: Visitor, services_lab: Lab) ->
         assert ended["code"] == code, ended["output"]
     assert lab.run(host, pid) != before
     assert "service.restart hello" in lab.inv_ok("audit")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("link", ["--read-only"], indirect=True)
+def test_nothing_is_started_from_a_page_that_is_read_only(visitor: Visitor) -> None:
+    status, said = visitor.post("run", {"action": "restart", "values": ["hello"]})
+    assert (status, "--read-only" in said) == (409, True)
 
 
 def test_logs_come_by_themselves(visitor: Visitor, services_lab: Lab) -> None:

@@ -41,18 +41,36 @@ def test_ctrl_c_ends_it_on_all_hosts(lab: Lab) -> None:
     assert running() == []
 
 
-def test_a_shell_has_the_operators_terminal(lab: Lab) -> None:
-    """Behind sudo, too."""
+def in_a_terminal(lab: Lab, *words: str) -> tuple[int, str]:
+    """The exit code of `inv`, and what it has shown."""
     ours, theirs = os.openpty()
-    argv = lab.argv("host.shell", "w2", "--", "sh", "-c", "stty size; id -un; tty; exit 4")
-    env = lab.env({"TERM": "xterm-256color"})
+    argv, env = lab.argv(*words), lab.env({"TERM": "xterm-256color"})
     shell = subprocess.Popen(argv, cwd=ROOT, env=env, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True)
     os.close(theirs)
-    assert shell.wait(30) == 4
-    said = os.read(ours, 4096).decode().split()
-    os.close(ours)
-    assert said[:3] == ["0", "0", "root"]
-    assert said[3].startswith("/dev/pts/")
+    try:
+        return shell.wait(30), os.read(ours, 4096).decode()
+    finally:
+        os.close(ours)
+
+
+def test_a_shell_has_the_operators_terminal(lab: Lab) -> None:
+    """Behind sudo, too."""
+    code, said = in_a_terminal(lab, "host.shell", "w2", "--", "sh", "-c", "stty size; id -un; tty; exit 4")
+    assert (code, said.split()[:3]) == (4, ["0", "0", "root"])
+    assert said.split()[3].startswith("/dev/pts/")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("verb", ["exec", "run"])
+@pytest.mark.parametrize("service", ["hello", "boxed"])
+def test_a_command_in_a_service_has_it_too(services_lab: Lab, service: str, verb: str) -> None:
+    """And has none where the operator has none."""
+    shell = ["/bin/busybox", "sh"] if service == "boxed" else ["sh"]
+    words = (f"service.{verb}", service, "--", *shell, "-c", "[ -t 0 ] && [ -t 1 ] && echo a terminal; exit 4")
+    code, said = in_a_terminal(services_lab, *words)
+    assert (code, "a terminal" in said) == (4, True), said
+    piped = services_lab.inv(*words)
+    assert (piped.returncode, piped.stdout) == (4, "")
 
 
 def test_journals_of_several_hosts_are_one(lab: Lab) -> None:

@@ -121,3 +121,25 @@ def test_a_manager_leaves_and_comes_back(services_lab: Lab) -> None:
         lab.deploy()
     eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+@pytest.mark.long
+def test_a_dead_manager_is_taken_out(services_lab: Lab) -> None:
+    """It was the primary. The two that stay vote alone, and no request fails."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    lab.inv_ok("promote", "m3", "--yes")
+    try:
+        with Load(HELLO, rate=10) as load:
+            lab.run("m3", "systemctl stop ssh.socket ssh; systemctl kill --signal=STOP consul 'nexus-*'", check=False)
+            eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
+            lab.inv_ok("host.remove", "m3", "--dead", "--yes", timeout=300)
+            assert (voters(lab), "m3" in members(lab)) == ({"m1", "m2"}, False)
+            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        assert not load.failed(), load.failed()[:5]
+        assert "PASS" in lab.inv_ok("verify", "--history")
+    finally:
+        lab.run("m3", f"systemctl kill --signal=CONT consul 'nexus-*'; systemctl start ssh; {_WIPE}", check=False)
+        lab.inventory.write_text(before)
+        lab.deploy()
+    eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])

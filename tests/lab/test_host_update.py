@@ -9,6 +9,7 @@ import pytest
 from fabfile.drills.course.load import Load, LoadTarget
 
 from .conftest import Lab, eventually
+from .test_host_reboot import boot
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -63,4 +64,16 @@ def test_packages_are_upgraded_and_no_request_fails(outdated: Lab) -> None:
     assert not load.failed(), load.failed()[:5]
     assert lab.run("w1", "dpkg-query -W -f '${Version}' nexus-test; cat /etc/nexus-test.conf") == "2mine\n"
     assert "nothing to do" in lab.inv_ok("host.update", "w1", "--yes")
+    assert lab.status()["drained"] == []
+
+
+def test_a_host_reboots_for_its_update_only_when_it_is_told_to(outdated: Lab) -> None:
+    lab, before = outdated, boot(outdated, "w1")
+    lab.run("w1", "touch /run/reboot-required")
+    with Load(HELLO, rate=10) as load:
+        lab.inv_ok("host.update", "w1", "--yes", timeout=400)
+        assert boot(lab, "w1") == before
+        lab.inv_ok("host.update", "w1", "--reboot", "--yes", timeout=400)
+    assert boot(lab, "w1") != before
+    assert not load.failed(), load.failed()[:5]
     assert lab.status()["drained"] == []

@@ -11,7 +11,7 @@ import pytest
 from fabfile.drills.course.load_connections import LoadTarget, context_for, fetch
 from fabfile.lab import service_image as images
 
-from .conftest import Lab, eventually, hosts_of
+from .conftest import Lab, eventually, home_of, hosts_of, lines_of, more_services
 from .security_checks import ADDRESS, scan
 
 pytestmark = pytest.mark.lab
@@ -105,3 +105,18 @@ def test_a_second_domain_is_answered_from_the_second_port(doors_lab: Lab) -> Non
 
     for domain, text in (("first.lab.test", b"first"), ("second.lab.test", b"second")):
         eventually(lambda d=domain, t=text: answer(d) == t, 20, lambda d=domain: answer(d))  # type: ignore[misc]
+
+
+@pytest.mark.long
+def test_a_range_of_ports_is_open_from_its_first_to_its_last(services_lab: Lab) -> None:
+    """Each port of the host leads to its own in the container; the stranger finds the published range alone."""
+    lab, inner, public = services_lab, (6000, 6001, 6002), (6100, 6101)
+    script = "for p in 7000 7001 7002 7100 7101; do /bin/busybox mkdir /$p; echo $p >/$p/index.html; "
+    script += "/bin/busybox httpd -p $p -h /$p; done; exec /bin/busybox httpd -f -p 8081 -h /www"
+    ranged = {"image": images.IMAGE, "args": ["/bin/busybox", "sh", "-c", script], "port": 8097, "target_port": 8081,
+              "ports": ["6000-6002:7000-7002"], "publish": ["6100-6101:7100-7101"]}  # fmt: skip
+    with more_services(lab, lines_of({"ranged": ranged})):
+        host = home_of(lab, "ranged")
+        urls = " ".join(f"http://{ADDRESS[host]}:{port}/" for port in (*inner, *public))
+        assert lab.run("m2", f"curl -sf -m 5 {urls}").split() == ["7000", "7001", "7002", "7100", "7101"]
+        assert scan(lab, STRANGER, (*inner, *public), (host,)) == {(host, port) for port in public}

@@ -16,6 +16,7 @@ from fabfile.lab import service_image as images
 
 from .conftest import HOSTS, Lab, eventually, hosts_of, lines_of
 from .security_checks import ADDRESS, assert_no_secrets
+from .test_grow import fingerprint
 
 pytestmark = pytest.mark.lab
 WORKERS = ("m1", "w1", "w2")
@@ -208,6 +209,18 @@ def test_a_changed_file_replaces_the_instances(keepers: Keepers) -> None:
     assert "+greeting = two" in planned
     keepers.lab.deploy()
     keepers.wait_until_shown()
+
+
+@pytest.mark.long
+def test_a_new_worker_gets_the_values_and_keeps_none_when_it_leaves(keepers: Keepers) -> None:
+    lab, needles = keepers.lab, "\n".join(keepers.values) + "\n"
+    search = "grep -rlsaF -D skip -f - /etc /run /tmp /usr/local /var/lib/nexus* /var/log /var/tmp"
+    lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+    try:
+        assert "/etc/nexus/services/secret-values.json" in lab.run("spare", search, check=False, stdin=needles)
+    finally:
+        lab.inv_ok("host.remove", "w3", "--yes")
+    assert lab.run("spare", search, check=False, stdin=needles) == ""
 
 
 def test_a_damaged_file_stops_nothing_and_is_mended(keepers: Keepers) -> None:

@@ -7,6 +7,7 @@ import hashlib
 import os
 import shlex
 import shutil
+import tarfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -149,6 +150,21 @@ def test_the_last_three_versions_stay(programs: Programs) -> None:
         programs.say(f"version {n}")
         programs.lab.inv_ok("service.deploy", "--yes")
     assert [len(programs.releases(host)) <= 4 for host in WORKERS] == [True] * 3
+
+
+@pytest.mark.long
+def test_a_tar_is_brought_as_a_folder_is(programs: Programs) -> None:
+    """Packed, with a program that keeps its right to run."""
+    lab = programs.lab
+    (programs.folder / "index.html").write_text("from a tar")
+    with tarfile.open(programs.folder / "packed.tar.gz", "w:gz") as packed:
+        packed.add(programs.folder / "dist/busybox", "busybox")
+        packed.add(programs.folder / "index.html", "www/index.html")
+    entry = {"source": "./packed.tar.gz", "command": ["./busybox", "httpd", "-f", "-p", 8097, "-h", "www"], "port": 8097}
+    with more_services(lab, lines_of({"packed": entry})):
+        [host] = hosts_of(lab, "packed")
+        assert lab.run(host, f"curl -sf -m 5 http://{ADDRESS[host]}:8097/") == "from a tar"
+        assert lab.inv("plan").returncode == 0
 
 
 _SERVER = """

@@ -379,6 +379,22 @@ def test_what_does_not_come_back_is_a_fail_at_its_time(steady: Lab, tmp_path: Pa
     assert "FAIL" in running.said
 
 
+@pytest.mark.long
+def test_an_objective_that_is_missed_fails_the_drill_and_the_score(steady: Lab) -> None:
+    """No answer comes through the balancer within a millisecond. The next drill that passes proves the fault again."""
+    file = steady.inventory.with_name("services.yml")
+    before, target = file.read_text(), ("--target", "service:hello")
+    try:
+        for p99, code, state in (("1ms", 1, "failed"), ("30s", 0, "proven")):
+            file.write_text(before.replace("    replicas: 2\n", f"    replicas: 2\n    slo: {{p99: {p99}}}\n"))
+            record = drill(steady, "kill-service", *target, code=code)
+            assert ("p99" in record["why"]) == bool(code), record["why"]
+            [fault] = json.loads(steady.inv("chaos.report", "--score", "--drill", "kill-service", "--json").stdout)["faults"]
+            assert fault["state"] == state
+    finally:
+        file.write_text(before)
+
+
 @pytest.mark.long  # the same without a drill: test_a_dead_worker_costs_no_request_and_leaves_no_duplicate
 def test_a_host_without_power_is_replaced_and_comes_back(steady: Lab) -> None:
     """The plug of a worker with replicas: they run elsewhere in the promised time, and users notice nothing."""
