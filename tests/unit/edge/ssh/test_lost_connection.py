@@ -132,6 +132,7 @@ def test_a_question_to_consul_is_asked_again(tmp_path: Path, monkeypatch: pytest
 def test_a_deploy_says_what_it_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: str, told: str) -> None:
     """Where the connection was lost in the midst of a change, the host is asked what it has, and nothing is repeated."""
     monkeypatch.setattr(apply, "payload", lambda *_: [b"part"])
+    monkeypatch.setattr(apply, "_RECEIVE", apply._RECEIVE.replace("/var/lib/nexus", str(tmp_path)))  # not the real folder
     monkeypatch.setattr(apply, "script", lambda _: f"cat <<'end'\n{answer}\nend\n")
     with sshd() as server:
         remote = remote_of(server, tmp_path)
