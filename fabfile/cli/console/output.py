@@ -15,6 +15,7 @@ from .changes import begun
 from .terminal import console
 
 program = "inv"  # what the operator typed: `nexus` where that is the program (see cli.program)
+_LONGEST_WORD = 50  # characters; a longer one goes on in the next line of its cell
 
 
 def say(text: str) -> None:
@@ -92,15 +93,37 @@ def _ask_for_name(question: str, name: str, yes: bool) -> None:
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """A plain table on stdout. It is readable without colour and in 80 columns."""
+    """A plain table on stdout. It is readable without colour. Cells wrap between words, for a name that is cut cannot be
+    typed; where that is not enough, the columns move closer, and at last the table is wider than the terminal."""
     from rich import box
-    from rich.table import Table
+    from rich.table import Column, Table
     from rich.text import Text
 
-    grid = Table(*columns, box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
-    for row in rows:
-        grid.add_row(*(Text(harmless(cell), style=_style(cell)) for cell in row))
-    console().print(grid)
+    out, cells = console(), [[harmless(cell) for cell in row] for row in (columns, *rows)]
+    for gap in (2, 1):
+        gaps = gap * (len(columns) - 1)
+        widths = _widths(cells, out.width - gaps)
+        if sum(widths) + gaps <= out.width:
+            break
+    heads = (Column(Text(name), width=width, overflow="fold") for name, width in zip(cells[0], widths, strict=True))
+    grid = Table(*heads, box=box.SIMPLE_HEAD, padding=(0, gap - 1, 0, 0), pad_edge=False, show_edge=False)
+    for row in cells[1:]:
+        grid.add_row(*(Text(cell, style=_style(cell)) for cell in row))
+    out.width = max(out.width, sum(widths) + gaps)
+    out.print(grid)
+
+
+def _widths(cells: Sequence[Sequence[str]], room: int) -> list[int]:
+    """Of each column. The widest ones give way first, each down to its longest word."""
+    from rich.cells import cell_len
+
+    columns = list(zip(*cells, strict=True))
+    widths = [max((cell_len(line) for cell in column for line in cell.splitlines()), default=0) for column in columns]
+    words = [max((cell_len(word) for cell in column for word in cell.split()), default=0) for column in columns]
+    widths = [min(width, max(room, 0) + _LONGEST_WORD) for width in widths]  # a host may say megabytes
+    while sum(widths) > room and (loose := [n for n, word in enumerate(words) if widths[n] > min(word, _LONGEST_WORD)]):
+        widths[max(loose, key=widths.__getitem__)] -= 1
+    return widths
 
 
 def _style(cell: str) -> str:

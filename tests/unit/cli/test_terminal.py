@@ -54,6 +54,17 @@ def speak(c: Context, way: str = "", yes: bool = False, json: bool = False, debu
     print_json({HOSTILE: HOSTILE})
 
 
+@pytest.mark.parametrize("columns", [20, 62, 80, 120])
+def test_a_table_cuts_no_word(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, columns: int) -> None:
+    """Names and addresses are there to be typed. Only where the words alone are too wide is the table."""
+    monkeypatch.setenv("COLUMNS", str(columns))
+    row = ["data.moved-20261225T232048Z", "198.18.7.11", "2026-12-25 23:20", "copy of data from before it was moved", "0123"]
+    table(["volume", "address", "changed", "state", "size"], [row])
+    shown = capsys.readouterr().out
+    assert set(" ".join(row).split()) <= set(shown.split())
+    assert max(map(len, shown.splitlines())) <= max(columns, 62)
+
+
 @pytest.mark.parametrize("way", ["", "error", "oserror"])
 @pytest.mark.parametrize("as_json", [False, True])
 def test_no_way_of_speaking_reaches_the_terminal_raw(capsys: pytest.CaptureFixture[str], way: str, as_json: bool) -> None:
