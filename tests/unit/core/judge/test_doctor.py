@@ -107,6 +107,12 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "broken",
         "service db waits for w1, which has its data",
     ),
+    (
+        services(ServiceHealth("db", 0, (), waits="waits: its volume data is held: volume.move data w1 (ann@laptop)")),
+        "held volume",
+        "broken",
+        "service db waits: `inv volume.move data w1` holds data",
+    ),
     (services(half=("db",)), "half a restore", "broken", "volume db is being restored, or its restore was cut off"),
     ({"consul": status(voters=("m1", "m2"))}, "voters", "broken", "2 of 3 managers vote in the raft quorum (not m3)"),
     ({"consul": status(voters=("m1", "m2", "m3", "old"))}, "foreign voters", "broken", "old votes, and is no manager of"),
