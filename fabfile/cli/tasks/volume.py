@@ -40,8 +40,8 @@ def _work(inventory: str, what: str, name: str = "", only_to_read: bool = False)
         yield Work(fleet, servers, found, what, say, services)
 
 
-def _wait(work: Work, name: str, began: float) -> None:
-    """Until its services run again; says how long they stood still. Exit code 1: they do not come back in time."""
+def _wait(work: Work, name: str, began: float | None) -> None:
+    """Until its services run again; says how long they stood still since `began`. Exit code 1: not in time."""
     from ...edge.consul.service_operations import wait_until_settled
     from ..flows.service_wait import TIMEOUT
 
@@ -53,7 +53,8 @@ def _wait(work: Work, name: str, began: float) -> None:
         say(f"error: {', '.join(services)} did not come back within {patience:.0f} s")
         say("hint: inv service.list; inv events; inv service.logs NAME")
         raise Exit(code=1)
-    say(f"{', '.join(services)} stood still for {seconds(time.monotonic() - began)}")
+    if began is not None:
+        say(f"{', '.join(services)} stood still for {seconds(time.monotonic() - began)}")
 
 
 def _still(services: Sequence[str]) -> str:
@@ -104,6 +105,8 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
             _wait(work, name, began)
         else:
             say(f"{name} is on {host}{'; what an earlier command had left is cleared up' if cleared else ' already'}")
+            if cleared:
+                _wait(work, name, None)
 
 
 def _adopt(work: Work, home: Home, host: str, yes: bool) -> Home:

@@ -64,6 +64,15 @@ def test_a_move_says_what_stands_still_and_asks(hosts: VolumeHosts, typed: Typed
     assert typed("volume.move", "data", "w2")[2] == "data is on w2 already\n"
 
 
+def test_who_lifts_a_hold_waits_for_the_service(hosts: VolumeHosts, typed: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A move to the host that has the volume: it ends well only when its service runs again."""
+    hosts.consul.put("nexus/wanted/services", {"services": {"db": DB}})
+    hosts.consul.put("nexus/volumes/data", {"host": "w1", "hold": {"why": "volume.move data w2", "since": 1}})
+    monkeypatch.setattr(service_operations, "wait_until_settled", lambda *_: False)
+    code, _, err = typed("volume.move", "data", "w1", "--yes")
+    assert (code, "is cleared up" in err, "db did not come back" in err) == (1, True, True)
+
+
 def test_what_a_service_needs_together_moves_together(hosts: VolumeHosts, typed: Typed) -> None:
     """One command takes both volumes; cut off between them, it takes the other one when it is run again."""
     both = [{"source": name, "target": f"/{name}"} for name in ("data", "wal")]
