@@ -161,3 +161,15 @@ def test_detect_reports_each_host(lab: Lab) -> None:
     assert {h["arch"] for h in found} == {"amd64"}
     assert {h["address"] for h in found} == {f"198.18.7.{n}" for n in range(11, 17)}
     assert all(abs(h["clock_offset_s"]) < 5 for h in found)
+
+
+@pytest.mark.long
+def test_a_silent_host_makes_no_other_clock_late(lab: Lab) -> None:
+    """All hosts have this machine's clock. The wait for one that does not answer is no part of their offset."""
+    listener = lab.run("w1", "systemctl show -P MainPID ssh").strip()
+    lab.run("w1", f"kill -STOP {listener}")
+    try:
+        found = json.loads(lab.inv("detect", "--json").stdout)["hosts"]
+    finally:
+        lab.run("w1", f"kill -CONT {listener}")
+    assert [abs(h["clock_offset_s"]) < 3 for h in found if h["reachable"]] == [True] * 5

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -16,6 +15,7 @@ from ..console.inputs import load_inventory, load_with_services, select_hosts
 from ..console.output import confirm, print_json, say, show_errors, table
 
 if TYPE_CHECKING:
+    from ...core.judge.seen import Clock
     from ...core.state.facts import Facts
     from ...edge.deploy.draft import Draft
     from ...edge.ssh.fleet import Fleet
@@ -27,19 +27,21 @@ _ADOPT = "take over a running cluster of this name whose state folder was lost"
 @command()
 def detect(c: Context, hosts: str = "all", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show what each host is: architecture, OS, memory, disk, Python, clock. Changes nothing."""
+    from ...edge.ssh.clock import read_clock
+    from ...edge.ssh.fanout import for_each_host
     from ...edge.ssh.fleet import Fleet
 
     cluster = load_inventory(inventory_)
     with Fleet(cluster, select_hosts(cluster, hosts)) as fleet:
         facts, faults = fleet.probe()
-        now = time.time()
+        clocks, _ = for_each_host((fleet[name] for name in facts), read_clock)  # a probe's time is as old as the slowest
     if json:
-        reachable = [_fact_json(cluster.host(n), f, now) for n, f in facts.items()]
+        reachable = [_fact_json(cluster.host(n), f, clocks.get(n)) for n, f in facts.items()]
         unreachable = [{"name": f.host, "reachable": False, "error": f.message, "hint": f.hint} for f in faults]
         print_json({"hosts": reachable + unreachable})
     elif facts:
         columns = ["host", "arch", "os", "address", "cpu", "memory", "disk", "python", "systemd", "docker", "clock"]
-        table(columns, [_fact_row(n, f, now) for n, f in facts.items()])
+        table(columns, [_fact_row(n, f, clocks.get(n)) for n, f in facts.items()])
     show_errors(*faults)
     unsupported = [n for n, f in facts.items() if f.arch is None]
     for name in unsupported:
@@ -48,24 +50,24 @@ def detect(c: Context, hosts: str = "all", inventory_: str = "", json: bool = Fa
         raise Exit(code=1)
 
 
-def _fact_json(host: Host, fact: Facts, now: float) -> dict[str, object]:
+def _fact_json(host: Host, fact: Facts, clock: Clock | None) -> dict[str, object]:
     return {
         "name": host.name, "roles": host.roles, "reachable": True, "arch": fact.arch, "machine": fact.machine,
         "os": fact.os_name, "addresses": [ip for _, ip in fact.addresses],
         "address": host.address or fact.default_address(),
         "cpus": fact.cpus, "memory_mb": fact.memory_kb // 1024, "disk_free_mb": fact.disk_kb // 1024,
         "python": ".".join(map(str, fact.python)), "systemd": fact.systemd, "docker": fact.docker,
-        "clock_offset_s": round(fact.now - now, 1), "root": True,
+        "clock_offset_s": clock and round(clock.offset, 1), "root": True,
     }  # fmt: skip
 
 
-def _fact_row(name: str, fact: Facts, now: float) -> list[str]:
+def _fact_row(name: str, fact: Facts, clock: Clock | None) -> list[str]:
     return [
         name, fact.arch or f"{fact.machine}?", f"{fact.os_id} {fact.os_version}", fact.default_address() or "-",
         str(fact.cpus),
         f"{fact.memory_kb / 1048576:.1f}G", f"{fact.disk_kb / 1048576:.0f}G",
         ".".join(map(str, fact.python[:2])) or "none", str(fact.systemd or "none"),
-        fact.docker, f"{fact.now - now:+.1f}s",
+        fact.docker, f"{round(clock.offset, 1) or 0:+.1f}s" if clock else "?",
     ]  # fmt: skip
 
 

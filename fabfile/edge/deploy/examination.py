@@ -34,6 +34,7 @@ from ..consul.published_services import ROUTES, read_published
 from ..consul.verify import looks
 from ..disk.state import State
 from ..disk.upkeep import upkeep_or_fault
+from ..ssh.clock import clock_of
 from ..ssh.connection import Remote
 from ..ssh.fanout import for_each_host
 from ..ssh.fleet import Fleet
@@ -101,10 +102,7 @@ def ask(remote: Remote, timeout: float = 60, whole: bool = False) -> tuple[Vital
     if result.code != 0:
         raise HostError(remote.host.name, result.err.strip().rpartition("\n")[2] or f"exit code {result.code}")
     vitals = read_vitals(remote.host.name, result.out)
-    if not heard or not re.fullmatch(r"[0-9]{1,11}\.[0-9]{1,9}", heard[0][0]):
-        return vitals, None
-    ended = heard[0][1]
-    return vitals, Clock(float(heard[0][0]) - (began + ended) / 2, (ended - began) / 2)
+    return vitals, clock_of(heard[0][0], began, heard[0][1]) if heard else None
 
 
 def _members(fleet: Fleet, health: Health) -> tuple[Member, ...] | None:

@@ -38,8 +38,8 @@ def used(facts: Facts) -> None:
     text = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\nadmin_from: [192.0.2.0/24]\n"
     cluster, _ = inventory.parse(text, Path("hosts.yml"), state_root=Path("/nowhere"), home=Path("/nowhere"))
     by_host = {"m1": facts}
-    _fact_row("m1", facts, 1.7e9)
-    _fact_json(cluster.hosts[0], facts, 1.7e9)
+    _fact_row("m1", facts, None)
+    _fact_json(cluster.hosts[0], facts, None)
     if facts.lock:
         busy(facts.lock)
         is_dead(facts.lock)
