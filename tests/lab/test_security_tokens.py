@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import shlex
+import subprocess
 from collections.abc import Iterator
 
 import pytest
 
-from .conftest import MANAGERS, Lab
+from .conftest import MANAGERS, ROOT, Lab
 
 pytestmark = pytest.mark.lab
 
@@ -125,3 +126,12 @@ def test_a_workers_token_cannot_become_primary(lab: Lab, playground: str) -> Non
         assert code in (403, 409), (action, code, answer)
         assert "ermission denied" in answer, (action, code, answer)
     assert as_manager(lab, "GET", "kv/nexus/primary?raw") == "the real one"
+
+
+def test_a_consul_command_reads_the_operators_stdin_and_not_the_token(lab: Lab) -> None:
+    """On a host that is reached with sudo, too."""
+    argv = lab.argv("consul", "--host", "w2", "--", "kv", "put", "mine/piped", "-")
+    done = subprocess.run(argv, cwd=ROOT, env=lab.env(), input="two\nlines", text=True, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert lab.consul("m1", "kv get mine/piped") == "two\nlines\n"
+    lab.consul("m1", "kv delete mine/piped")

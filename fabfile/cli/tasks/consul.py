@@ -59,8 +59,10 @@ def consul(c: Context, host: str = "", inventory_: str = "", debug: bool = False
     arguments = sys.argv[sys.argv.index("--") + 1 :] if "--" in sys.argv else []
     if not arguments:
         raise InputError(["consul: no command given"], "inv consul -- members")
+    reads = any(word.rpartition("=")[2] == "-" for word in arguments)  # as in `kv import -`; else it is a loop's to read
+    stdin = [sys.stdin.buffer.read()] if reads and sys.stdin else []
     with open_manager(load_inventory(inventory_), host) as remote:
-        result = run_consul(remote, arguments, print)
+        result = run_consul(remote, arguments, print, stdin)
     if result.err:
         print(result.err, end="", file=sys.stderr)
     if result.code:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 
 from ...core.errors import HostError, InputError, Several
 from ...core.model.cluster import Cluster
@@ -11,6 +12,11 @@ from ..ssh.connection import Remote
 from ..ssh.exec_channel import WATCHED, Result
 from ..ssh.fleet import Fleet
 from .client import PORT
+
+# The first line of stdin reaches Consul by a pipe of its own: `kv put KEY -` would take the token for its value.
+_CONSUL = """IFS= read -r token; exec 4<&0
+printf %s "$token" | CONSUL_HTTP_TOKEN_FILE=/dev/fd/3 /usr/local/bin/consul "$@" 3<&0 <&4 4<&-
+"""
 
 
 @contextmanager
@@ -46,8 +52,7 @@ def forwarded_port(remote: Remote, local: int) -> Iterator[None]:
         yield
 
 
-def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], None]) -> Result:
-    """Runs `consul ARGS` on the host. The token goes over stdin, so it is in no argument list and no environment."""
-    token = [remote.token.encode()] if remote.token else []
-    env = ["CONSUL_HTTP_TOKEN_FILE=/dev/stdin"] if token else []
-    return remote.run(["env", *env, "/usr/local/bin/consul", *args], token, on_line=on_line, limit=WATCHED)
+def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], None], stdin: Iterable[bytes] = ()) -> Result:
+    """Runs `consul ARGS` on the host. The token goes ahead of `stdin`, so it is in no argument list and no environment."""
+    given = chain([f"{remote.token or ''}\n".encode()], stdin)
+    return remote.run(["sh", "-c", _CONSUL, "consul", *args], given, on_line=on_line, limit=WATCHED)
