@@ -49,6 +49,12 @@ def _old_secrets(seen: Seen) -> Iterator[Case]:
             yield Case((), {"kind": kind}, since=since)
 
 
+def _half_rotated(seen: Seen) -> Iterator[Case]:
+    """No deploy ends a rotation, and no plan shows one."""
+    for kind in seen.upkeep.rotating:
+        yield Case((), {"kind": kind})
+
+
 CHECKS: tuple[Check[Seen], ...] = (
     Check("certificates", "the certificates of Consul's agents are good for 60 days", Harm.SOON,
           "the certificate of {what} ends on {when}", "inv secrets.rotate certs", _of_consul),
@@ -57,6 +63,9 @@ CHECKS: tuple[Check[Seen], ...] = (
     Check("users' certificates", "Caddy renews the domains' certificates in time", Harm.SOON,
           "the certificate of {what} ends on {when}, and is not renewed", "docs/RUNBOOK.md, Certificate problems",
           _of_users),
+    Check("rotation", "no rotation of secrets is half done", Harm.BROKEN,
+          "the rotation of {kind} has not ended: the old secrets still open the cluster", "inv secrets.rotate {kind}",
+          _half_rotated),
     Check("old secrets", "gossip key, tokens and certificates are younger than two years", Harm.RISK,
           "the cluster's {kind} were never replaced, as far as is known", "inv secrets.rotate {kind}", _old_secrets),
 )  # fmt: skip

@@ -52,12 +52,14 @@ class Upkeep:
     exported: when a copy of the secrets was made, unix s; 0: there is nothing to copy; outdated: they have changed since
     made: gossip, tokens, certs -> since when they are in use, as far as is on record
     saved: volume -> when it was backed up last
+    rotating: see `Secrets.rotating`
     """
 
     exported: float | None = None
     outdated: bool = False
     made: Mapping[str, float] = field(default_factory=dict)
     saved: Mapping[str, float] = field(default_factory=dict)
+    rotating: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,6 +88,12 @@ class Secrets:
     def trust_bundle(self) -> str:
         return "".join(self.trusted)
 
+    @property
+    def rotating(self) -> tuple[str, ...]:
+        """Of gossip, tokens and certs: those whose rotation has begun and not ended."""
+        begun = {"gossip": self.gossip_next, "tokens": self.retired, "certs": self.trusted[1:]}
+        return tuple(kind for kind, sign in begun.items() if sign)
+
 
 def host_names(node: str, server: bool, datacenter: str) -> tuple[str, ...]:
     """The DNS names in a host's certificate. `server.<datacenter>.consul` is what makes it a server to its peers."""

@@ -51,7 +51,7 @@ def read_upkeep(folder: Path) -> Upkeep:
         made = {kind: float(kept.get(kind, since)) for kind in ("gossip", "tokens")} | {"certs": since}
     return Upkeep(
         kept.get("exported"), "copy" in kept and kept["copy"] != file_sha256(folder / FILE), made,
-        {key.removeprefix(_VOLUME): at for key, at in kept.items() if key.startswith(_VOLUME)},
+        {key.removeprefix(_VOLUME): at for key, at in kept.items() if key.startswith(_VOLUME)}, secrets.rotating,
     )  # fmt: skip
 
 

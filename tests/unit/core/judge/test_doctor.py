@@ -252,6 +252,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (certificate("own", 5), "your certificates", "soon", "lb1: your certificate for a.test ends on"),
     (certificate("users", 10), "users' certificates", "soon", "lb1: the certificate of a.test ends on"),
     ({"upkeep": Upkeep(NOW, made={"gossip": NOW - 800 * DAY})}, "old secrets", "risk", "the cluster's gossip were never"),
+    ({"upkeep": Upkeep(NOW, rotating=("certs",))}, "rotation", "broken", "the rotation of certs has not ended"),
     ({"upkeep": Upkeep()}, "secrets' copy", "risk", "the cluster's secrets have no copy"),
     ({"upkeep": Upkeep(NOW, outdated=True)}, "secrets' copy", "risk", "the cluster's secrets have changed since"),
     (spec(volumes=[{"source": "db"}]), "backup", "risk", "volumes never saved from here: db"),

@@ -27,6 +27,16 @@ def test_a_copy_counts_until_the_secrets_change(tmp_path: Path) -> None:
     assert read_upkeep(tmp_path).outdated
 
 
+def test_a_rotation_that_was_cut_off_is_known_by_the_secrets_themselves(tmp_path: Path) -> None:
+    begun = {
+        "gossip": replace(SECRETS, gossip_next=SECRETS.gossip), "tokens": replace(SECRETS, retired=("an accessor",)),
+        "certs": replace(SECRETS, trusted=(*SECRETS.trusted, make_authority("prod").cert)),
+    }  # fmt: skip
+    for kind, secrets in {**begun, "": SECRETS}.items():
+        Vault(tmp_path).save(secrets)
+        assert "".join(read_upkeep(tmp_path).rotating) == kind
+
+
 def test_secrets_are_as_old_as_their_cluster_until_they_are_replaced(tmp_path: Path) -> None:
     """The authority's certificate tells since when; it is made a day early."""
     Vault(tmp_path).save(replace(SECRETS, authority=make_authority("prod")))
