@@ -3,6 +3,7 @@ the operator's process meanwhile."""
 
 from __future__ import annotations
 
+import difflib
 import json
 import os
 import re
@@ -46,6 +47,27 @@ ps -eo comm= | grep -E '^(consul|caddy|dockerd|python3)' | sort | uniq -c
 
 def state_of(lab: Lab, host: str) -> str:
     return lab.run(host, f"({_STATE}) 2>/dev/null", check=False)
+
+
+def settled_state(lab: Lab, host: str) -> str:
+    """The same in three looks in a row, with no unit in transition. One look may meet Caddy's reload or a timer's run."""
+    looks: list[str] = []
+
+    def settled() -> bool:
+        looks.append(state_of(lab, host))
+        return looks[-3:] == [looks[-1]] * 3 and not re.search(r" (reloading|activating|deactivating)$", looks[-1], re.M)
+
+    eventually(settled, 60, lambda: looks[-1])
+    return looks[-1]
+
+
+def wait_for_state(lab: Lab, host: str, wanted: str) -> None:
+    """AssertionError with the lines that differ: the host does not return to this state."""
+
+    def difference() -> str:
+        return "\n".join(difflib.unified_diff(wanted.splitlines(), state_of(lab, host).splitlines(), n=0, lineterm=""))
+
+    eventually(lambda: not difference(), 40, difference)
 
 
 def left(lab: Lab) -> list[str]:
@@ -189,7 +211,7 @@ def _try(lab: Lab, host: str, name: str, given: dict[str, str], proof: str) -> N
     words = catalogue.script_arguments(
         fault, values, service, targets.peer_addresses(fault, host, Target((host,), service, host), cluster, WHERE)
     )
-    before, pid = state_of(lab, host), main_pid(lab, host, unit) if unit else ""
+    before, pid = settled_state(lab, host), main_pid(lab, host, unit) if unit else ""
     driver = FaultDriver(secrets.token_hex(6), name, 60)
     with Fleet(cluster, [cluster.host(host)]) as fleet:
         driver.arm(fleet[host], words)
@@ -202,7 +224,7 @@ def _try(lab: Lab, host: str, name: str, given: dict[str, str], proof: str) -> N
                 eventually(lambda: main_pid(lab, host, unit) not in (pid, "0"), 20)
         finally:
             driver.revert(fleet[host])
-    eventually(lambda: state_of(lab, host) == before, 40, lambda: f"{before}\n---\n{state_of(lab, host)}")
+    wait_for_state(lab, host, before)
     assert not (proof and shows(lab, host, proof))
 
 
@@ -224,12 +246,12 @@ def test_a_fault_is_there_and_then_is_gone_without_a_trace(tried: dict[str, Base
 def test_what_a_container_cannot_do_is_refused_before_anything_happens(steady: Lab) -> None:
     """The shared disk and the shared clock of a container; latency where the kernel has no netem, which it says."""
     cluster, _ = load(str(steady.inventory), os.environ, Path.cwd())
-    before = state_of(steady, "w1")
+    before = settled_state(steady, "w1")
     with Fleet(cluster, [cluster.host("w1")]) as fleet:
         for name, words in (("fill-disk", ("20",)), ("skew-clock", ("60",))):
             with pytest.raises(FaultUnsupported, match="container"):
                 FaultDriver(secrets.token_hex(6), name, 60).arm(fleet["w1"], words)
-    assert state_of(steady, "w1") == before
+    wait_for_state(steady, "w1", before)
 
 
 def test_a_killed_process_and_a_killed_primary_are_drills_that_pass(steady: Lab, tmp_path: Path) -> None:
