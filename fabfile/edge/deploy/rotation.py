@@ -57,13 +57,13 @@ def gossip(cluster: Cluster, vault: Vault, deploy: Deploy, say: Say) -> None:
 
 def _with_next_gossip_key(now: Secrets) -> Secrets:
     """A rotation beside this one, or before it and cut off, may have made it: then that key is the one."""
-    return now if now.gossip_next else replace(now, gossip_next=gossip_key(), serial=now.serial + 1)
+    return now if "gossip" in now.rotating else replace(now, gossip_next=gossip_key(), serial=now.serial + 1)
 
 
 def tokens(cluster: Cluster, vault: Vault, deploy: Deploy, say: Say) -> None:
     """New ACL tokens for every agent, and a new management token; the old ones are deleted once nothing uses them."""
     secrets = _load_secrets(vault)
-    if not secrets.retired:
+    if "tokens" not in secrets.rotating:
         with Fleet(cluster) as fleet:
             mine = _own_accessor(_reachable_manager(fleet))
         secrets = vault.update(lambda now: _with_new_tokens(now, mine))
@@ -97,7 +97,7 @@ def _accessors_of_ours(consul: Consul, retired: Collection[str]) -> list[str]:
 
 def _with_new_tokens(now: Secrets, management: str) -> Secrets:
     """`management`: the accessor of the management token, which is retired as well."""
-    if now.retired:  # by a rotation beside this one
+    if "tokens" in now.rotating:  # by a rotation beside this one
         return now
     old = (management, *(t.accessor for t in now.tokens.values()))
     return replace(now, tokens={name: new_token() for name in now.tokens}, retired=old, serial=now.serial + 1)
@@ -119,7 +119,7 @@ def certs(cluster: Cluster, vault: Vault, deploy: Deploy, say: Say) -> None:
 
 
 def _with_new_authority(now: Secrets, cluster: str) -> Secrets:
-    if len(now.trusted) > 1:
+    if "certs" in now.rotating:
         return now
     authority = make_authority(cluster)
     return replace(now, authority=authority, trusted=(*now.trusted, authority.cert), serial=now.serial + 1)
