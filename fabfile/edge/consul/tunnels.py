@@ -8,14 +8,15 @@ from itertools import chain
 
 from ...core.errors import HostError, InputError, Several
 from ...core.model.cluster import Cluster
+from ...core.state.consul import CONSUL
 from ..ssh.connection import Remote
 from ..ssh.exec_channel import WATCHED, Result
 from ..ssh.fleet import Fleet
 from .client import PORT
 
 # The first line of stdin reaches Consul by a pipe of its own: `kv put KEY -` would take the token for its value.
-_CONSUL = """IFS= read -r token; exec 4<&0
-printf %s "$token" | CONSUL_HTTP_TOKEN_FILE=/dev/fd/3 /usr/local/bin/consul "$@" 3<&0 <&4 4<&-
+_WITH_TOKEN = f"""IFS= read -r token; exec 4<&0
+printf %s "$token" | CONSUL_HTTP_TOKEN_FILE=/dev/fd/3 {CONSUL} "$@" 3<&0 <&4 4<&-
 """
 
 
@@ -55,4 +56,4 @@ def forwarded_port(remote: Remote, local: int) -> Iterator[None]:
 def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], None], stdin: Iterable[bytes] = ()) -> Result:
     """Runs `consul ARGS` on the host. The token goes ahead of `stdin`, so it is in no argument list and no environment."""
     given = chain([f"{remote.token or ''}\n".encode()], stdin)
-    return remote.run(["sh", "-c", _CONSUL, "consul", *args], given, on_line=on_line, limit=WATCHED)
+    return remote.run(["sh", "-c", _WITH_TOKEN, "consul", *args], given, on_line=on_line, limit=WATCHED)
