@@ -58,6 +58,11 @@ class Keepers:
         finally:
             path.unlink()
 
+    def files_with_a_value(self, host: str, user: str = "root") -> str:
+        """The paths, one on a line, in which this user finds one of the values."""
+        search = "grep -rlsaF -D skip -f - /etc /run /srv /tmp /usr/local /var/lib/nexus* /var/log /var/tmp"
+        return self.lab.run(host, f"runuser -u {user} -- {search}", check=False, stdin="\n".join(self.values) + "\n")
+
     def shown(self, service: str) -> set[tuple[str, ...]]:
         """The hashes of password, key and file that each of its instances shows."""
         found = set()
@@ -169,14 +174,13 @@ def test_nothing_that_is_said_or_logged_has_a_value(keepers: Keepers) -> None:
 
 def test_nobody_reads_a_value_from_a_disk(keepers: Keepers) -> None:
     """The search finds the values as root, so it would find them; as another user it finds none."""
-    lab, needles = keepers.lab, "\n".join(keepers.values) + "\n"
-    search = "grep -rlsaF -D skip -f - /etc /run /srv /tmp /usr/local /var/lib/nexus* /var/log /var/tmp"
+    lab = keepers.lab
     for host in WORKERS:
-        assert "/etc/nexus/services/secret-values.json" in lab.run(host, search, check=False, stdin=needles)
-        assert lab.run(host, f"runuser -u nobody -- {search}", check=False, stdin=needles) == ""
+        assert "/etc/nexus/services/secret-values.json" in keepers.files_with_a_value(host)
+        assert keepers.files_with_a_value(host, "nobody") == ""
         assert lab.run(host, "runuser -u nobody -- ls /etc/nexus/services /run/nexus-worker 2>/dev/null", check=False) == ""
     for host in set(HOSTS) - set(WORKERS):
-        assert lab.run(host, search, check=False, stdin=needles) == "", f"{host} is no worker, and has a value"
+        assert keepers.files_with_a_value(host) == "", f"{host} is no worker, and has a value"
     [host] = hosts_of(lab, "boxkeeper")
     inspected = lab.run(host, "docker inspect nexus-svc-boxkeeper")
     assert_no_secrets(inspected, keepers.key.split(), "docker inspect, of a secret that is a file alone")
@@ -213,14 +217,13 @@ def test_a_changed_file_replaces_the_instances(keepers: Keepers) -> None:
 
 @pytest.mark.long
 def test_a_new_worker_gets_the_values_and_keeps_none_when_it_leaves(keepers: Keepers) -> None:
-    lab, needles = keepers.lab, "\n".join(keepers.values) + "\n"
-    search = "grep -rlsaF -D skip -f - /etc /run /tmp /usr/local /var/lib/nexus* /var/log /var/tmp"
+    lab = keepers.lab
     lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
     try:
-        assert "/etc/nexus/services/secret-values.json" in lab.run("spare", search, check=False, stdin=needles)
+        assert "/etc/nexus/services/secret-values.json" in keepers.files_with_a_value("spare")
     finally:
         lab.inv_ok("host.remove", "w3", "--yes")
-    assert lab.run("spare", search, check=False, stdin=needles) == ""
+    assert keepers.files_with_a_value("spare") == ""
 
 
 def test_a_damaged_file_stops_nothing_and_is_mended(keepers: Keepers) -> None:

@@ -15,7 +15,7 @@ from threading import Thread
 
 import pytest
 
-from .conftest import Lab, eventually, hosts_of, lines_of, more_services
+from .conftest import Lab, eventually, home_of, hosts_of, lines_of, more_services
 from .security_checks import ADDRESS
 
 pytestmark = pytest.mark.lab
@@ -162,7 +162,7 @@ def test_a_tar_is_brought_as_a_folder_is(programs: Programs) -> None:
         packed.add(programs.folder / "index.html", "www/index.html")
     entry = {"source": "./packed.tar.gz", "command": ["./busybox", "httpd", "-f", "-p", 8097, "-h", "www"], "port": 8097}
     with more_services(lab, lines_of({"packed": entry})):
-        [host] = hosts_of(lab, "packed")
+        host = home_of(lab, "packed")
         assert lab.run(host, f"curl -sf -m 5 http://{ADDRESS[host]}:8097/") == "from a tar"
         assert lab.inv("plan").returncode == 0
 
@@ -184,7 +184,7 @@ def test_a_node_program_comes_with_its_packages(services_lab: Lab) -> None:
     shutil.copy(Path(str(shutil.which("node"))).resolve(), folder / "node")
     entry = {"source": "./node", "command": ["./node", "server.js"], "port": 8096, "check": {"http": "/", "interval": "1s"}}
     with more_services(lab, lines_of({"noded": entry})):
-        [host] = hosts_of(lab, "noded")
+        host = home_of(lab, "noded")
         assert lab.run(host, "command -v node", check=False) == ""
         assert lab.run(host, f"curl -sf http://{ADDRESS[host]}:8096/").startswith("hello from v")
 
