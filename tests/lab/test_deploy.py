@@ -30,11 +30,12 @@ def test_only_loopback_answers_for_the_api(lab: Lab) -> None:
 def test_a_second_deploy_does_nothing_over_one_connection(lab: Lab) -> None:
     """A deploy of what is there says so, changes no file, and takes at most two SSH connections a host."""
     before = {h: lab.run(h, "journalctl -u ssh -o cat | grep -c 'Accepted publickey'") for h in HOSTS}
-    stamps = {h: lab.run(h, "find /etc/consul.d /etc/systemd/system /usr/local/bin -newermt '1 second ago'") for h in HOSTS}
+    files = "find /etc/consul.d /etc/nexus /etc/systemd/system /usr/local/bin -printf '%p %i %C@\\n' | sort"
+    stamps = {h: lab.run(h, files) for h in HOSTS}
     said = lab.deploy()
     after = {h: lab.run(h, "journalctl -u ssh -o cat | grep -c 'Accepted publickey'") for h in HOSTS}
     assert "nothing changed" in said
-    assert stamps == dict.fromkeys(HOSTS, "")
+    assert {h: lab.run(h, files) for h in HOSTS} == stamps
     assert all(int(after[h]) - int(before[h]) <= 2 for h in HOSTS)
 
 

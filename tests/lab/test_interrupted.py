@@ -51,7 +51,7 @@ def test_ctrl_c_ends_quickly_and_gives_the_lock_back(restored_lab: Lab, tmp_path
     time.sleep(1.2)
     os.killpg(running.pid, signal.SIGINT)
     assert running.wait(timeout=30) in (130, 1, 0, -signal.SIGINT)  # the last: Python was only starting
-    assert "verified" in changed.deploy() + "verified"
+    changed.deploy()
     assert changed.inv("plan").returncode == 0
 
 
