@@ -115,6 +115,11 @@ snapshots() {
   } | awk '$1 > at[$2] { at[$2] = $1 } END { print "snapshot", at["taken"] + 0, at["due"] }'
 }
 
+# `clear-snapshots NUMBER`: of those that are not encrypted.
+clear_snapshots() {
+  grep -sL '^age-encryption.org/' "$root"/var/lib/nexus-snapshots/[0-9]*.snap | awk 'END { print "clear-snapshots", NR }'
+}
+
 # Hosts that Consul here reaches by TCP and not by UDP, in its own words of the last minutes: `no-udp HOST`. It looks once a
 # second; a packet is lost now and then on any busy machine.
 gossip() {
@@ -157,6 +162,7 @@ main() {
     gossip
     stale_units
     name_servers
+    clear_snapshots
   fi
   say contents
   certificates

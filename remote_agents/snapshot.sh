@@ -1,8 +1,9 @@
 #!/bin/sh
 # The snapshots of Consul's state that a manager keeps: taken by a timer, and before each change that an operator makes.
 #
-# usage: snapshot.sh ROOT take WHY KEEP   KEEP: how many of the same WHY stay. Prints the name of the new one
-#        snapshot.sh ROOT keep NAME KEEP BYTES   the same with one that comes on stdin
+# usage: snapshot.sh ROOT take WHY KEEP [RECIPIENT]   prints the name of the new one. KEEP: how many of the same WHY stay;
+#                                         RECIPIENT: the public key that they are encrypted to, where `age` is installed
+#        snapshot.sh ROOT keep NAME KEEP BYTES   the same with one that comes on stdin, encrypted already
 #        snapshot.sh ROOT list            a line for each: `NAME BYTES UNIX_SECONDS`
 #        snapshot.sh ROOT get NAME        its bytes
 # They hold all of Consul's tokens and keys, as Consul's own data folder beside them does: they are for root.
@@ -39,7 +40,19 @@ take() {
   begin
   save >/dev/null || { sleep 3; said=$(save); } ||
     fail "no snapshot was taken: $(printf %s "$said" | tr '\n' ' ' | cut -c 1-300)"
+  encrypt "$new" "$3"
   place "$(date -u +%Y%m%dT%H%M%SZ)-$(uname -n | tr -dc 'A-Za-z0-9-')-$1.snap" "$2"
+  for older in "$folder"/[0-9]*.snap; do encrypt "$older" "$3"; done   # those from before age was installed
+}
+
+# `encrypt FILE RECIPIENT`: in place, and it keeps its time. A snapshot in clear is better than none: inv doctor names it.
+encrypt() {
+  if [ -z "$2" ] || ! command -v age >/dev/null || head -c 19 "$1" | grep -qF age-encryption.org/; then return 0; fi
+  if age -r "$2" <"$1" >"$new.age" && touch -r "$1" "$new.age" && sync -f "$new.age"; then
+    mv "$new.age" "$1"
+  else
+    echo "a snapshot stays in clear: it could not be encrypted" >&2
+  fi
 }
 
 keep() {
@@ -66,7 +79,7 @@ main() {
   case "$2" in
     take)
       case "$3$4" in *[!a-z0-9]*) exit 64 ;; esac
-      take "$3" "$4" ;;
+      take "$3" "$4" "${5:-}" ;;
     keep)
       case "$3" in [!0-9]* | *[!A-Za-z0-9.-]*) exit 64 ;; esac
       keep "$3" "$4" "$5" ;;

@@ -24,7 +24,7 @@ from .releases import OWN, SUITES
 
 REPOSITORY = "nexus-lab-node"
 PACKAGES = (
-    "systemd", "systemd-sysv", "dbus", "openssh-server", "python3", "iproute2", "nftables", "curl",
+    "systemd", "systemd-sysv", "dbus", "openssh-server", "python3", "iproute2", "nftables", "curl", "age",
     "ca-certificates", "procps", "sudo", "docker.io", "iptables", "busybox-static", "xz-utils", "gzip", "redis-server",
 )  # fmt: skip
 # From Debian 13 on the client of docker.io is a package of its own. apt installs nothing for it where there is none

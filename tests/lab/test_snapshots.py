@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import shutil
@@ -10,7 +11,9 @@ import time
 from pathlib import Path
 
 import pytest
+from pyrage import decrypt, x25519
 
+from fabfile.core.state.consul_snapshot import read
 from fabfile.drills.course.load import Load, LoadTarget
 
 from .conftest import MANAGERS, Lab, eventually, wipe
@@ -48,6 +51,33 @@ def test_snapshots_are_kept_on_all_managers(services_lab: Lab, tmp_path: Path) -
         lab.run(host, f"rm /var/lib/nexus-snapshots/{deployed['name']}")
     (lab.state / f"snapshots/{deployed['name']}.age").unlink()
     lab.inv_ok("snapshot.get", deployed["name"], str(tmp_path / "m3.snap"))
+
+
+def test_a_managers_snapshots_are_encrypted_once_it_has_age(services_lab: Lab, tmp_path: Path) -> None:
+    """Without the program one is kept in clear, and the doctor says so. With it, our secrets open the same bytes."""
+    lab, take = services_lab, "systemctl start nexus-snapshot; ls /var/lib/nexus-snapshots/*-scheduled.snap | tail -n 1"
+
+    def in_clear() -> list[list[str]]:
+        findings = json.loads(lab.inv("doctor", "--json").stdout)["findings"]
+        return [found["hosts"] for found in findings if found["check"] == "clear snapshots"]
+
+    lab.run("m2", "mv /usr/bin/age /usr/bin/age.away")
+    try:
+        path = lab.run("m2", take).strip()
+        digest = lab.run("m2", f"gzip -t <{path} && sha256sum <{path}").split()[0]
+        taken = lab.run("m2", f"stat -c %Y {path}")
+        assert in_clear() == [["m2"]]
+    finally:
+        lab.run("m2", "mv /usr/bin/age.away /usr/bin/age")
+    newer = lab.run("m2", f"sleep 1; {take}").strip()
+    assert (in_clear(), lab.run("m2", f"stat -c %Y {path}")) == ([], taken)
+    identity = x25519.Identity.from_str(lab.secrets()["snapshots"])
+    for name, file in ((path, tmp_path / "older"), (newer, tmp_path / "newer")):
+        lab.inv_ok("snapshot.get", Path(name).name, str(file))
+        assert lab.run("m2", f"sha256sum <{name}").split()[0] == hashlib.sha256(file.read_bytes()).hexdigest()
+    assert hashlib.sha256(decrypt((tmp_path / "older").read_bytes(), [identity])).hexdigest() == digest
+    assert read(decrypt((tmp_path / "newer").read_bytes(), [identity])).json("nexus/wanted/services")
+    assert lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False) == ""
 
 
 def test_a_restore_costs_no_request(services_lab: Lab, tmp_path: Path) -> None:

@@ -74,6 +74,16 @@ def test_one_that_breaks_off_is_taken_again(shell: str, root: Path) -> None:
     assert (kept(root), run(shell, root, "get", name).stdout) == ([name], b"state\n")
 
 
+def test_an_age_that_fails_costs_no_snapshot(shell: str, root: Path, tmp_path: Path) -> None:
+    """As on a disk that is full half way. The lab's tests have the real one."""
+    (tmp_path / "age").write_text("#!/bin/sh\necho age-encryption.org/v1; exit 1\n")
+    (tmp_path / "age").chmod(0o755)
+    argv = [shell, str(script_file("snapshot", tmp_path, tmp_path)), str(root), "take", "scheduled", "3", "age1x"]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=True)
+    assert "stays in clear" in done.stderr
+    assert [run(shell, root, "get", name).stdout for name in kept(root)] == [b"state\n"]
+
+
 def test_what_is_not_whole_gets_no_name(shell: str, root: Path) -> None:
     """Neither one that broke off on its way, nor one that Consul refused; the reason is said."""
     broken = run(shell, root, "keep", "20260101T000000Z-deploy.snap", "2", "10", stdin=b"x")

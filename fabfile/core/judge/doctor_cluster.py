@@ -121,6 +121,13 @@ def _no_snapshot(seen: Seen) -> Iterator[Case]:
                 yield Case((name,), since=newest or at_work)
 
 
+def _clear_snapshots(seen: Seen) -> Iterator[Case]:
+    """A host that is no manager any more takes none, so `age` would not mend it."""
+    for name, vitals in seen.vitals.items():
+        if vitals.clear_snapshots and vitals.snapshot:
+            yield Case((name,))
+
+
 def _undelivered(seen: Seen) -> Iterator[Case]:
     arrived = max((message.at for message in seen.messages if message.sent), default=0.0)
     for message in seen.messages:
@@ -154,6 +161,9 @@ CHECKS: tuple[Check[Seen], ...] = (
           "inv alerts.list\ninv alerts.test", _undelivered),
     Check("changed by hand", "no unit, user or package of ours was changed by hand", Harm.RISK, "{what}",
           "inv deploy --hosts {hosts}\na drop-in is yours to remove there, before systemctl daemon-reload", _changed),
+    Check("clear snapshots", "the managers' snapshots are encrypted", Harm.RISK,
+          "snapshots are kept in clear; the timer encrypts them where age is installed",
+          on_hosts("apt-get install -y age", "systemctl start nexus-snapshot"), _clear_snapshots),
     Check("daily check", "each host has looked at itself within two days", Harm.RISK,
           "no daily check for two days", "inv host.logs {hosts} --unit nexus-check", _unchecked),
     Check("test service", "`inv verify` has left no service of its own", Harm.RISK, "a test service was left: {name}",

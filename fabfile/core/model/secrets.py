@@ -67,8 +67,7 @@ class Secrets:
     management: the secret of the token that may do everything; None until the cluster is bootstrapped
     spare:      certificates that the inventory has no use for just now, by their first DNS name; likewise until a deploy
     services:   what services.yml names under `secrets`; None until the first is set
-    snapshots:  an `age` identity, which opens the snapshots on the operator's side. It never changes; None in files of early
-                versions
+    snapshots:  an `age` identity, which opens the snapshots. It never changes; None in files of early versions
     """
 
     gossip: str = field(repr=False)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ..errors import NexusError
 from ..model.cluster import Cluster, Host
 from ..model.secrets import Secrets
 from .manifest import Manifest, Unit, stamp, text_file
@@ -19,24 +20,37 @@ _SOON = 60  # seconds from the timer's start to the first manager's first one
 
 
 @dataclass(frozen=True, slots=True)
-class TimerView:
-    """Seconds. first: from the timer's start to the first snapshot"""
+class ScheduleView:
+    """first: seconds from the timer's start to the first snapshot; every: to the next; keep: how many stay"""
 
     name: str
     first: int
     every: int
+    keep: int
+    recipient: str
+
+
+def recipient(secrets: Secrets) -> str:
+    """The public key that snapshots are encrypted to, `age1…`. Empty: the secrets have none. NexusError: it is damaged."""
+    from pyrage import IdentityError, x25519
+
+    try:
+        return str(x25519.Identity.from_str(secrets.snapshots).to_public()) if secrets.snapshots else ""
+    except IdentityError:
+        raise NexusError("secrets.json: snapshots is no age identity", "inv secrets.import FILE --replace") from None
 
 
 def snapshots_part(cluster: Cluster, host: Host, secrets: Secrets) -> Manifest:
     """Every manager takes its own: none is sent from host to host, and no primary is needed."""
     managers = [manager.name for manager in cluster.having("manager")]
     every = round(cluster.snapshots.every)
-    view = TimerView(cluster.name, _SOON + every * managers.index(host.name) // len(managers), every)
+    first = _SOON + every * managers.index(host.name) // len(managers)
+    view = ScheduleView(cluster.name, first, every, cluster.snapshots.keep, recipient(secrets))
     timer = text_file(_SYSTEMD + TIMER, render("systemd/nexus-snapshot.timer.j2", view))
     files = (
         text_file(SCRIPT, script("snapshot"), "0755"),
         text_file(TOKEN, secrets.tokens[f"snapshot/{host.name}"].secret + "\n", "0600"),
-        text_file(f"{_SYSTEMD}nexus-snapshot.service", render("systemd/nexus-snapshot.service.j2", cluster)),
+        text_file(f"{_SYSTEMD}nexus-snapshot.service", render("systemd/nexus-snapshot.service.j2", view)),
         timer,
     )
     return Manifest(files=files, units=(Unit(TIMER, stamp((timer.sha256,))),))

@@ -42,7 +42,8 @@ class Vitals:
     load: processes that ran or wanted to, on average of a minute
     no_udp: hosts that Consul there has reached by TCP alone, in the last minutes
     stale: units that run files which were replaced on the disk
-    mute: name servers of the host that give no answer; these three only by a whole look
+    mute: name servers of the host that give no answer
+    clear_snapshots: how many of its snapshots are not encrypted; these four only by a whole look
     no_migration: net.ipv4.tcp_migrate_req is 0, and could be set
     """
 
@@ -60,11 +61,14 @@ class Vitals:
     no_udp: tuple[str, ...] = ()
     stale: tuple[str, ...] = ()
     mute: tuple[str, ...] = ()
+    clear_snapshots: int = 0
     no_migration: bool = False
 
     def beside(self, whole: Vitals | None) -> Vitals:
         """With what only a whole look finds, from the last one."""
-        return replace(self, no_udp=whole.no_udp, stale=whole.stale, mute=whole.mute) if whole else self
+        if whole is None:
+            return self
+        return replace(self, no_udp=whole.no_udp, stale=whole.stale, mute=whole.mute, clear_snapshots=whole.clear_snapshots)
 
     @property
     def reboot_reason(self) -> str:
@@ -95,7 +99,8 @@ def _vitals(lines: list[str], files: Mapping[str, bytes]) -> Vitals:
         (float(snapshot[0]), float(snapshot[1])) if snapshot else None,
         visible(newer_kernel(kernels[0], kernels[1:])[:_LONGEST]),
         next((float(w[0]) for w in _rows("load", lines) if w and re.fullmatch(r"[0-9]{1,6}\.[0-9]{1,3}", w[0])), None),
-        _texts("no-udp", lines), _texts("stale", lines), _texts("mute", lines), "no-migration" in lines,
+        _texts("no-udp", lines), _texts("stale", lines), _texts("mute", lines),
+        next((int(w[0]) for w in _rows("clear-snapshots", lines) if w), 0), "no-migration" in lines,
     )  # fmt: skip
 
 

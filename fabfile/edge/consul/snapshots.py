@@ -66,13 +66,14 @@ def knows_nothing(archive: bytes) -> bool:
 
 
 def keep(managers: Sequence[Remote], secrets: Secrets, why: str, archive: bytes) -> tuple[str, list[HostError]]:
-    """Keeps it encrypted on this machine, and on these managers. Its name, and the faults of those that have not got it."""
+    """Keeps it, encrypted, on this machine and on these managers. Its name, and the faults of those that have not got it."""
     name = f"{file_timestamp(time.time())}-{why}{SUFFIX}"
-    snapshot_files.keep(managers[0].cluster.state, name, snapshot_files.seal(secrets, archive))
-    argv = _argv("keep", name, str(KEPT), str(len(archive)))
+    sealed = snapshot_files.seal(secrets, archive)
+    snapshot_files.keep(managers[0].cluster.state, name, sealed)
+    argv = _argv("keep", name, str(KEPT), str(len(sealed)))
 
     def send(remote: Remote) -> None:
-        result = remote.run(argv, [script("snapshot").encode(), archive], limit=_LIMIT)
+        result = remote.run(argv, [script("snapshot").encode(), sealed], limit=_LIMIT)
         if result.code:
             raise command_fault(remote.host, result)
 
@@ -106,7 +107,7 @@ def _listed(remote: Remote) -> Iterator[Kept]:
 
 
 def get(remote: Remote, name: str) -> bytes:
-    """The bytes of one that a manager keeps."""
+    """The bytes of one that a manager keeps: encrypted, or in clear where it has no `age`."""
     result = remote.run(_argv("get", name), [script("snapshot").encode()], limit=_LIMIT, repeat=True)
     if result.code:
         raise command_fault(remote.host, result)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...core.errors import NexusError, Refused
 from ...core.model.secrets import Secrets
+from ...core.state.snapshots import recipient
 from .atomic import write_atomically
 
 if TYPE_CHECKING:  # what reads them is imported by who does
@@ -39,12 +40,14 @@ class Kept:
 
 
 def seal(secrets: Secrets, archive: bytes) -> bytes:
-    """Encrypts it. Refused: the secrets are of a version that had no key for it."""
+    """Encrypts it, unless it is encrypted. Refused: the secrets are of a version that had no key for it."""
     from pyrage import encrypt, x25519
 
+    if archive.startswith(_MAGIC):
+        return archive
     if secrets.snapshots is None:
         raise Refused("this cluster's secrets have no key for snapshots yet", "inv plan makes it")
-    sealed: bytes = encrypt(archive, [x25519.Identity.from_str(secrets.snapshots).to_public()])
+    sealed: bytes = encrypt(archive, [x25519.Recipient.from_str(recipient(secrets))])
     return sealed
 
 

@@ -77,7 +77,7 @@ def test_a_living_cluster_goes_back(hosts: VolumeHosts, consul: RealConsul) -> N
     kept = snapshot_files.opened(SEALED, snapshot_files.path_of(state, before).read_bytes(), before)
     assert (kept.json("mine"), kept.json("more")) == (2, 1)
     assert [k.name for k in snapshots.on_hosts(servers)[0]] == [before]
-    assert read(snapshots.get(servers[0], before)).json("mine") == 2
+    assert snapshots.get(servers[0], before) == snapshot_files.path_of(state, before).read_bytes()
 
 
 def test_new_managers_learn_what_runs(hosts: VolumeHosts, consul: RealConsul) -> None:
