@@ -113,6 +113,14 @@ def test_a_unit_that_others_enable_without_a_reload_is_no_drift(mixed_lab: Lab) 
         lab.run("spare", f"systemctl disable another; rm {other}; systemctl daemon-reload")
 
 
+def test_its_journal_is_read_with_its_times(mixed_lab: Lab) -> None:
+    """Its journalctl spells the time zone otherwise. Lines without a time are neither merged in order nor followed."""
+    for host in ("w1", "spare", "w2"):
+        mixed_lab.run(host, f"systemd-run --quiet --wait --collect --unit nexus-turn sh -c 'echo turn of {host}; sleep 0.2'")
+    said = mixed_lab.inv_ok("host.logs", "workers", "--unit", "nexus-turn", "--grep", "^turn of")
+    assert [line.split()[-1] for line in said.splitlines()[-3:]] == ["w1", "spare", "w2"]
+
+
 def test_it_runs_a_command_and_an_image(mixed_lab: Lab) -> None:
     """Both by their label, both passing, both reached from another host of the cluster."""
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0, 60, lambda: mixed_lab.inv("service.list").stdout)

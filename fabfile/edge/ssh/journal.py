@@ -160,8 +160,8 @@ class Reader:
         if self._as_json:
             return self._with_fields(text)
         stamp = text.partition(" ")[0]
-        with suppress(ValueError, OverflowError):  # Python 3.10 reads +01:00 only, and here stands +0100
-            self._at = datetime.fromisoformat(f"{stamp[:-2]}:{stamp[-2:]}").timestamp()
+        with suppress(ValueError, OverflowError):  # Python 3.10 reads +01:00 only; systemd before 255 prints +0100
+            self._at = datetime.fromisoformat(re.sub(r"([+-]\d\d)(\d\d)$", r"\1:\2", stamp)).timestamp()
         return Line(self._host, self._at, text)
 
     def _with_fields(self, text: str) -> Line:

@@ -39,13 +39,14 @@ def test_a_pattern_is_one_argument() -> None:
 
 
 def stamp(second: int, zone: str = "+0000") -> str:
-    return f"2026-01-01T{'01' if zone == '+0100' else '00'}:00:{second:02}.000000{zone}"
+    return f"2026-01-01T{zone[1:3]}:00:{second:02}.000000{zone}"
 
 
-def test_lines_of_all_hosts_are_in_one_order() -> None:
-    """By the moment, whatever time zone a host is in; an entry of several lines stays together."""
+@pytest.mark.parametrize("zone", ["+0100", "+01:00", "+00:00"])
+def test_lines_of_all_hosts_are_in_one_order(zone: str) -> None:
+    """By the moment, whatever a host's time zone and its spelling; an entry of several lines stays together."""
     hosts: Any = [
-        remote("w1", f"{stamp(1)} a", f"{stamp(3)} c", "    more of c"), remote("w2", f"{stamp(2, '+0100')} b")]  # fmt: skip
+        remote("w1", f"{stamp(1)} a", f"{stamp(3)} c", "    more of c"), remote("w2", f"{stamp(2, zone)} b")]  # fmt: skip
     found = read(hosts, Wanted(["web"], 3))
     assert ([line.text.split()[-1] for line in found.lines], found.faults) == (["b", "c", "c"], [])
     assert len(read(hosts, Wanted(["web"], None)).lines) == 4
