@@ -2,6 +2,7 @@
 
 Tests look at hosts from inside (namespaces.py), not through the toolkit. They run the toolkit as a process: a fork
 (forked_inv.py) or a new interpreter. NEXUS_LAB_KEEP=1 keeps the lab afterwards, and starts from a running one.
+NEXUS_TEST_DEBIAN=13 has all nodes run that Debian.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any
 import pytest
 
 from fabfile.core.errors import NexusError
-from fabfile.lab import compose, engine, nodes
+from fabfile.lab import compose, debian_packages, engine, nodes, releases
 from fabfile.lab import compose_plugin as plugin
 from fabfile.lab import node_image as image
 from fabfile.lab import service_image as images
@@ -34,6 +35,8 @@ from .namespaces import exec_argv
 
 ROOT = Path(__file__).resolve().parents[2]
 KEEP = bool(os.environ.get("NEXUS_LAB_KEEP"))
+_DEBIAN = releases.check("NEXUS_TEST_DEBIAN", os.environ.get("NEXUS_TEST_DEBIAN", ""))
+RELEASES = releases.choose(_DEBIAN, "", None, releases.own_number(debian_packages.os_release()))
 MIXED = "mixed_lab"  # the fixture of the tests with a host of Debian 13
 MANAGERS = ("m1", "m2", "m3")
 HOSTS = ("m1", "m2", "m3", "w1", "w2", "lb1")
@@ -99,7 +102,7 @@ def docker_compose_file(request: pytest.FixtureRequest) -> Iterator[str]:
     nodes.STATE.mkdir(parents=True, exist_ok=True, mode=0o700)
     docker = engine.ensure(nodes.STATE, _say)
     plugin.ensure(docker, nodes.STATE, _say)
-    write(compose.compose_file(nodes.STATE), compose.render(image.ensure(docker, nodes.STATE, _say)))
+    write(compose.compose_file(nodes.STATE), compose.render(image.ensure(docker, nodes.STATE, _say, RELEASES.nodes)))
     os.environ.update(engine.environment(nodes.STATE))
     if any(MIXED in getattr(item, "fixturenames", ()) for item in request.session.items):
         _AHEAD.append(_build_ahead("13"))

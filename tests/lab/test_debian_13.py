@@ -17,10 +17,10 @@ import pytest
 from fabfile.core.errors import NexusError
 from fabfile.lab import compose, debian_packages, nodes, releases
 from fabfile.lab import service_image as images
-from fabfile.lab.releases import NoMirror, Releases
+from fabfile.lab.releases import NoMirror
 
 from . import host_events
-from .conftest import KEEP, Lab, eventually, hosts_of, wait_for_image
+from .conftest import KEEP, RELEASES, Lab, eventually, hosts_of, wait_for_image
 
 pytestmark = pytest.mark.lab
 WORKER = "w3"  # the name that add-worker gives the spare
@@ -38,14 +38,14 @@ def mixed_lab(services_lab: Lab) -> Iterator[Lab]:
     lab = services_lab
     services, known = (lab.inventory.with_name(name) for name in ("services.yml", "known_hosts"))
     before = {file: file.read_bytes() for file in (lab.inventory, services, known)}
-    wanted = releases.choose("", "13", Releases(), releases.own_number(debian_packages.os_release()))
+    wanted = releases.choose("", "13", RELEASES, releases.own_number(debian_packages.os_release()))
     wait_for_image()
     try:
         nodes.up(print, wanted=wanted)
     except NoMirror as error:
         pytest.skip(error.message)
     except NexusError:
-        nodes.up(print, wanted=Releases())
+        nodes.up(print, wanted=RELEASES)
         raise
     try:
         _join(lab)
@@ -65,7 +65,7 @@ def _put_back(lab: Lab, before: Mapping[Path, bytes]) -> None:
     finally:
         for file, old in before.items():
             file.write_bytes(old)
-        nodes.up(print, wanted=Releases())
+        nodes.up(print, wanted=RELEASES)
     lab.deploy()  # the others' firewalls forget it
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.inv("status").stderr)
 
