@@ -147,7 +147,9 @@ def none_fits(why: str) -> bool:
 
 
 def refused(remote: Remote, why: str) -> HostError:
-    return HostError(remote.host.name, f"journalctl: {(why.strip() or 'it ended').splitlines()[-1]}", "inv --help host.logs")
+    said = (why.strip() or "it ended").splitlines()[-1]
+    hint = "--grep is a regular expression: \\( finds a (" if said.startswith("Bad pattern") else "inv --help host.logs"
+    return HostError(remote.host.name, f"journalctl: {said}", hint)
 
 
 class Reader:

@@ -85,3 +85,4 @@ def test_a_pattern_that_journalctl_refuses_is_told_and_none_that_fits_is_no_faul
     found = read(hosts, Wanted(["web"], 5, grep="("))
     [fault] = found.faults
     assert (found.lines, fault.message) == ([], 'w2: journalctl: Bad pattern "(": missing closing parenthesis')
+    assert "regular expression" in fault.hint
