@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from .conftest import HOSTS, Lab, consul_pids, eventually
+from .conftest import HOSTS, Lab, consul_pids
 
 pytestmark = pytest.mark.lab
 
@@ -46,9 +46,11 @@ def test_a_gossip_rotation_restarts_nobody(restored_lab: Lab) -> None:
     new = restored_lab.secrets()["gossip"]
     assert new != old
     assert consul_pids(restored_lab) == before
-    keys = ("consul", "--", "keyring", "-list")
-    eventually(lambda: restored_lab.inv(*keys).returncode == 0, 30)  # it asks by gossip, which may lose a packet
-    ring = restored_lab.inv_ok(*keys)
+    for _ in range(10):  # it asks by gossip, which may lose a packet
+        if (listed := restored_lab.inv("consul", "--", "keyring", "-list")).returncode == 0:
+            break
+    ring = listed.stdout
+    assert listed.returncode == 0, listed.stderr
     assert str(new) in ring
     assert str(old) not in ring
     assert restored_lab.inv_ok("consul", "--", "members").count("alive") == 6
