@@ -58,7 +58,7 @@ def test_ctrl_c_ends_quickly_and_gives_the_lock_back(restored_lab: Lab, tmp_path
 def test_a_connection_lost_in_the_upload_changes_nothing(restored_lab: Lab) -> None:
     """sshd killed in the middle of the binary's upload: the host has no trace of it, and the next deploy ends it."""
     restored_lab.run("w1", "systemctl stop consul; rm -rf /usr/local/bin/consul /var/lib/nexus/store/*")
-    cut = "until ls -d /var/lib/nexus/in.* 2>/dev/null; do :; done; pkill -9 -f 'sshd: root@notty'"
+    cut = "until ls -d /var/lib/nexus/in.* 2>/dev/null; do :; done; pkill -9 -f 'sshd.*: root@notty'"
     subprocess.run(["docker", "exec", "-d", "nexus-lab-w1", "sh", "-c", cut], check=True)
     running = restored_lab.start_inv("deploy", "--hosts", "w1", "--yes")
     assert running.wait(timeout=120) == 1

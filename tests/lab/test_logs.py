@@ -40,7 +40,7 @@ def test_following_outlives_a_lost_connection_and_sees_new_units(services_lab: L
             eventually(lambda: lab.run("w1", "pgrep -f 'journalctl.*[n]exus-logtest.*--follow'", check=False), 30)
             write("two")
             eventually(lambda: "  two" in shown.read_text(), 10, shown.read_text)
-            lab.run("w1", "pkill -9 -f '[s]shd: root@notty'")
+            lab.run("w1", "pkill -9 -f '[s]shd.*: root@notty'")
             write("three")
             eventually(lambda: "  three" in shown.read_text(), 30, shown.read_text)
         finally:
