@@ -6,6 +6,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+_BEHIND = "is not caught up yet"
+
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
@@ -18,6 +20,11 @@ class Quorum:
     def majority(self) -> int:
         """How many servers must be well for the cluster to have a leader."""
         return (len(self.well) + len(self.others)) // 2 + 1
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether a server answers the others, and was behind at autopilot's last look."""
+        return _BEHIND in self.others.values()
 
     def lacks(self, names: Collection[str]) -> str:
         """Why these servers are not all well, for people; empty when they are.
@@ -43,7 +50,7 @@ def read_quorum(answer: Mapping[str, Any]) -> Quorum:
         if server.get("SerfStatus", "alive") != "alive":
             others[str(server["Name"])] = "does not answer the others"
         elif not server["Healthy"]:
-            others[str(server["Name"])] = "is not caught up yet"
+            others[str(server["Name"])] = _BEHIND
         elif not server["Voter"]:
             others[str(server["Name"])] = "has no vote yet"
         else:

@@ -19,6 +19,7 @@ PATIENCE = 60.0  # seconds; a new leader needs 3, a client's join 1 (measured)
 # DeadNodeReclaimTime), and the vote comes back 10 to 20 later (measured on 1.8.7).
 MOVE_PATIENCE = 120.0
 NEW_LEADER_PATIENCE = 10.0  # seconds for a new leader to look at the servers; it does so every two seconds
+_CATCH_UP = 6.0  # seconds: three such looks
 _PAUSE = 0.15
 
 
@@ -120,9 +121,17 @@ def quorum_of(servers: Iterable[Remote]) -> Quorum | None:
 
 def settled_quorum_of(servers: Iterable[Remote]) -> Quorum | None:
     """The same once an election that is under way has ended. Who takes that for a cluster without a leader would restart the
-    very servers that elect one. Not for a first deploy, which has none for longer."""
+    very servers that elect one. Not for a first deploy, which has none for longer.
+
+    A server that is behind gets some seconds, too. The leader's last look may be of the moment in which it restarted.
+    """
     servers = list(servers)
-    return quorum_of(servers) if servers and has_leader(servers) else None
+    quorum = quorum_of(servers) if servers and has_leader(servers) else None
+    deadline = time.monotonic() + _CATCH_UP
+    while quorum and quorum.is_catching_up and time.monotonic() < deadline:
+        time.sleep(_PAUSE)
+        quorum = quorum_of(servers) or quorum  # None would mean that there is no quorum to protect
+    return quorum
 
 
 class _NotYet(HostError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -210,3 +211,16 @@ def test_who_cannot_tell_is_not_taken_for_new(peers: tuple[int, str], never: boo
 def test_a_retired_hosts_odd_answer_does_not_stop_the_deploy(body: str) -> None:
     """Its orchestrator has stopped; what its Consul says besides is nobody's trouble."""
     _retire(server("m1", {"/v1/agent/services": (200, body)}))
+
+
+@pytest.mark.parametrize("then", ["well", "behind", "no leader"])
+def test_a_server_that_has_just_restarted_gets_a_second_look(monkeypatch: pytest.MonkeyPatch, then: str) -> None:
+    """Autopilot's word is up to two seconds old. One that stays behind is told, also where the leader is lost meanwhile."""
+    voters = [{"Name": name, "Healthy": name != "m2", "Voter": True} for name in ("m1", "m2", "m3")]
+    answers = {LEADER: (200, '"10.0.0.1:8300"'), HEALTH: (429, json.dumps({"Servers": voters}))}
+    later = {"well": {HEALTH: (200, healthy(m1="alive", m2="alive", m3="alive"))}, "no leader": {LEADER: (200, '""')}}
+    clock = SimpleNamespace(monotonic=itertools.count().__next__, sleep=lambda _: answers.update(later.get(then, {})))
+    monkeypatch.setattr(gate, "time", clock)
+    found = gate.settled_quorum_of([server("m1", answers)])
+    assert found is not None
+    assert ("m2" in found.well) == (then == "well")
