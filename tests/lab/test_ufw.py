@@ -17,8 +17,11 @@ _INSTALL = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends ufw >/dev/null &&
 sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' /etc/default/ufw && ufw logging off && ufw allow 22/tcp && ufw --force enable
 """
-# Its chains outlive the package, and other tests count the rules of INPUT.
-_REMOVE = "ufw --force disable; /lib/ufw/ufw-init flush-all; DEBIAN_FRONTEND=noninteractive apt-get purge -y -qq ufw"
+# Its chains outlive the package, and other tests count the rules of INPUT. The node's name server needs those of nat.
+_REMOVE = """
+iptables-save -t nat >/run/nat; ufw --force disable; /lib/ufw/ufw-init flush-all; iptables-restore </run/nat; rm /run/nat
+DEBIAN_FRONTEND=noninteractive apt-get purge -y -qq ufw
+""".strip()
 # Prints a line for each connection that is not made at once, until the file is gone.
 _KNOCK = """
 import os, socket, sys, time
