@@ -87,7 +87,10 @@ class _Client(BaseClient):  # type: ignore[misc]
 
 
 class Consul(BaseConsul):  # type: ignore[misc]
-    """py-consul's API (`kv`, `health`, `agent`, …) for the agent on `remote`'s loopback."""
+    """py-consul's API (`kv`, `health`, `agent`, …) for the agent on `remote`'s loopback.
+
+    Its reads of keys are consistent: a leader that has just started answers others while it still replays its log.
+    """
 
     def __init__(self, remote: Remote, token: str | None = "") -> None:
         """`token`: by default the one of `remote`; None for no token."""
@@ -95,7 +98,7 @@ class Consul(BaseConsul):  # type: ignore[misc]
         self._remote = remote
         self._token = token
         # all given: py-consul takes what is not from CONSUL_HTTP_* in the environment
-        super().__init__("127.0.0.1", PORT, token, "http", verify=True)
+        super().__init__("127.0.0.1", PORT, token, "http", consistency="consistent", verify=True)
         self.token = token
 
     @property

@@ -77,7 +77,7 @@ def _me() -> str:
 def _read(servers: Iterable[Remote]) -> dict[str, Any] | None:
     """None: no server tells, or nobody has noted any."""
     for remote in servers:
-        if (body := _request(remote, "GET", f"{KEY}?raw")) is not None:
+        if (body := _request(remote, "GET", f"{KEY}?raw&consistent")) is not None:
             try:
                 found = json.loads(body)
                 return {"id": str(found["id"]), "by": str(found["by"]), "at": float(found["at"])}

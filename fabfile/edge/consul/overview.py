@@ -92,7 +92,7 @@ def reserved(pool: Iterable[Mapping[str, Any]], nodes: Iterable[Mapping[str, Any
 def kv_entries(consul: Consul, stale: bool = False) -> list[dict[str, Any]]:
     """The KV entries of our agents, in one read. `stale`: without waiting for a raft leader."""
     trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in KV_PREFIXES]
-    answer = consul.request("PUT", f"/v1/txn{'?stale' if stale else ''}", trees)
+    answer = consul.request("PUT", f"/v1/txn?{'stale' if stale else 'consistent'}", trees)
     return [result["KV"] for result in answer["Results"] or ()]
 
 

@@ -30,7 +30,7 @@ def read_published(servers: Iterable[Remote], stale: bool = False, with_routes: 
     folders of each whose data no volume holds. None also for a damaged value: what
     runs is not known then, and the next deploy publishes anew. with_routes: also the `routes` of ROUTES.
     """
-    form = "&stale" if stale else ""
+    form = "&stale" if stale else "&consistent"
     for remote in servers:
         try:
             headers = {"X-Consul-Token": remote.token} if remote.token else {}
@@ -51,7 +51,7 @@ def read_running(servers: Iterable[Remote]) -> list[dict[str, Any]]:
     for remote in servers:
         headers = {"X-Consul-Token": remote.token} if remote.token else {}
         with contextlib.suppress(OSError, HostError, ValueError, http.client.HTTPException):
-            response = remote.http.request("GET", f"/v1/kv/{PLACEMENT}?recurse", None, headers)
+            response = remote.http.request("GET", f"/v1/kv/{PLACEMENT}?recurse&consistent", None, headers)
             if response.status in (200, 404):
                 return [spec for entry in json.loads(response.body or b"[]") for spec in _ordered(entry)]
     return []

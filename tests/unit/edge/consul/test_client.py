@@ -9,7 +9,8 @@ import pytest
 
 from fabfile.core.errors import HostError
 from fabfile.edge.consul.client import Consul, ConsulApiError, ConsulException
-from fabfile.edge.consul.overview import first_answer
+from fabfile.edge.consul.overview import first_answer, kv_entries
+from fabfile.edge.consul.published_services import read_published
 from fabfile.edge.ssh.connection import Remote
 
 
@@ -61,3 +62,19 @@ def test_every_servers_reason_is_reported() -> None:
     assert caught.value.message.splitlines() == [
         "m1: Consul refused /v1/agent/self: 500 No cluster leader", "m2: Consul refused /v1/agent/self: 403 ACL not found",
     ]  # fmt: skip
+
+
+def test_keys_are_not_read_from_a_leader_that_replays_its_log() -> None:
+    """Seen after all managers were killed: for a moment plain reads gave old values, or none."""
+    asked: list[str] = []
+
+    def request(_method: str, path: str, *_: object) -> SimpleNamespace:
+        asked.append(path)
+        status = 200 if "txn" in path else 404
+        return SimpleNamespace(status=status, headers={"X-Consul-Index": "7"}, body=b'{"Results": []}')
+
+    host: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=SimpleNamespace(request=request))
+    Consul(host).kv.get("x")
+    kv_entries(Consul(host))
+    read_published([host])
+    assert ["consistent" in path for path in asked] == [True] * 3

@@ -43,7 +43,7 @@ class Store:
     def request(self, _method: str, path: str, body: Any = None) -> Any:
         if path == "/v1/health/state/any":
             return [{"Node": "w1", "CheckID": "", "ServiceID": "nexus-svc-web", "Status": self.status}]
-        if path != "/v1/txn":
+        if not path.startswith("/v1/txn"):
             return self.put(path.removeprefix("/v1/kv/"), json.dumps(body).encode())
         writes = [entry["KV"] for entry in body]
         if writes[0]["Verb"] == "get-tree":
