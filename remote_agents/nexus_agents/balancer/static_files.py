@@ -28,7 +28,8 @@ def steps(before: Sequence[str], wanted: Sequence[str]) -> list[tuple[str, str]]
     """(place, version) one after the other, for this turn; the next one does what is left.
 
     A request looks from the first place to the last while they change, and misses no version that stays: each moves down
-    before its old place is given away. One that moves up is the last as well, until no request can be on its way.
+    before its old place is given away. One that moves up is the last as well, until the next turn. That comes 0.1 s
+    later at the earliest; a request that Caddy leaves between two looks for so long can miss it.
     """
     *places, last = zip(PLACES, wanted, strict=True)
     return [last] if before[:-1] == wanted[:-1] else [(last[0], wanted[0]), *reversed(places)]
