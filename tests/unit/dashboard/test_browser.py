@@ -114,14 +114,17 @@ def is_open(browser: Any) -> bool:
     return bool(browser.execute_script("return document.getElementById('panel').open"))
 
 
-def test_a_question_finds_whoever_has_closed_the_panel(browser: Any, run_dashboard: Start) -> None:
+def test_a_question_finds_whoever_has_closed_the_panel(browser: Any, run_dashboard: Start, tmp_path: Path) -> None:
     """Nobody would see it: the command would wait for good, and bar all others."""
-    running = run_dashboard(program=[sys.executable, "-c", f"import time; time.sleep(2)\n{ASKS}"])
+    closed = tmp_path / "closed"
+    waits = f"import os, time\nwhile not os.path.exists({str(closed)!r}): time.sleep(0.05)"
+    running = run_dashboard(program=[sys.executable, "-c", f"{waits}\n{ASKS}"])
     show(browser, running)
     browser.find_element(By.ID, "restart-web").send_keys(Keys.ENTER)
     until(lambda: text(browser, "#outcome") == "running …")
     browser.find_element(By.ID, "panel-close").click()
     assert not is_open(browser)
+    closed.touch()
     until(lambda: is_open(browser) and browser.execute_script("return document.activeElement.id") == "no")
     browser.find_element(By.ID, "no").click()
     until(lambda: running.runs and running.runs.last and running.runs.last.code is not None)
