@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from .conftest import HOSTS, Lab
+from .conftest import HOSTS, Lab, eventually
 
 pytestmark = pytest.mark.lab
 DROPIN = "/etc/systemd/system/consul.service.d/mine.conf"
@@ -16,6 +16,10 @@ OVERRIDE = "/etc/consul.d/mine.hcl"
 def looked(lab: Lab, host: str) -> dict[str, Any]:
     """Has the host look now. What the cluster knows of it then."""
     lab.run(host, "systemctl start nexus-check.service")
+    return last_look(lab, host)
+
+
+def last_look(lab: Lab, host: str) -> dict[str, Any]:
     [found] = [one for one in lab.status()["hosts"] if one["name"] == host]
     return dict(found["check"])
 
@@ -41,7 +45,7 @@ def test_what_was_changed_by_hand_is_told(restored_lab: Lab) -> None:
     ]  # fmt: skip
     assert "w1 was not as deployed at " in lab.inv("status").stderr
     lab.deploy()
-    assert looked(lab, "w1")["differs"] == []
+    eventually(lambda: last_look(lab, "w1")["differs"] == [], 60)  # sooner than any timer, and nobody has asked
 
 
 def test_a_deploy_under_way_is_no_difference(restored_lab: Lab) -> None:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import time
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
+from remote_agents.nexus_agents.drift.check import Last
 from tests.support.script_host import SCRIPTS, SHELLS, Outcome, call, state_of
+from tests.support.stand_ins import script_file
 
 pytestmark = [
     pytest.mark.parametrize("shell", SHELLS),
@@ -118,3 +122,18 @@ def test_a_cleaned_host_stays_clean(shell: str, tmp_path: Path) -> None:
     """Who gives its lock back, after all of ours was taken away there, makes no folder anew."""
     assert release(shell, tmp_path, "a").lines == ("released a",)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("differs", [[], ["/etc/nexus/worker.json was edited"]])
+def test_a_host_that_differed_looks_again_after_the_release(shell: str, tmp_path: Path, differs: list[str]) -> None:
+    """Not before: the check would see the lock and wait for its timer. A systemd that refuses is no fault of the release."""
+    last, log = tmp_path / "var/lib/nexus-check/last.json", tmp_path / "log"
+    last.parent.mkdir(parents=True)
+    last.write_text(json.dumps(asdict(Last(1.0, "deploy", differs, told=True))))
+    log.touch()
+    (tmp_path / "systemctl").write_text(f'#!/bin/sh\n[ -e {state_of(tmp_path)}/lock ] || echo "$*" >>{log}\nexit 1\n')
+    (tmp_path / "systemctl").chmod(0o755)
+    take(shell, tmp_path, "a")
+    done = call(shell, script_file("lock", tmp_path, tmp_path), tmp_path, "release", "a")
+    assert (done.code, done.lines) == (0, ("released a",))
+    assert log.read_text() == ("start --no-block nexus-check.service\n" if differs else "")
