@@ -131,13 +131,14 @@ def test_a_receiver_that_hangs_costs_a_limited_time(monkeypatch: pytest.MonkeyPa
     import socket
 
     monkeypatch.setattr(errand, "LIMIT", 3.0)
+    before = threading.active_count()
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         urls = {"slack": f"http://127.0.0.1:{deaf.getsockname()[1]}", "webhook": posted.address}
         jobs = {kind: {"kind": kind, "to": {"url": url}, "message": MESSAGE} for kind, url in urls.items()}
         results = errand.run(PROGRAM, "send", jobs)
     assert results["webhook"] == ""
     assert "no answer" in errand.fault(results["slack"])
-    assert threading.active_count() < 20
+    assert threading.active_count() < before + 5
 
 
 def test_a_balancer_that_does_not_answer_has_renewed_nothing() -> None:
