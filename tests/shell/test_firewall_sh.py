@@ -171,7 +171,7 @@ def test_rules_that_nft_refuses_are_an_error(nft: Firewall) -> None:
     assert in_force(nft.probed("after"), file)
 
 
-# It lists rules as ufw 0.36.2 does; tests/lab/test_ufw.py has the real one.
+# It lists rules as ufw 0.36.2 does; tests/e2e/firewall/test_ufw.py has the real one.
 UFW = """
 rules=DIR/rules
 case "$*" in

@@ -99,7 +99,7 @@ class ConsulAgent:
             self.hub.at(self.hub.now + self.hub.rng.uniform(*REMOTE), server.process, server._to_any_server, request)
 
     def _choose_upstream(self) -> ConsulAgent | None:
-        """tests/lab, test_without_managers_the_services_go_on: a client goes to another server when its own is gone."""
+        """e2e test_without_managers_the_services_go_on: a client goes to another server when its own is gone."""
         now, current = self.hub.now, self._upstream
         if current is not None and self.network.reach(self.name, current.name):
             self._silent_since = None

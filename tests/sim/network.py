@@ -8,7 +8,7 @@ from itertools import product
 
 from .hub import Hub, Machine
 
-DETECTED = (2.0, 3.5)  # seconds until the others call a silent node dead; tests/lab/test_services_drills.py, the lost host
+DETECTED = (2.0, 3.5)  # seconds until the others call a silent node dead; e2e test_services_drills.py, the lost host
 LOST_ANSWERS = 0.002  # probability that a write takes and its answer is lost, until the last fault is over
 BACK = (0.2, 1.0)  # seconds until they call it alive again
 

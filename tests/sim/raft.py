@@ -3,7 +3,7 @@
 Simplified where nothing depends on it: terms are not counted, a candidate has every committed entry or is none. Kept: a
 deposed leader answers from its memory until it notices; an entry that one follower has may yet be committed, or not; a
 lagging follower shows an old state; a server that has just started shows an empty one.
-What the lab says of real servers: tests/lab/test_services.py, test_a_standby_takes_over (how soon there is another leader)
+What the lab says of real servers: e2e test_services.py, test_a_standby_takes_over (how soon there is another leader)
 and test_a_lost_raft_leader_leaves_a_primary_that_acts.
 """
 

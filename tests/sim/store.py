@@ -265,7 +265,7 @@ class Store:
 
 
 def said(status: str) -> dict[str, str]:
-    """What others read of it. tests/lab/test_lone_instance.py: a check that has not run yet is critical, without a word."""
+    """What others read of it. e2e test_lone_instance.py: a check that has not run yet is critical, without a word."""
     return {"Status": "critical", "Output": ""} if status == UNASKED else {"Status": status, "Output": status}
 
 

@@ -117,7 +117,7 @@ def test(c: Context, unit: bool = False, only: str = "", long: bool = False, see
     if unit:
         codes = [subprocess.call(argv, cwd=ROOT) for argv in (*types, *halves)]
     else:
-        codes = _together([*pytest, "tests/lab", "--durations=40"], [*types, halves[0]], [halves[1]])
+        codes = _together([*pytest, "tests/e2e", "--durations=40"], [*types, halves[0]], [halves[1]])
     found = [code for code in codes if code != NOTHING_COLLECTED]
     _exit_on_failure(next(filter(None, found), 0) if found else NOTHING_COLLECTED)
 

@@ -1,0 +1,102 @@
+"""An emulated arm64 host among amd64 ones: it joins as a worker, with its own Consul, and runs a command.
+
+Minutes long, so no run of `inv test` has it: `pytest tests/lab -m arm64`. The emulator comes from Debian's packages. It
+knows nothing of nftables, so this cluster has no firewall of ours.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fabfile.lab import compose, debian_packages, engine, keys, node_image, nodes
+from tests.e2e.support.lab import Lab, eventually, hosts_of
+from tests.e2e.support.namespaces import exec_argv
+
+NODE = compose.Node("arm64", "127.0.7.8", "198.18.7.18", users=("root",))
+IMAGE = f"{compose.PROJECT}-arm64:1"  # of a repository of its own: those of the nodes' are pruned
+EMULATOR = ("qemu-user-static", "binfmt-support", "arch-test", "mmdebstrap")
+_SETTLE = Path(nodes.__file__).parent / "node" / "settle.sh"
+
+
+def emulate() -> None:
+    """Has this machine's kernel run programs of arm64, in containers, too."""
+    debian_packages.install(EMULATOR, print)
+    if not Path("/proc/sys/fs/binfmt_misc/register").exists():
+        subprocess.run(["mount", "-t", "binfmt_misc", "binfmt_misc", "/proc/sys/fs/binfmt_misc"], check=True)
+    subprocess.run(["update-binfmts", "--enable", "qemu-aarch64"], check=True)
+
+
+def build_image(docker: engine.Engine) -> None:
+    """The lab's own recipe with another architecture: some five minutes on two cores."""
+    if docker.run("images", "--quiet", IMAGE).strip():
+        return
+    suite = debian_packages.os_release()["VERSION_CODENAME"]
+    program, *rest = node_image.bootstrap_command(suite)
+    node_image._bootstrap(docker, [program, "--architectures=arm64", *rest], IMAGE, nodes.STATE / "image-arm64.log")
+
+
+def start(folder: Path) -> None:
+    """Beside the lab's nodes, on their network."""
+    document = yaml.safe_load(compose.render(IMAGE))
+    service = compose._service(NODE, IMAGE)
+    document |= {
+        "name": f"{compose.PROJECT}-arm64", "services": {NODE.name: service},
+        "volumes": {volume.partition(":")[0]: {} for volume in service["volumes"]},
+        "networks": {"nodes": {"external": True, "name": f"{compose.PROJECT}_nodes"}},
+    }  # fmt: skip
+    (folder / "compose.yml").write_text(yaml.safe_dump(document))
+    argv = ["docker", "compose", "--file", str(folder / "compose.yml"), "up", "--detach"]
+    subprocess.run(argv, check=True, capture_output=True, env=engine.environment(nodes.STATE))
+
+
+@pytest.fixture(scope="module")
+def with_arm64(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    """The lab with a host of another architecture, which add-worker brings in. The last of a run: nobody cleans up."""
+    lab, folder = services_lab, tmp_path_factory.mktemp("arm64")
+    if not debian_packages.can_install() or os.uname().machine != "x86_64":
+        pytest.skip("the emulator is installed by root on Debian or Ubuntu, on x86_64")
+    if not Path("/proc/sys/fs/binfmt_misc/qemu-aarch64").exists():
+        emulate()
+    docker = engine.find(nodes.STATE)
+    assert docker is not None
+    build_image(docker)
+    before = lab.inventory.read_text()
+    try:
+        lab.inventory.write_text(f"firewall: false\n{before}")
+        start(folder)
+        settle = [*exec_argv(NODE.name), "sh", "-s", "--", keys.ensure_key(nodes.STATE), "root"]
+        answer = subprocess.run(settle, input=_SETTLE.read_text(), text=True, capture_output=True, check=True).stdout
+        (folder / "key.pub").write_text(answer.splitlines()[1])
+        nodes.await_ssh(NODE)
+        listed = subprocess.run(["ssh-keygen", "-lf", folder / "key.pub"], text=True, capture_output=True, check=True)
+        lab.inv_ok("add-worker", NODE.ssh, "--name", "a1", "--yes", "--fingerprint", listed.stdout.split()[1], timeout=900)
+        yield lab
+    finally:
+        docker.run("rm", "--force", "--volumes", compose.container(NODE.name))
+        lab.inventory.write_text(before)
+
+
+def test_an_arm64_host_joins_and_runs_a_service(with_arm64: Lab) -> None:
+    """It gets binaries for its own architecture, every unit comes up, and a command runs there and answers."""
+    lab = with_arm64
+    seen = {host["name"]: host for host in json.loads(lab.inv("detect", "--json", timeout=300).stdout)["hosts"]}
+    assert seen["a1"]["arch"] == "arm64"
+    assert lab.run(NODE.name, "uname -m").strip() == "aarch64"
+    services = lab.inventory.with_name("services.yml")
+    line = "  a1: {ssh: 127.0.7.8, roles: [worker]}"
+    text = lab.inventory.read_text()
+    assert line in text
+    lab.inventory.write_text(text.replace(line, line[:-1] + ", labels: {cpu: arm}}"))
+    command = 'command: [python3, -m, http.server, "8092"], port: 8092, check: {http: /, timeout: 10s}'
+    services.write_text(services.read_text() + f"\n  on-arm: {{{command}, labels: {{cpu: arm}}}}\n")
+    lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=900)
+    eventually(lambda: hosts_of(lab, "on-arm") == ["a1"], 120)
+    assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 http://{NODE.cluster}:8092/")
+    assert lab.inv("plan", timeout=300).returncode == 0

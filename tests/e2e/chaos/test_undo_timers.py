@@ -1,0 +1,144 @@
+"""A drill's undo is a timer of the host's: what a boot, a reload of systemd or a hand that stops it make of it. And what
+the lab's repair keeps, and what the gossip of a host says that was cut off."""
+
+from __future__ import annotations
+
+import random
+import secrets
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from fabfile.core.state.scripts import script
+from fabfile.drills.course import fault_protocol
+from fabfile.lab import engine, nodes
+from fabfile.lab.compose import NODES
+from fabfile.lab.keys import known_hosts_file
+from fabfile.lab.power import LabPower
+from tests.e2e.support.lab import HOSTS, Lab, eventually
+
+CONFIG = "/etc/nexus/worker.json"
+HOST = "w2"
+
+
+def verb(lab: Lab, *words: str) -> str:
+    """What the fault script says on the host."""
+    quoted = " ".join(f"'{word}'" for word in words)
+    command = f"cat >/run/fault-test.sh; sh /run/fault-test.sh '' {quoted}; rm /run/fault-test.sh"
+    return lab.run(HOST, command, stdin=script("fault")).strip()
+
+
+def cut_off(lab: Lab, way: str, seconds: float) -> None:
+    """Cuts the host off from all others, in this direction, for so long."""
+    name = f"t{secrets.token_hex(4)}"
+    peers = [node.cluster for node in NODES if node.name in HOSTS and node.name != HOST]
+    assert verb(lab, "arm", name, "partition", "120", way, *peers) == "armed"
+    try:
+        assert verb(lab, "inject", name) == "injected"
+        time.sleep(seconds)
+    finally:
+        assert verb(lab, "revert", name) == "reverted"
+
+
+def broken(lab: Lab) -> bool:
+    return "this is no configuration" in lab.run(HOST, f"cat {CONFIG}")
+
+
+def sums(lab: Lab) -> str:
+    return lab.run(HOST, f"sha256sum {CONFIG}; stat -c '%U %G %a' {CONFIG}")
+
+
+def problems(lab: Lab) -> list[str]:
+    found: list[Any] = lab.status()["problems"]
+    return [str(line) for line in found]
+
+
+@pytest.fixture
+def fault(lab: Lab) -> Iterator[str]:
+    """A broken file on the host, whose undo is far away."""
+    name = f"t{secrets.token_hex(4)}"
+    before = sums(lab)
+    lab.wait_active(HOST, "nexus-worker")  # the test before may have undone a fault just now
+    assert verb(lab, "arm", name, "corrupt-config", "900", CONFIG) == "armed"
+    assert verb(lab, "inject", name).startswith("injected")
+    assert broken(lab)
+    yield name
+    assert verb(lab, "revert", name) == "reverted"
+    assert sums(lab) == before
+
+
+def test_a_boot_undoes_what_a_drill_left_on_the_disk(lab: Lab, fault: str) -> None:
+    """The power is cut in a drill, and the timer with it: the file is whole again before the worker reads it."""
+    docker = engine.find(nodes.STATE)
+    assert docker is not None
+    power = LabPower(docker)
+    power.off(HOST)
+    power.on(HOST)
+    eventually(lambda: not broken(lab), 30)
+    lab.wait_active(HOST, "consul", "nexus-worker")
+    assert lab.run(HOST, "ls /var/lib/nexus/faults 2>/dev/null", check=False) == ""
+    assert "reverted" in lab.run(HOST, "journalctl -b -u nexus-recover --no-pager")
+    assert "nothing was left" in lab.inv_ok("chaos.heal")
+    eventually(lambda: not problems(lab), 60, lambda: problems(lab))
+
+
+def test_reloads_and_restarts_leave_the_timer_alone(lab: Lab, fault: str) -> None:
+    """Neither systemd's reload and re-execution nor a restart of ours, which starts the recovery, undo it early."""
+    for command in ("daemon-reload", "daemon-reexec", "reset-failed", "restart consul"):
+        lab.run(HOST, f"systemctl {command}")
+    assert broken(lab)
+    assert f"left {fault} corrupt-config injected " in verb(lab, "list")
+    shown = lab.inv("status")
+    assert f"{HOST}: a drill's fault is on it: corrupt-config" in shown.stdout + shown.stderr
+
+
+def test_a_stopped_timer_is_told_and_heal_undoes_its_fault(lab: Lab, fault: str) -> None:
+    """`systemctl stop` of the timer: status names host, fault and the way out, which works."""
+    lab.run(HOST, f"systemctl stop nexus-fault-{fault}.timer")
+    [line] = [text for text in problems(lab) if "a drill's fault is left" in text]
+    assert line.startswith(f"{HOST}: a drill's fault is left on it: corrupt-config (its own undo was lost")
+    assert "corrupt-config is undone (its own undo was lost" in lab.inv_ok("chaos.heal")
+    assert not broken(lab)
+
+
+def test_the_parsers_know_the_hosts_words(lab: Lab, fault: str) -> None:
+    """The list of a real systemd: armed while its timer waits."""
+    [found] = fault_protocol.parse_leftovers(verb(lab, "list").encode())
+    assert (found.id, found.state, found.is_forgotten) == (fault, "injected", False)
+    assert 850 < found.seconds <= 900
+
+
+def test_lab_up_knows_the_spare_that_was_pinned(lab: Lab) -> None:
+    """A host by which the cluster has grown stays known after the lab's repair, by the key that it has now."""
+    file = known_hosts_file(nodes.STATE)
+    before = file.read_text()
+    try:
+        file.write_text(f"{before}127.0.7.7 ssh-ed25519 OLD\n")
+        nodes.up(print)
+        key = lab.run("spare", "cut -d ' ' -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub").strip()
+        assert file.read_text() == f"{before}127.0.7.7 {key}\n"
+    finally:
+        file.write_text(before)
+
+
+@pytest.mark.parametrize("way", ["in", "out", "both"])
+def test_a_worker_that_was_cut_off_makes_no_election(lab: Lab, way: str) -> None:
+    """The primary is well, whatever the gossip of the worker says once it is heard again.
+
+    A node that got no answer for 9 s declares the others dead, one after the other, and a declaration that is sent after
+    the undo is believed at once: the undo comes at any moment of that. One that hits the primary is told, with its number.
+    """
+    chance = random.Random(way)  # noqa: S311  moments, not secrets
+    before = lab.status()
+    elections = 0
+    for _ in range(8):
+        cut_off(lab, way, chance.uniform(9, 25))
+        time.sleep(12)  # the gossip's rumour, the lock-delay, the election
+        eventually(lambda: bool(lab.status()["healthy"]), 60, lambda: problems(lab))
+        after = lab.status()
+        elections += after["epoch"] - before["epoch"]
+        before = after
+    if elections:
+        pytest.xfail(f"{elections} elections for nothing in 8 cuts ({way}): Consul ended the session by a false alarm")

@@ -1,0 +1,143 @@
+"""Snapshots of what the cluster knows: kept, restored under load, and brought to managers that have lost everything."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import shutil
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from pyrage import decrypt, x25519
+
+from fabfile.core.state.consul_snapshot import read
+from fabfile.drills.course.load import Load, LoadTarget
+from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
+
+HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
+PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u; done"
+RIGHTS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapshots/*"
+
+
+def epoch(lab: Lab) -> int:
+    return int(lab.status()["epoch"])
+
+
+def processes(lab: Lab) -> set[tuple[str, str]]:
+    """(host, PID) of the services on the hosts that are workers only."""
+    return {(host, pid) for host in ("w1", "w2") for pid in lab.run(host, PIDS).split() if pid != "0"}
+
+
+def test_snapshots_are_kept_on_all_managers(services_lab: Lab, tmp_path: Path) -> None:
+    """One of each deploy on every manager and here; one of the timer on its manager; each can be had as a file."""
+    lab = services_lab
+    assert lab.run("m2", "systemctl is-active nexus-snapshot.timer") == "active\n"
+    lab.run("m1", "rm /usr/local/lib/nexus/snapshot.sh")
+    lab.deploy()
+    lab.run("m2", "systemctl start nexus-snapshot")
+    found = json.loads(lab.inv_ok("snapshot.list", "--json", timeout=60).partition("\n]")[0] + "\n]")
+    deployed = next(s for s in found if s["why"] == "deploy")
+    assert (sorted(deployed["hosts"]), deployed["here"]) == (list(MANAGERS), True)
+    timed = next(s for s in found if s["why"] == "scheduled" and s["hosts"] == ["m2"])
+    lab.inv_ok("snapshot.get", timed["name"], str(tmp_path / "m2.snap"))
+    assert (tmp_path / "m2.snap").read_bytes().startswith(b"age-encryption.org/")
+    assert set(lab.run("m2", RIGHTS).split()) == {"700root", "600root"}
+    for host in ("m1", "m2"):  # lost there, and here: the last copy will do
+        lab.run(host, f"rm /var/lib/nexus-snapshots/{deployed['name']}")
+    (lab.state / f"snapshots/{deployed['name']}.age").unlink()
+    lab.inv_ok("snapshot.get", deployed["name"], str(tmp_path / "m3.snap"))
+
+
+def test_a_managers_snapshots_are_encrypted_once_it_has_age(services_lab: Lab, tmp_path: Path) -> None:
+    """Without the program one is kept in clear, and the doctor says so. With it, our secrets open the same bytes."""
+    lab, take = services_lab, "systemctl start nexus-snapshot; ls /var/lib/nexus-snapshots/*-scheduled.snap | tail -n 1"
+
+    def in_clear() -> list[list[str]]:
+        findings = json.loads(lab.inv("doctor", "--json").stdout)["findings"]
+        return [found["hosts"] for found in findings if found["check"] == "clear snapshots"]
+
+    lab.run("m2", "mv /usr/bin/age /usr/bin/age.away")
+    try:
+        path = lab.run("m2", take).strip()
+        digest = lab.run("m2", f"gzip -t <{path} && sha256sum <{path}").split()[0]
+        taken = lab.run("m2", f"stat -c %Y {path}")
+        assert in_clear() == [["m2"]]
+    finally:
+        lab.run("m2", "mv /usr/bin/age.away /usr/bin/age")
+    newer = lab.run("m2", f"sleep 1; {take}").strip()
+    assert (in_clear(), lab.run("m2", f"stat -c %Y {path}")) == ([], taken)
+    identity = x25519.Identity.from_str(lab.secrets()["snapshots"])
+    for name, file in ((path, tmp_path / "older"), (newer, tmp_path / "newer")):
+        lab.inv_ok("snapshot.get", Path(name).name, str(file))
+        assert lab.run("m2", f"sha256sum <{name}").split()[0] == hashlib.sha256(file.read_bytes()).hexdigest()
+    assert hashlib.sha256(decrypt((tmp_path / "older").read_bytes(), [identity])).hexdigest() == digest
+    assert read(decrypt((tmp_path / "newer").read_bytes(), [identity])).json("nexus/wanted/services")
+    assert lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False) == ""
+
+
+def test_a_restore_costs_no_request(services_lab: Lab, tmp_path: Path) -> None:
+    """Keys are as they were, epochs go on, no service's process ends, and the history of primaries is sound."""
+    lab, file = services_lab, tmp_path / "lab.snap"
+    lab.consul("m1", "kv put mine/setting before")
+    lab.inv_ok("snapshot.save", str(file))
+    lab.consul("m1", "kv put mine/setting after")
+    lab.consul("m1", "kv put mine/more 1")
+    running, before = processes(lab), epoch(lab)
+    with Load(HELLO, rate=20) as load:
+        lab.inv_ok("snapshot.restore", str(file), "--yes")
+        time.sleep(5)
+    assert not load.failed(), load.failed()[:5]
+    assert len(load.samples) > 100
+    assert lab.consul("m1", "kv get mine/setting") == "before\n"
+    assert lab.consul("m1", "kv get mine/more", check=False) == ""
+    assert epoch(lab) > before + 99
+    assert running <= processes(lab)
+    lab.inv_ok("verify", "--history")
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.consul("m1", "kv delete -recurse mine")
+
+
+@pytest.mark.parametrize("moment", [1.5, 2.5, 3.5])
+def test_a_killed_restore_is_done_again(services_lab: Lab, tmp_path: Path, moment: float) -> None:
+    """kill -9 of the operator at any moment: the hosts know when to start their orchestrators; the same command ends it."""
+    lab, file = services_lab, tmp_path / "lab.snap"
+    lab.inv_ok("snapshot.save", str(file))
+    running = lab.start_inv("snapshot.restore", str(file), "--yes")
+    time.sleep(moment)
+    os.killpg(running.pid, signal.SIGKILL)
+    running.wait()
+    for host in MANAGERS:
+        lab.run(host, "systemctl is-active nexus-orchestrator || systemctl is-active nexus-orchestrator-undo.timer")
+    lab.inv_ok("snapshot.restore", str(file), "--yes")
+    lab.inv_ok("verify", "--history")
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_all_managers_are_lost(services_lab: Lab, tmp_path: Path, has_snapshot: bool) -> None:
+    """The runbook's worst day, word by word, with the state folder lost as well: new managers leave alone what runs, until
+    they are told of it."""
+    lab, file, secrets = services_lab, tmp_path / "lab.snap", tmp_path / "lab.age"
+    (tmp_path / "pass").write_text("correct horse battery\n")
+    lab.inv_ok("secrets.export", str(secrets), "--passphrase-file", str(tmp_path / "pass"))
+    lab.consul("m1", "kv put mine/setting kept")
+    lab.inv_ok("snapshot.save", str(file))
+    running, before = processes(lab), epoch(lab)
+    wipe(lab, MANAGERS)
+    shutil.move(lab.state, tmp_path / "state")
+    lab.inv_ok("secrets.import", str(secrets), "--passphrase-file", str(tmp_path / "pass"))
+    first = lab.inv("deploy", "--hosts", "all", "--yes", timeout=300)
+    assert first.returncode == 1, first.stderr
+    assert "know nothing of the services on" in first.stderr
+    assert running <= processes(lab)
+    lab.inv_ok("snapshot.restore", str(file) if has_snapshot else "none", "--yes", timeout=300)
+    assert running <= processes(lab)
+    assert epoch(lab) > before + 99
+    assert lab.consul("m1", "kv get mine/setting", check=False) == ("kept\n" if has_snapshot else "")
+    lab.deploy()
+    eventually(lambda: lab.status()["healthy"], 90, lambda: lab.status()["problems"])
+    lab.inv_ok("verify")
+    lab.consul("m1", "kv delete -recurse mine")

@@ -1,0 +1,125 @@
+"""Images that no registry has, and those of a registry with a password, on real hosts."""
+
+from __future__ import annotations
+
+import base64
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fabfile.drills.course.load import Load, LoadTarget
+from fabfile.drills.course.load_connections import context_for, fetch
+from fabfile.lab import service_image as images
+from fabfile.lab.compose import container
+from tests.e2e.containers.test_containers import _REGISTRY, WORKERS
+from tests.e2e.support.lab import Lab, eventually, hosts_of
+
+TOKEN = "lab-token-5b1f"
+LOGIN = base64.b64encode(f"me:{TOKEN}".encode()).decode()
+_WITH_PASSWORD = _REGISTRY.replace(
+    "    def do_GET(self):\n",
+    "    def do_GET(self):\n"
+    f"        if self.headers['Authorization'] != 'Basic {LOGIN}':\n"
+    "            self.send_response(401)\n"
+    "            self.send_header('WWW-Authenticate', 'Basic realm=\"lab\"')\n"
+    "            self.send_header('Content-Length', '0')\n"
+    "            return self.end_headers()\n",
+)
+_DOCKERFILE = """\
+FROM scratch AS tools
+COPY busybox /tools/busybox
+FROM scratch
+COPY busybox /bin/busybox
+COPY www /www
+CMD ["/bin/busybox", "httpd", "-f", "-p", "8093", "-h", "/www"]
+"""
+MINE = LoadTarget("127.0.7.6", "mine.lab.test")
+
+
+@pytest.fixture
+def services_yml(services_lab: Lab) -> Iterator[Path]:
+    """The file; afterwards it and the cluster are as before."""
+    file = services_lab.inventory.parent / "services.yml"
+    before = file.read_text()
+    yield file
+    file.write_text(before)
+    services_lab.deploy()
+
+
+def shown(lab: Lab, service: str) -> set[str]:
+    """What each instance of the service has for its first page."""
+    return {lab.run(host, f"docker exec nexus-svc-{service} /bin/busybox cat /www/index.html").strip()
+            for host in hosts_of(lab, service)}  # fmt: skip
+
+
+def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, services_yml: Path) -> None:
+    """Built here, sent by SSH, the second time without the layers that are there; no request fails. A plan after it is
+    empty. Two versions stay on a host. The program of its release is in another stage alone. A Docker that is installed
+    and does not run takes it, too."""
+    folder = services_yml.parent / "mine"
+    (folder / "www").mkdir(parents=True)
+    subprocess.run(["docker", "cp", "--follow-link", f"{container('w1')}:/bin/busybox", str(folder / "busybox")], check=True)
+    (folder / "Dockerfile").write_text(_DOCKERFILE)
+    (folder / "www/health").write_text("ok\n")
+    (folder / "www/index.html").write_text("one\n")
+    own = {"build": "mine", "port": 8093, "check": "/health", "replicas": 2, "domain": MINE.domain,
+           "release": ["/tools/busybox", "true"], "release_target": "tools"}  # fmt: skip
+    services_yml.write_text(services_yml.read_text() + f"  mine: {json.dumps(own)}\n")
+    for idle in set(WORKERS) - set(hosts_of(services_lab, "boxed")):
+        services_lab.run(idle, "systemctl stop docker.socket docker")
+    services_lab.deploy()
+    eventually(lambda: shown(services_lab, "mine") == {"one"}, 30)
+    eventually(lambda: fetch(MINE, context_for(MINE))[0] == 200, 30)
+    assert services_lab.inv("plan").returncode == 0
+    with Load(MINE, rate=10) as load:
+        for text in ("two", "three"):
+            (folder / "www/index.html").write_text(f"{text}\n")
+            planned = services_lab.inv("plan")
+            assert (planned.returncode, "mine of your own Docker is nexus.invalid/mine:" in planned.stdout) == (2, True)
+            assert "layers are there" in services_lab.deploy()
+            eventually(lambda text=text: shown(services_lab, "mine") == {text}, 60)  # type: ignore[misc]
+    assert load.failed() == []
+    for host in WORKERS:
+        assert len(services_lab.run(host, "docker image ls -q nexus.invalid/mine").split()) == 2
+        assert services_lab.run(host, f"docker image inspect -f ok {images.IMAGE}").strip() == "ok"
+
+
+def test_a_registry_with_a_password(services_lab: Lab, services_yml: Path, tmp_path: Path) -> None:
+    """`pull: always` shows one digest and all get it; the login is nowhere but in its root-only file."""
+    saved = services_lab.run(WORKERS[0], f"systemctl start docker; docker save {images.IMAGE} | base64")
+    for host in WORKERS:  # the same bytes in each registry, so the same digest
+        unpack = "systemctl start docker; mkdir -p /run/lab-registry && cd /run/lab-registry && base64 -d | tar x"
+        services_lab.run(host, unpack, stdin=saved)
+        services_lab.run(host, "cat >/run/lab-registry/registry.py", stdin=_WITH_PASSWORD)
+        services_lab.run(host, "systemd-run --unit=lab-registry python3 /run/lab-registry/registry.py /run/lab-registry 0")
+    value = tmp_path / "value"
+    value.write_text(TOKEN)
+    before = services_yml.read_text()
+    image = "127.0.0.1:5000/boxed:latest"
+    login = "registries: {'127.0.0.1:5000': {username: me, password: LAB_TOKEN}}\n"
+    lab = services_lab.variant(tmp_path, "cluster: lab\n", f"cluster: lab\n{login}")
+    try:
+        services_yml.write_text(before.replace(f"image: {images.IMAGE}", f"image: {image}\n    pull: always"))
+        missing = lab.inv("plan")
+        assert (missing.returncode, "the secret LAB_TOKEN is not set" in missing.stderr) == (1, True)
+        without = services_lab.inv("plan")
+        assert (without.returncode, f"what {image} stands for now is not known" in without.stderr) == (1, True)
+        lab.inv_ok("secrets.set", "LAB_TOKEN", "--file", str(value))
+        assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
+        lab.deploy()
+        [host] = hosts_of(lab, "boxed")
+        assert f"{image}@sha256:" in lab.run(host, "docker inspect -f '{{.Config.Image}}' nexus-svc-boxed")
+        assert lab.inv("plan").returncode == 0
+        for worker in WORKERS:
+            found = lab.run(worker, f"grep -rlsF {LOGIN} /run /root /etc --exclude-dir=lab-registry", check=False).split()
+            assert found == ["/etc/nexus/services/secret-registries.json"]
+    finally:
+        services_yml.write_text(before)
+        services_lab.deploy()
+        services_lab.inv("secrets.unset", "LAB_TOKEN")
+        for host in WORKERS:
+            remove = "docker image ls -q 127.0.0.1:5000/boxed | xargs -r docker rmi -f"
+            services_lab.run(host, f"systemctl stop lab-registry; {remove}", check=False)

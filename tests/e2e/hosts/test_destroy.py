@@ -1,0 +1,112 @@
+"""destroy: a host is as it was before its first deploy, and a cluster can be built anew on its hosts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from fabfile.lab import service_image as images
+from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
+
+YES = ("--yes", "--cluster", "lab")
+# All that a deploy could leave, a line each. Left out: logs, caches, and the copies that the tools of /etc/passwd keep.
+_STATE = r"""
+getent passwd; getent group
+systemctl list-unit-files --plain --no-legend --no-pager
+systemctl list-units --type=service,socket,timer --state=active,failed --plain --no-legend --no-pager |
+  awk '{ print "runs", $1 }'
+find / -xdev \( -path /var/log -o -path /var/cache -o -path /var/tmp -o -path /tmp -o -path /var/lib/apt \
+  -o -path /var/lib/systemd -o -name __pycache__ -o -name .pwd.lock -o -path '/etc/*-' \) -prune \
+  -o -printf '%M %u %g %p %l\n'
+find /etc /usr/local /opt /root -xdev -type f ! -name .pwd.lock ! -path '/etc/*-' -exec sha256sum {} +
+ls -d /run/nexus* /run/systemd/system/nexus* 2>/dev/null
+nft -s list ruleset
+grep -rs . /proc/sys/net/ipv4 /proc/sys/net/core
+if systemctl is-active --quiet docker; then docker ps -aq; docker image ls -q; docker volume ls -q; docker network ls -q; fi
+"""
+
+
+def state(lab: Lab) -> set[str]:
+    return set(lab.run("spare", _STATE, check=False).splitlines())
+
+
+@pytest.fixture
+def spare(lab: Lab) -> Iterator[set[str]]:
+    """The spare before its first deploy, with a consul of its own where ours will be."""
+    wipe(lab, ["spare"])
+    lab.run("spare", "printf 'mine\\n' >/usr/local/bin/consul; chmod 0750 /usr/local/bin/consul")
+    inventory = lab.inventory.read_text()
+    yield state(lab)
+    lab.inventory.write_text(inventory)
+    wipe(lab, ["spare"])
+    lab.consul("m1", "force-leave -prune w3", check=False)
+
+
+def add(lab: Lab) -> None:
+    lab.inv_ok("add-worker", "127.0.7.7", "--name", "w3", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+
+
+def test_a_host_is_as_before_its_first_deploy(lab: Lab, spare: set[str]) -> None:
+    """Accounts, units, files, rules, settings of the kernel, Docker's objects. SSH goes on, and so does the cluster."""
+    add(lab)
+    assert state(lab) != spare
+    assert "nothing was changed" in lab.inv_ok("destroy", "--hosts", "w3", "--dry-run")
+    lab.inv_ok("destroy", "--hosts", "w3", *YES)
+    assert sorted(state(lab) ^ spare) == []
+    assert "nothing of ours is there" in lab.inv_ok("destroy", "--hosts", "w3", *YES)
+    assert lab.consul("m1", "members").count("alive") == 6
+
+
+def test_killed_at_any_moment_it_goes_on(lab: Lab, spare: set[str]) -> None:
+    """The operator's side dies with SIGKILL; the same command again ends it, whatever the host has done by itself."""
+    for seconds in (0.8, 1.4, 2.0, 3.0):
+        add(lab) if seconds == 0.8 else lab.inv_ok("deploy", "--hosts", "all", "--yes")
+        process = lab.start_inv("destroy", "--hosts", "w3", *YES)
+        time.sleep(seconds)
+        process.kill()
+        process.wait()
+        lab.inv_ok("destroy", "--hosts", "w3", *YES)
+        assert sorted(state(lab) ^ spare) == []
+
+
+def test_services_leave_nothing_either(services_lab: Lab, spare: set[str]) -> None:
+    """A process and a container: no account, unit, folder or container is left, and Docker rests as it did before."""
+    images.ensure(["spare"])
+    services_lab.run("spare", "systemctl stop docker.socket docker containerd")
+    file, inventory = services_lab.inventory.parent / "services.yml", services_lab.inventory.read_text()
+    before = file.read_text()
+    try:
+        add(services_lab)
+        everywhere = before.replace("replicas: 2", "replicas: all").replace("port: 8081", "port: 8081\n    replicas: all")
+        file.write_text(everywhere)
+        services_lab.deploy()
+        services_lab.wait_active("spare", "nexus-svc-hello", "nexus-svc-boxed")
+        services_lab.inv_ok("destroy", "--hosts", "w3", *YES)
+        left = "systemctl list-units --all --plain --no-legend 'nexus-svc-*'; grep nexus /etc/passwd; ls -d /var/lib/nexus*"
+        assert services_lab.run("spare", left, check=False) == ""
+        assert services_lab.run("spare", "systemctl is-active docker containerd", check=False).split() == ["inactive"] * 2
+        assert services_lab.run("spare", "systemctl start docker; docker ps -aq; docker volume ls -q") == ""
+    finally:
+        services_lab.inventory.write_text(inventory)
+        file.write_text(before)
+        services_lab.deploy()
+
+
+def test_a_cluster_is_gone_and_can_be_built_anew(lab: Lab) -> None:
+    """Nothing of ours is on any host; the old secrets are kept, and the new cluster has others."""
+    secrets = lab.secrets()["management"]
+    try:
+        lab.inv_ok("destroy", *YES)
+        for host in HOSTS:
+            ours = "/var/lib/nexus* /etc/nexus /etc/consul.d /usr/local/bin/consul /etc/systemd/system/{,*/}nexus*"
+            left = lab.run(host, f"bash -c 'ls -d {ours}'", check=False).split()
+            assert [path for path in left if "nexus-lab-" not in path] == []  # the lab's nodes have a unit of their own
+            assert "nexus" not in lab.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
+        assert list(lab.state.glob("before-destroy-*/secrets.json"))
+    finally:
+        assert "verified" in lab.deploy()
+    assert lab.secrets()["management"] != secrets
+    eventually(lambda: lab.status()["healthy"], 30, lambda: lab.status()["problems"])  # the first election

@@ -1,0 +1,158 @@
+"""host.replace and host.add on real hosts, under load: fresh machines take old names, and managers join."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fabfile.drills.course.load import Load, LoadTarget
+from fabfile.lab import service_image as images
+from tests.e2e.failover.test_managers import voters
+from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.lab import _WIPE, Lab, eventually
+
+HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
+_NEW_KEYS = "rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh"
+
+
+@pytest.fixture
+def calm(services_lab: Lab) -> Iterator[Lab]:
+    """The lab as it was: afterwards w1 is where it was before, whatever a test has left."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    images.ensure(["spare"])
+    yield lab
+    if lab.inventory.read_text() != before:
+        _replace(lab, "w1", "127.0.7.4")
+        assert lab.inventory.read_text() == before
+    images.ensure(["w1"])
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+def _replace(lab: Lab, name: str, address: str) -> str:
+    node = "spare" if address == "127.0.7.7" else name
+    return lab.inv_ok("host.replace", name, address, "--yes", "--fingerprint", fingerprint(lab, node), timeout=300)
+
+
+def address_of(lab: Lab, name: str) -> str:
+    """As Consul knows it."""
+    rows = [line.split() for line in lab.run("m1", "consul members").splitlines()]
+    return next(row[1].partition(":")[0] for row in rows if row[0] == name and row[2] == "alive")
+
+
+def test_a_worker_gets_a_new_machine_and_its_old_one_back(calm: Lab) -> None:
+    """No request fails; hosts.yml changes by the address alone; the machine that goes is bare, and what it knew is void."""
+    lab, before = calm, calm.inventory.read_text()
+    token = lab.secrets()["tokens"]["worker/w1"]["accessor"]
+    with Load(HELLO, rate=10) as load:
+        shown = lab.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
+        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in shown
+        _replace(lab, "w1", "127.0.7.7")
+        assert lab.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
+        assert address_of(lab, "w1") == "198.18.7.17"
+        assert lab.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
+        assert "198.18.7.14" not in lab.run("m1", "nft list table inet nexus")
+        assert token not in lab.consul("m1", "acl token list")
+        assert "there is nothing to replace" in lab.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
+        _replace(lab, "w1", "127.0.7.4")
+    assert lab.inventory.read_text() == before
+    assert address_of(lab, "w1") == "198.18.7.14"
+    assert not load.failed(), load.failed()[:5]
+
+
+def test_what_hosts_yml_cannot_change_is_refused(services_lab: Lab, tmp_path: Path) -> None:
+    """A rename, and a worker's role where services run: each with its way out, and nothing is changed."""
+    lab, line = services_lab, "  w1: {ssh: 127.0.7.4, roles: [worker]}"
+    renamed = lab.variant(tmp_path, line, line.replace("w1", "web1")).inv("plan", "--brief")
+    assert (renamed.returncode, "it runs as w1" in renamed.stderr) == (1, True)
+    assert "inv host.remove w1" in " ".join(renamed.stderr.split())
+    lab.inv_ok("host.drain", "w2", "--yes")  # so that w1 has something
+    try:
+        eventually(lambda: "nexus-svc-hello" in lab.run("w1", "systemctl list-units 'nexus-svc-*'"), 30)
+        other = lab.variant(tmp_path, line, line.replace("worker", "loadbalancer")).inv("plan", "--brief")
+        assert (other.returncode, "w1 is to be no worker any more, and runs" in other.stderr) == (1, True)
+    finally:
+        lab.inv("host.undrain", "w2")
+
+
+def test_a_replacement_that_is_killed_goes_on(calm: Lab) -> None:
+    """kill -9 of the operator, later each time; the same command ends what the others began."""
+    lab, words = calm, ("host.replace", "w1", "127.0.7.7", "--yes", "--fingerprint", fingerprint(calm, "spare"))
+    for seconds in (2.0, 4.0, 7.0, 10.0, 14.0):
+        running = lab.start_inv(*words)
+        time.sleep(seconds)
+        if running.poll() is None:
+            os.killpg(running.pid, signal.SIGKILL)
+        running.wait()
+    lab.inv(*words, timeout=300)  # the last one may have had nothing left to do
+    assert address_of(lab, "w1") == "198.18.7.17"
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+@pytest.fixture
+def reinstalled(services_lab: Lab) -> Iterator[Lab]:
+    """m3 is a bare machine with other host keys; afterwards it has the first ones again."""
+    lab, known = services_lab, services_lab.inventory.parent / "known_hosts"
+    before = known.read_bytes()
+    lab.run("m3", "mkdir -p /root/keys; cp -p /etc/ssh/ssh_host_* /root/keys/")
+    lab.run("m3", _WIPE, check=False)
+    lab.run("m3", _NEW_KEYS)
+    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
+    yield lab
+    lab.run("m3", "rm /etc/ssh/ssh_host_*; cp -p /root/keys/* /etc/ssh/; rm -r /root/keys; systemctl restart ssh")
+    known.write_bytes(before)
+    lab.deploy()
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+def test_a_manager_that_was_installed_anew_votes_again(reinstalled: Lab) -> None:
+    """Under its name and address, with two left meanwhile: its new key is shown first, and no request fails."""
+    lab, before = reinstalled, reinstalled.inventory.read_text()
+    unsure = lab.inv("host.replace", "m3", "--yes")
+    assert (unsure.returncode, fingerprint(lab, "m3") in unsure.stderr) == (1, True)
+    with Load(HELLO, rate=10) as load:
+        lab.inv_ok("host.replace", "m3", "--yes", "--fingerprint", fingerprint(lab, "m3"), timeout=300)
+        assert voters(lab) == {"m1", "m2", "m3"}
+    assert lab.inventory.read_text() == before
+    assert not load.failed(), load.failed()[:5]
+    assert "PASS" in lab.inv_ok("verify", "--history")
+
+
+def test_a_new_manager_votes_before_the_two_others_restart(services_lab: Lab) -> None:
+    """They restart for its address. Before it votes, each restart would leave the cluster without a leader."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    try:
+        with Load(HELLO, rate=10) as load:
+            said = _replace(lab, "m3", "127.0.7.7")
+        assert (voters(lab), address_of(lab, "m3")) == ({"m1", "m2", "m3"}, "198.18.7.17")
+        assert re.findall(r"s  manager: (\w+)", said)[0] == "m3"
+        assert "no leader while" not in said
+        assert not load.failed(), load.failed()[:5]
+    finally:
+        if lab.inventory.read_text() != before:
+            _replace(lab, "m3", "127.0.7.3")
+    assert lab.inventory.read_text() == before
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+
+
+def test_a_manager_is_added_and_taken_out(services_lab: Lab) -> None:
+    """A fourth one votes; that an even number is no gain is told; a second run finds nothing left to do."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    words = ("host.add", "127.0.7.7", "--roles", "manager", "--label", "rack=b", "--yes")
+    try:
+        with Load(HELLO, rate=10) as load:
+            said = lab.inv_ok(*words, "--fingerprint", fingerprint(lab, "spare"), timeout=300)
+            assert "4 managers with m4: 1 may fail, as with 3" in said
+            assert voters(lab) == {"m1", "m2", "m3", "m4"}
+            assert "m4: {ssh: 127.0.7.7, roles: [manager], labels: {rack: b}}" in lab.inventory.read_text()
+            assert "nothing changed" in lab.inv_ok(*words)
+        assert not load.failed(), load.failed()[:5]
+    finally:
+        lab.inv("host.remove", "m4", "--yes", timeout=300)
+    assert lab.inventory.read_text() == before
+    assert voters(lab) == {"m1", "m2", "m3"}

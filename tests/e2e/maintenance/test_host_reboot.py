@@ -1,0 +1,65 @@
+"""host.reboot on real hosts, under load: each starts again, is in use again, and no request fails."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from fabfile.core.state.scripts import script
+from fabfile.drills.course.load import Load, LoadTarget
+from tests.e2e.failover.test_managers import voters
+from tests.e2e.support.lab import HOSTS, Lab, eventually
+
+HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
+
+
+@pytest.fixture
+def reboots(services_lab: Lab) -> Iterator[Lab]:
+    yield services_lab
+    for host in HOSTS:
+        services_lab.inv("host.undrain", host)
+    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+
+
+def boot(lab: Lab, host: str) -> str:
+    return lab.run(host, f"sh -s -- '' <<'END'\n{script('boot')}END")
+
+
+def test_a_worker_and_the_primary_reboot_and_no_request_fails(reboots: Lab) -> None:
+    """The primary hands over first; what is in order afterwards is in use again."""
+    lab = reboots
+    if lab.status()["primary"] != "m1":
+        lab.inv_ok("promote", "m1", "--yes")
+    before = {host: boot(lab, host) for host in HOSTS}
+    assert ": no reboot is due" in lab.inv_ok("host.reboot", "all", "--if-required", "--yes")
+    lab.run("w1", "touch /run/reboot-required")
+    with Load(HELLO, rate=10) as load:
+        lab.inv_ok("host.reboot", "all", "--if-required", "--yes", timeout=400)
+        lab.inv_ok("host.reboot", "m1", "--reason", "a test", "--yes", timeout=400)
+    assert not load.failed(), load.failed()[:5]
+    assert [host for host in HOSTS if boot(lab, host) != before[host]] == ["m1", "w1"]
+    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    status = lab.status()
+    assert status["drained"] == []
+    assert status["primary"] in ("m2", "m3")
+    assert voters(lab) == {"m1", "m2", "m3"}
+    assert "PASS" in lab.inv_ok("verify", "--history")
+
+
+def test_a_reboot_that_is_killed_goes_on(reboots: Lab) -> None:
+    """kill -9 of the operator, later each time: in the end all have started again, and none is left drained."""
+    lab, hosts = reboots, ("w1", "w2", "m3")
+    before = {host: boot(lab, host) for host in hosts}
+    for seconds in (3.0, 6.0, 10.0, 15.0):
+        running = lab.start_inv("host.reboot", ",".join(hosts), "--yes")
+        time.sleep(seconds)
+        if running.poll() is None:
+            os.killpg(running.pid, signal.SIGKILL)
+        running.wait()
+    lab.inv_ok("host.reboot", ",".join(hosts), "--yes", timeout=400)
+    assert all(boot(lab, host) != before[host] for host in hosts)
+    assert lab.status()["drained"] == []

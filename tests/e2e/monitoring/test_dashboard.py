@@ -1,0 +1,164 @@
+"""inv dashboard on real hosts: what happens is on the page at once, and what is started from it is the command itself."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.support.lab import ROOT, Lab, eventually
+from tests.support import browser
+from tests.support.visitor import Visitor
+
+
+@pytest.fixture
+def link(services_lab: Lab, request: pytest.FixtureRequest) -> Iterator[str]:
+    """Of a dashboard that runs, with the options that a test gives as a parameter. Ctrl-C ends it."""
+    argv = services_lab.argv("dashboard", "--no-open", *getattr(request, "param", "").split())
+    with subprocess.Popen(argv, cwd=ROOT, env=services_lab.env(), stdout=-1, text=True,
+                          preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)) as running:  # fmt: skip
+        try:
+            assert running.stdout
+            yield running.stdout.readline().strip()
+            running.send_signal(signal.SIGINT)
+            assert running.wait(30) == 0
+        finally:
+            running.kill()  # else the end of `with` waits for it for ever, where something above has failed
+
+
+@pytest.fixture
+def visitor(link: str) -> Visitor:
+    """Who has opened the page, and waited until the first whole look was over."""
+    found = Visitor(link)
+    found.enter()
+    eventually(lambda: "All is well" in found.page(), 60, found.page)
+    return found
+
+
+def newest_epoch(history: str) -> int:
+    """Of the elections that it tells of. An epoch is left out where a manager tried in vain to become primary."""
+    return max(map(int, re.findall(r"is primary, epoch (\d+)", history)), default=0)
+
+
+def part_with(visitor: Visitor, part: str, text: str, seconds: float, after: int = 0) -> float:
+    """When this part of the page says so, unix s. after: and tells of a primary of a newer epoch than this."""
+    until = time.time() + seconds
+    for name, value in visitor.events():
+        if name == "parts" and text in value.get(part, "") and (not after or newest_epoch(value[part]) > after):
+            return time.time()
+        assert time.time() < until, f"{part} does not say: {text}"
+    raise AssertionError("the stream has ended")
+
+
+def test_a_failover_is_on_the_page_within_a_second(visitor: Visitor, services_lab: Lab) -> None:
+    """Of the new primary's own event. All six hosts tell how they do, and nothing listens on them for it."""
+    lab = services_lab
+    listening = lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort")
+    page = visitor.page()
+    assert page.count('<dl class="meters">') == 6
+    primary, epoch = lab.status()["primary"], lab.status()["epoch"]
+    lab.run(primary, "systemctl kill --signal KILL nexus-orchestrator")
+    seen = part_with(visitor, "history", "is primary", 30, epoch)
+    at = next(float(str(e["at"])) for e in events(lab) if e["kind"] == "elected" and int(str(e["epoch"])) > epoch)
+    assert seen - at < 1.5  # the hosts' clock is this machine's; half a second for a busy one
+    eventually(lambda: "All is well" in visitor.page(), 60, visitor.page)
+    assert lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort") == listening
+
+
+def events(lab: Lab) -> list[dict[str, object]]:
+    return [json.loads(line) for line in lab.inv_ok("events", "--json").splitlines() if line.startswith("{")]
+
+
+def test_a_restart_is_asked_for_and_done(visitor: Visitor, services_lab: Lab) -> None:
+    """No leaves all as it is; yes restarts one instance after the other. The audit has it."""
+    lab = services_lab
+    pid = "systemctl show -P MainPID nexus-svc-hello"
+    host = next(s for s in lab.status()["services"] if s["name"] == "hello")["hosts"][0]
+    before = lab.run(host, pid)
+    for answer, code in (("n", 1), ("y", 0)):
+        assert visitor.post("run", {"action": "restart", "values": ["hello"]})[0] == 204
+        stream = visitor.events()
+        asked = next(value for name, value in stream if name == "run" and (value["question"] or value["code"] is not None))
+        assert asked["code"] is None, asked["output"]
+        assert f"Restart hello on {host}" in asked["output"]
+        assert lab.run(host, pid) == before
+        visitor.post("answer", {"number": asked["number"], "text": answer})
+        ended = next(value for name, value in stream if name == "run" and value["code"] is not None)
+        assert ended["code"] == code, ended["output"]
+    assert lab.run(host, pid) != before
+    assert "service.restart hello" in lab.inv_ok("audit")
+
+
+@pytest.mark.parametrize("link", ["--read-only"], indirect=True)
+def test_nothing_is_started_from_a_page_that_is_read_only(visitor: Visitor) -> None:
+    status, said = visitor.post("run", {"action": "restart", "values": ["hello"]})
+    assert (status, "--read-only" in said) == (409, True)
+
+
+def test_logs_come_by_themselves(visitor: Visitor, services_lab: Lab) -> None:
+    """A host's own units; a line that is written while somebody looks."""
+    stream = visitor.events("logs?kind=host&name=w1")
+    assert next(stream)[1]
+    text = f"a line for the dashboard {os.getpid()}"
+    services_lab.run("w1", f"systemd-run --wait --quiet --unit nexus-test-line echo '{text}'")
+    until = time.monotonic() + 20
+    for _, lines in stream:
+        if any(text in line for line in lines):
+            return
+        assert time.monotonic() < until
+
+
+def test_a_dead_host_is_on_the_page(visitor: Visitor, services_lab: Lab) -> None:
+    """As soon as Consul knows; and all is well again when it is back."""
+    lab = services_lab
+    lab.run("w2", "systemctl kill --signal STOP consul")
+    try:
+        part_with(visitor, "hosts", "Consul is failed", 60)
+    finally:
+        lab.run("w2", "systemctl kill --signal CONT consul")
+    eventually(lambda: "All is well" in visitor.page(), 90, visitor.page)
+
+
+def test_a_gameday_can_be_followed(visitor: Visitor, services_lab: Lab) -> None:
+    """Each drill is on the page while the gameday goes on, with the failovers; at the end all is well."""
+    drills = ("kill-service", "kill-primary", "stop-primary")
+    before = services_lab.status()["epoch"]
+    gameday = services_lab.start_inv("chaos.gameday", "--only", ",".join(drills), "--yes")
+    try:
+        for drill in drills:
+            part_with(visitor, "history", drill, 180)
+            assert gameday.poll() is None or drill == drills[-1]
+        assert gameday.wait(180) == 0
+    finally:
+        gameday.kill()
+        gameday.wait()
+    eventually(lambda: "All is well" in visitor.page(), 60, visitor.page)
+    assert newest_epoch(visitor.page()) >= before + 2
+
+
+def test_a_failover_in_a_browser(link: str, services_lab: Lab) -> None:
+    """The primary's machine loses its power: who is dead, who is primary now, what comes of it."""
+    services_lab.inv_ok("promote", "m2", "--yes")  # m1 may have a service's only instance, which bars the drill
+    services_lab.inv_ok("chaos.stop-host", "--target", "m2", "--dry-run")
+    with browser.opened() as page:
+        browser.show(page, link, "")
+        browser.until(lambda: "All is well" in browser.text(page, "#headline"), 60)
+        before = services_lab.status()
+        drill = services_lab.start_inv("chaos.stop-host", "--target", before["primary"], "--yes")
+        try:
+            browser.until(lambda: newest_epoch(browser.text(page, "#history")) > before["epoch"], 60)
+            browser.until(lambda: "does not answer" in browser.text(page, "#headline"), 60)
+            browser.until(lambda: not re.search(rf"epoch {before['epoch']}\b", browser.text(page, "#figures")), 60)
+            browser.until(lambda: "No primary" not in browser.text(page, "#headline"), 60)
+            browser.keep_drawing(page, "failover")
+            assert drill.wait(240) == 0
+        finally:
+            drill.kill()
+            drill.wait()
+        browser.until(lambda: "All is well" in browser.text(page, "#headline"), 90)

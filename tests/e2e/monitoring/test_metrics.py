@@ -1,0 +1,85 @@
+"""The metrics of real hosts: over SSH, and for a Prometheus that hosts.yml lets in."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.edge.disk.state import State
+from tests.e2e.support.lab import HOSTS, Lab, eventually
+
+
+def metrics(lab: Lab) -> dict[str, dict[str, Any]]:
+    """Host -> name -> samples."""
+    return dict(json.loads(lab.inv_ok("metrics", "--json")))
+
+
+def by(samples: list[dict[str, Any]], label: str) -> dict[str, float]:
+    return {sample["labels"][label]: sample["value"] for sample in samples}
+
+
+def test_every_host_tells_its_numbers(services_lab: Lab) -> None:
+    """Its own, its services', whose primary is one manager, Consul's and Caddy's; and the agent stays small."""
+    lab = services_lab
+    assert lab.inv("service.list").returncode == 0
+
+    def whole() -> bool:  # what an agent tells may be ten seconds old, and Consul may be late with its own numbers
+        found = metrics(lab).values()
+        if not all(any(name.startswith("consul_") for name in one) for one in found):
+            return False
+        hello = [up for one in found if (up := by(one.get("nexus_service_up", []), "service").get("hello")) is not None]
+        return {1} == set(hello) == {up for one in found for up in by(one["nexus_agent_up"], "agent").values()}
+
+    eventually(whole, 60, lambda: metrics(lab))
+    found = metrics(lab)
+    assert found.keys() == set(HOSTS)
+    primaries = [one.get("nexus_orchestrator_primary", []) for one in found.values()]
+    assert sorted(sample["value"] for samples in primaries for sample in samples) == [0, 0, 1]
+    for one in found.values():
+        assert one["nexus_host_memory_available_bytes"][0]["value"] > 0
+    [running, *_] = [one for one in found.values() if "hello" in by(one.get("nexus_service_up", []), "service")]
+    for name in ("nexus_service_up", "nexus_service_cpu_seconds_total", "nexus_service_memory_bytes"):
+        assert by(running[name], "service")["hello"] > 0, name
+    eventually(lambda: "caddy_reverse_proxy_upstreams_healthy" in metrics(lab)["lb1"], 60)
+    for host in HOSTS:
+        resident = lab.run(host, "grep VmRSS /proc/$(systemctl show -P MainPID nexus-metrics)/status").split()[1]
+        assert int(resident) < 30_000, host
+    assert lab.run("w1", "runuser -u nobody -- test -w /run/nexus-metrics/metrics/metrics.sock || echo closed") == "closed\n"
+
+
+def test_the_cluster_keeps_the_day(lab: Lab) -> None:
+    """The second point comes after five minutes: here it is enough that the agent may write its key and no other's."""
+    token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
+    put = "curl -s -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- http://127.0.0.1:8500/v1/kv/nexus/{}"
+    header = f"X-Consul-Token: {token}"
+    codes = [lab.run("w1", put.format(key), stdin=header) for key in ("metrics/w1", "metrics/w2", "primary")]
+    assert codes == ["200", "403", "403"]
+
+
+@pytest.fixture
+def scraped(lab: Lab, tmp_path: Path) -> Iterator[Lab]:
+    """w2 is where the Prometheus is."""
+    address = State(lab.state).addresses()["w2"].bind
+    other = lab.variant(tmp_path, "\nhosts:\n", f"\nmetrics_from: [{address}]\nhosts:\n")
+    other.deploy()
+    yield other
+    lab.deploy()
+    assert "8303" not in lab.run("w1", "nft list table inet nexus")
+
+
+def test_a_prometheus_is_let_in_and_nobody_else(scraped: Lab, tmp_path: Path) -> None:
+    """With the files that `--prometheus` writes; another host of the cluster does not even reach the port."""
+    folder = tmp_path / "nexus"
+    scraped.inv_ok("metrics", "--prometheus", str(folder))
+    target = State(scraped.state).addresses()["w1"].advertise
+    for host in ("w2", "m1"):
+        scraped.run(host, "cat >/tmp/ca.pem", stdin=(folder / "ca.pem").read_text())
+    ask = f"curl -s -m 5 --cacert /tmp/ca.pem --resolve nexus-metrics:8303:{target} -H @- https://nexus-metrics:8303/metrics"
+    token = f"Authorization: Bearer {(folder / 'token').read_text().strip()}"
+    eventually(lambda: "nexus_host_info" in scraped.run("w2", ask, stdin=token), 30)
+    assert "a token is needed" in scraped.run("w2", ask, stdin="X: y")
+    assert scraped.run("m1", ask, check=False, stdin=token) == ""

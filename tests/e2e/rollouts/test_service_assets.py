@@ -1,0 +1,89 @@
+"""Assets of two versions on real hosts: whoever answers has them."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import subprocess
+import threading
+from pathlib import Path
+
+from fabfile.drills.course.load_connections import LoadTarget, context_for, fetch
+from fabfile.lab.compose import container
+from tests.e2e.containers.test_service_images import _DOCKERFILE, shown
+from tests.e2e.containers.test_service_images import services_yml as services_yml
+from tests.e2e.support.lab import Lab, eventually
+
+PAGES = LoadTarget("127.0.7.6", "pages.lab.test")
+
+
+class Browsers:
+    """Get the page over and over, then the script that it names, and that of a page which has been open since before."""
+
+    def __init__(self, first: str) -> None:
+        self.missing: list[str] = []
+        self.pages: list[str] = []
+        self._first, self._over = first, threading.Event()
+        self._threads = [threading.Thread(target=self._browse, daemon=True) for _ in range(4)]
+
+    def __enter__(self) -> Browsers:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        for thread in self._threads:
+            thread.join(30)
+
+    def _browse(self) -> None:
+        while not self._over.wait(0.1):
+            try:
+                page = get("/")[1].decode().strip()
+                self.pages.append(page)
+                for version in (page, self._first, page):
+                    status, body = get(f"/assets/app-{version}.js")
+                    if (status, body.decode().strip()) != (200, version):
+                        self.missing.append(f"{version} beside a page of {page}: {status}")
+            except (OSError, http.client.HTTPException) as error:
+                self.missing.append(repr(error))
+
+
+def get(path: str) -> tuple[int, bytes]:
+    target = LoadTarget(PAGES.address, PAGES.domain, path)
+    return fetch(target, context_for(target))
+
+
+def test_no_script_is_missing_while_a_version_rolls(services_lab: Lab, services_yml: Path) -> None:
+    """Neither the new version's at an instance of the old one, nor the other way round; and each has its own manifest."""
+    folder = services_yml.parent / "pages"
+    assets = folder / "www/assets"
+    assets.mkdir(parents=True)
+    subprocess.run(["docker", "cp", "--follow-link", f"{container('w1')}:/bin/busybox", str(folder / "busybox")], check=True)
+    (folder / "Dockerfile").write_text(_DOCKERFILE)
+    (folder / "www/health").write_text("ok\n")
+    own = {
+        "build": "pages",
+        "port": 8093,
+        "check": "/health",
+        "replicas": 2,
+        "domain": PAGES.domain,
+        "assets": "/www/assets",
+    }
+    services_yml.write_text(services_yml.read_text() + f"  pages: {json.dumps(own)}\n")
+
+    def deploy(version: str) -> None:
+        for old in assets.iterdir():
+            old.unlink()
+        for file in (folder / "www/index.html", assets / f"app-{version}.js", assets / "manifest"):
+            file.write_text(f"{version}\n")
+        services_lab.deploy()
+        eventually(lambda: shown(services_lab, "pages") == {version}, 60)
+
+    deploy("one")
+    eventually(lambda: get("/assets/app-one.js")[0] == 200, 30)
+    with Browsers("one") as browsers:
+        deploy("two")
+        eventually(lambda: get("/assets/manifest")[1] == b"two\n", 10)
+    assert browsers.missing == []
+    assert {*browsers.pages} == {"one", "two"}

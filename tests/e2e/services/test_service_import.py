@@ -1,0 +1,43 @@
+"""A Compose file, imported and deployed as it comes out."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+from fabfile.lab.service_image import IMAGE
+from tests.e2e.support.lab import Lab, home_of, more_services, remove_volumes
+
+COMPOSE = f"""
+services:
+  reader:
+    image: {IMAGE}
+    restart: unless-stopped
+    volumes: [uploads:/www/uploads]
+    healthcheck: {{test: [CMD, /bin/busybox, test, -e, /www/uploads/note], interval: 1s}}
+    depends_on: [writer]
+  writer:
+    image: {IMAGE}
+    command: [/bin/busybox, sh, -c, "echo written >/uploads/note; exec /bin/busybox sleep 9999"]
+    volumes: [uploads:/uploads]
+volumes:
+  uploads:
+"""
+
+
+def test_two_imported_services_share_their_volume(services_lab: Lab, tmp_path: Path) -> None:
+    """One passes only by what the other has written. A live backup stops neither."""
+    lab, pids = services_lab, "systemctl show -P MainPID nexus-svc-reader nexus-svc-writer"
+    (tmp_path / "compose.yml").write_text(COMPOSE)
+    imported = lab.inv("service.import", str(tmp_path / "compose.yml")).stdout
+    try:
+        with more_services(lab, imported.partition("\nservices:\n")[2]):
+            home = home_of(lab, "reader")
+            assert home_of(lab, "writer") == home
+            before = lab.run(home, pids)
+            lab.inv_ok("volume.backup", "uploads", str(tmp_path / "saved.tar.gz"), "--live", "--yes")
+            assert lab.run(home, pids) == before
+    finally:
+        remove_volumes(lab, "uploads")
+    with tarfile.open(tmp_path / "saved.tar.gz") as saved:
+        assert "note" in {Path(name).name for name in saved.getnames()}

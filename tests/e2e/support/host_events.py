@@ -1,0 +1,28 @@
+"""What the hosts went through just before a lab test failed. The lab is gone by the time somebody reads the report."""
+
+from __future__ import annotations
+
+import subprocess
+
+from fabfile.lab import compose
+from tests.e2e.support.namespaces import exec_argv
+
+# Hosts that Consul suspected or lost, raft's elections, and processes that ended by themselves
+_EVENTS = (
+    "Suspect |Refuting|Marking .* as failed|EventMember(Join|Leave|Failed|Reap)|cluster leadership|panic"
+    "|Main process exited|Watchdog timeout"
+)
+_COMMAND = f"journalctl -q -o short-precise --since -90s | grep -E '{_EVENTS}' | tail -n 12 | cut -c 8-220"
+
+
+def recent() -> str:
+    """The last such lines of each host's journal. A host that does not answer has none."""
+    return "".join(_of(node.name) for node in compose.NODES)
+
+
+def _of(host: str) -> str:
+    try:
+        argv = [*exec_argv(host), "sh", "-c", _COMMAND]
+        return subprocess.run(argv, text=True, capture_output=True, timeout=10, check=False).stdout
+    except (OSError, subprocess.SubprocessError):
+        return ""

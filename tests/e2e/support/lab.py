@@ -1,0 +1,231 @@
+"""The `Lab` handle that end-to-end tests use, and helpers that wait for a condition or change the lab's services."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from fabfile.core.errors import NexusError
+from fabfile.lab import debian_packages, releases
+from tests.e2e.support import forked_inv
+from tests.e2e.support.namespaces import exec_argv
+
+ROOT = Path(__file__).resolve().parents[3]
+KEEP = bool(os.environ.get("NEXUS_LAB_KEEP"))
+_DEBIAN = releases.check("NEXUS_TEST_DEBIAN", os.environ.get("NEXUS_TEST_DEBIAN", ""))
+RELEASES = releases.choose(_DEBIAN, "", None, releases.own_number(debian_packages.os_release()))
+MANAGERS = ("m1", "m2", "m3")
+HOSTS = ("m1", "m2", "m3", "w1", "w2", "lb1")
+
+
+@dataclass(frozen=True)
+class Lab:
+    """The running lab with its own inventory: no test touches the shipped one. Runs `inv`, and commands on hosts."""
+
+    inventory: Path
+
+    def inv(
+        self, *arguments: str, timeout: float = 180, env: dict[str, str] | None = None, new_interpreter: bool = False
+    ) -> subprocess.CompletedProcess[str]:
+        """Runs `inv` and captures its output. AssertionError: it did not end within `timeout` seconds.
+
+        `new_interpreter`: as a new process, not as a fork, so that /proc shows its own argv and environment.
+        """
+        argv, environment = self.argv(*arguments), self.env(env)
+        try:
+            if new_interpreter:
+                return subprocess.run(
+                    argv, cwd=ROOT, env=environment, text=True, capture_output=True, timeout=timeout, check=False
+                )
+            return forked_inv.run(argv[argv.index("--search-root") :], environment, ROOT, timeout)
+        except subprocess.TimeoutExpired as late:
+            last_output = (late.stderr or b"").decode()[-3000:]  # shows where it hung
+            message = f"inv {' '.join(arguments)} did not end in {timeout:.0f} s:\n{last_output}"
+            raise AssertionError(message) from late
+
+    def start_inv(self, *arguments: str) -> subprocess.Popen[bytes]:
+        """Starts `inv` in its own process group and does not wait for it. Its output is dropped."""
+        return subprocess.Popen(
+            self.argv(*arguments), cwd=ROOT, env=self.env(), start_new_session=True,
+            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a shell's background job ignores Ctrl-C
+        )  # fmt: skip
+
+    @staticmethod
+    def argv(*arguments: str) -> list[str]:
+        return [sys.executable, "-m", "invoke", "--search-root", str(ROOT), *arguments]
+
+    def env(self, extra: dict[str, str] | None = None) -> dict[str, str]:
+        return {**os.environ, "NEXUS_HOSTS": str(self.inventory), "COLUMNS": "200", **(extra or {})}
+
+    def inv_ok(self, *arguments: str, **kwargs: Any) -> str:
+        """Runs `inv`, which must succeed. Returns stdout and stderr."""
+        done = self.inv(*arguments, **kwargs)
+        assert done.returncode == 0, f"inv {' '.join(arguments)}: {done.returncode}\n{done.stdout}\n{done.stderr}"
+        return done.stdout + done.stderr
+
+    def run(self, host: str, command: str, check: bool = True, stdin: str = "") -> str:
+        """stdout of a shell command on the host, run as root without the toolkit. `check`: it must succeed."""
+        done = subprocess.run(
+            [*exec_argv(host), "sh", "-c", command],
+            input=stdin, text=True, capture_output=True, check=False,
+        )  # fmt: skip
+        assert not check or done.returncode == 0, f"{host}: {command}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    @property
+    def state(self) -> Path:
+        """The operator's state folder of this cluster."""
+        return self.inventory.parent / ".nexus" / "lab"
+
+    @property
+    def deployed(self) -> bool:
+        """Whether this test run has deployed anything yet, or started from a kept lab."""
+        return KEEP or self.state.exists()
+
+    def secrets(self) -> dict[str, Any]:
+        return dict(json.loads((self.state / "secrets.json").read_text()))
+
+    def consul(self, host: str, arguments: str, check: bool = True) -> str:
+        """Runs the `consul` command on the host with the management token, which no argv shows."""
+        command = (
+            f"umask 077; t=$(mktemp); cat >$t; CONSUL_HTTP_TOKEN_FILE=$t consul {arguments}; code=$?; rm $t; exit $code"
+        )
+        return self.run(host, command, check, stdin=self.secrets()["management"])
+
+    def status(self) -> dict[str, Any]:
+        return dict(json.loads(self.inv("status", "--json").stdout))
+
+    def deploy(self) -> str:
+        return self.inv_ok("deploy", "--hosts", "all", "--yes")
+
+    def variant(self, tmp_path: Path, old: str, new: str) -> Lab:
+        """The same cluster and state with another inventory: `new` replaces the text `old`."""
+        text = self.inventory.read_text()
+        assert old in text
+        other = self.inventory.with_name(f"{tmp_path.name}.yml")
+        other.write_text(text.replace(old, new))
+        return Lab(other)
+
+    def wait_active(self, host: str, *units: str) -> None:
+        """Waits until all units are active. One `is-active` of several units succeeds if any is active."""
+        self.eventually(host, " && ".join(f"systemctl is-active {unit}" for unit in units))
+
+    def eventually(self, host: str, command: str, seconds: float = 30) -> None:
+        """Waits until the command succeeds on the host. AssertionError: not within this many seconds."""
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            try:
+                self.run(host, command)
+                return
+            except AssertionError:
+                time.sleep(0.1)
+        self.run(host, command)
+
+
+def eventually(condition: Callable[[], bool], seconds: float, describe: Callable[[], object] = lambda: "") -> float:
+    """Waits until the condition holds; returns how many seconds it took. A condition that raises does not hold yet.
+
+    AssertionError: it did not hold in time; `describe` adds to the message.
+    """
+    began = time.monotonic()
+    while time.monotonic() - began < seconds:
+        try:
+            if condition():
+                return time.monotonic() - began
+        except (AssertionError, ValueError, KeyError, StopIteration, NexusError):
+            pass
+        time.sleep(0.2)
+    raise AssertionError(f"not within {seconds} s: {describe()}")
+
+
+def consul_pids(lab: Lab) -> dict[str, str]:
+    return {h: lab.run(h, "systemctl show -P MainPID consul").strip() for h in HOSTS}
+
+
+def services(lab: Lab) -> dict[str, dict[str, Any]]:
+    return {s["name"]: s for s in json.loads(lab.inv("service.list", "--json").stdout)}
+
+
+def hosts_of(lab: Lab, name: str) -> list[str]:
+    return list(services(lab)[name]["hosts"])
+
+
+def home_of(lab: Lab, name: str) -> str:
+    """The host of its only instance."""
+    [host] = hosts_of(lab, name)
+    return host
+
+
+def lines_of(entries: Mapping[str, Any]) -> str:
+    """Lines of services.yml, one for each service."""
+    return "".join(f"  {name}: {json.dumps(own)}\n" for name, own in entries.items())
+
+
+@contextmanager
+def more_services(lab: Lab, lines: str) -> Iterator[str]:
+    """The lab's services and these as well, deployed; without them again afterwards. Yields the text without them."""
+    file = lab.inventory.parent / "services.yml"
+    before = file.read_text()
+    file.write_text(before + lines)
+    try:
+        lab.inv_ok("service.deploy", "--yes", timeout=400)
+        yield before
+    finally:
+        file.write_text(before)
+        lab.deploy()
+
+
+def remove_volumes(lab: Lab, *names: str) -> None:
+    """Whose service is gone, or on its way out. After `rm` alone, a worker would wait for the data that it has had."""
+    for volume in names:
+        eventually(lambda name=volume: lab.inv("volume.remove", name, "--yes").returncode == 0, 60)  # type: ignore[misc]
+
+
+def plain_services() -> str:
+    """The shipped services that stand alone, hello and boxed. With the others, each deploy would take longer."""
+    own, found, _ = (ROOT / "services.yml").read_text().partition("\n\n  # A program in a folder")
+    assert found
+    return f"{own}\n"
+
+
+def wipe(lab: Lab, hosts: Iterable[str] = (*HOSTS, "spare")) -> None:
+    """Removes all that we deploy from the nodes, the spare too. Other tables of the firewall stay."""
+    with ThreadPoolExecutor(7) as pool:
+        list(pool.map(lambda host: lab.run(host, _WIPE, check=False), hosts))
+
+
+_WIPE = """
+exec 2>/dev/null
+systemctl stop nexus-firewall-undo.timer nexus-orchestrator-undo.timer
+systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
+systemctl disable --now nexus-alerts nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
+systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
+systemctl disable --now consul caddy nexus-firewall
+for table in nexus $(nft list tables | awk '$3 ~ /^nexus_fault/ { print $3 }'); do nft delete table inet $table; done
+umount /var/lib/nexus
+rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.d /etc/nexus /etc/caddy /usr/local/lib/nexus
+rm -f /usr/local/bin/consul /usr/local/bin/caddy
+rm -rf /var/lib/nexus-* /var/lib/private/nexus-svc-*
+rm -rf /run/nexus-* /run/systemd/system/nexus-svc-* /run/systemd/system/nexus-pull-* /run/systemd/system/nexus-release-*
+cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nftables.service.d
+rm -rf netfilter-persistent.service.d iptables.service.d
+systemctl daemon-reload
+systemctl reset-failed
+userdel consul
+userdel caddy
+userdel nexus-orchestrator
+userdel nexus-alerts
+userdel nexus-metrics
+for user in $(cut -d: -f1 /etc/passwd | grep ^nexus-svc-); do userdel $user; done
+"""

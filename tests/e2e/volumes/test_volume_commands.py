@@ -1,0 +1,161 @@
+"""volume.* on real hosts: odd files moved, saved and restored byte for byte, and a move that is killed half way."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.chaos.test_services_drills import drill
+from tests.e2e.support.lab import Lab, eventually, hosts_of
+from tests.support import odd_files
+
+NAME = "odd.data"
+FOLDER = f"/var/lib/nexus-volumes/{NAME}"
+SERVICE = f"  keeper: {{command: [sleep, infinity], volumes: ['{NAME}:/srv/data']}}\n"
+_TREE = """
+import hashlib, os, stat, sys
+for folder, dirs, files in os.walk(os.fsencode(sys.argv[1])):
+    dirs.sort()
+    for path in [folder, *(os.path.join(folder, f) for f in sorted(dirs + files))]:
+        i = os.lstat(path)
+        content = os.readlink(path) if stat.S_ISLNK(i.st_mode) else b""
+        if stat.S_ISREG(i.st_mode):
+            content = hashlib.sha256(open(path, "rb").read()).hexdigest(), i.st_nlink
+        print(os.path.relpath(path, os.fsencode(sys.argv[1])), oct(i.st_mode), i.st_uid, i.st_gid, i.st_mtime_ns, content)
+"""
+
+
+def tree(lab: Lab, host: str) -> str:
+    """Names, modes, owners, times to the nanosecond, links and contents."""
+    return lab.run(host, f"python3 - {FOLDER}", stdin=_TREE)
+
+
+def volumes(lab: Lab) -> dict[tuple[str, str], dict[str, Any]]:
+    return {(v["name"], v["host"]): v for v in json.loads(lab.inv("volume.list", "--json").stdout)}
+
+
+def home(lab: Lab) -> str:
+    [host] = [host for (name, host), volume in volumes(lab).items() if name == NAME and "left over" not in volume["state"]]
+    return host
+
+
+def tidy(lab: Lab) -> None:
+    """Removes the copies that were kept."""
+    for name, host in volumes(lab):
+        if name.startswith(f"{NAME}."):
+            lab.inv_ok("volume.remove", name, "--host", host, "--yes")
+
+
+def removed(lab: Lab, name: str, host: str) -> bool:
+    return lab.inv("volume.remove", name, "--host", host, "--yes").returncode == 0
+
+
+@pytest.fixture
+def data_lab(services_lab: Lab) -> Iterator[Lab]:
+    """The lab with a service whose volume has odd files in it."""
+    file = services_lab.inventory.parent / "services.yml"
+    before = file.read_text()
+    file.write_text(before + SERVICE)
+    try:
+        services_lab.deploy()
+        host = home(services_lab)
+        made = f"{inspect.getsource(odd_files)}\nmake(Path({FOLDER!r}), 150_000_000)\n"
+        services_lab.run(host, "python3 -", stdin=made)
+        yield services_lab
+    finally:
+        file.write_text(before)
+        services_lab.deploy()
+        for name, at in volumes(services_lab):
+            if name.startswith(NAME):  # its service may still be on the way out
+                eventually(lambda at=at, name=name: removed(services_lab, name, at), 30)  # type: ignore[misc]
+
+
+def test_a_volume_moves_with_its_service(data_lab: Lab) -> None:
+    """To w2, where the login is no root, and back; what it cannot do is refused with the reason."""
+    host = home(data_lab)
+    before = tree(data_lab, host)
+    refused = data_lab.inv("volume.move", NAME, "lb1", "--yes")
+    assert (refused.returncode, "lb1 is no worker" in refused.stderr) == (1, True)
+    for target in ("w2" if host != "w2" else "w1", host):
+        said = data_lab.inv_ok("volume.move", NAME, target, "--yes")
+        assert "keeper stood still for " in said
+        assert (home(data_lab), hosts_of(data_lab, "keeper")) == (target, [target])
+        assert tree(data_lab, target) == before
+    tidy(data_lab)
+    assert data_lab.inv("volume.list").returncode == 0
+
+
+@pytest.mark.parametrize("back", [False, True])
+def test_a_killed_move_loses_nothing(data_lab: Lab, back: bool) -> None:
+    """kill -9 in the middle of the copy: the volume is held, and says so; the same command goes on, another puts it back."""
+    host = home(data_lab)
+    before, target = tree(data_lab, host), "w2" if host != "w2" else "w1"
+    running = data_lab.start_inv("volume.move", NAME, target, "--yes")
+    half = f"test $(du -sm /var/lib/nexus-volumes/.incoming-{NAME}-* | cut -f 1) -gt 20"
+    data_lab.eventually(target, half, 60)
+    os.killpg(running.pid, signal.SIGKILL)
+    running.wait()
+    found = volumes(data_lab)[NAME, host]
+    assert (found["ok"], found["state"].startswith("held since")) == (False, True)
+    assert hosts_of(data_lab, "keeper") == []
+    wanted = host if back else target
+    data_lab.inv_ok("volume.move", NAME, wanted, "--yes")
+    eventually(lambda: hosts_of(data_lab, "keeper") == [wanted], 30)
+    assert tree(data_lab, wanted) == before
+    tidy(data_lab)
+    assert data_lab.run(target, f"ls -d /var/lib/nexus-volumes/.incoming-{NAME}-*", check=False) == ""
+
+
+def test_saved_removed_and_restored(data_lab: Lab, tmp_path: Path) -> None:
+    """In use it cannot be removed. Restored on another host, its service starts there."""
+    host = home(data_lab)
+    before, saved = tree(data_lab, host), str(tmp_path / "data.tar.gz")
+    data_lab.inv_ok("volume.backup", NAME, saved, "--yes")
+    refused = data_lab.inv("volume.remove", NAME, "--yes")
+    assert (refused.returncode, f"keeper uses {NAME}" in refused.stderr) == (1, True)
+    file = data_lab.inventory.parent / "services.yml"
+    with_service = file.read_text()
+    file.write_text(with_service.replace(SERVICE, ""))
+    data_lab.deploy()
+    eventually(lambda: data_lab.inv("volume.remove", NAME, "--yes").returncode == 0, 30)
+    assert not [name for name, _ in volumes(data_lab) if name.startswith(NAME)]
+    target = "w2" if host != "w2" else "w1"
+    data_lab.inv_ok("volume.restore", NAME, saved, "--host", target, "--yes")
+    assert tree(data_lab, target) == before
+    file.write_text(with_service)
+    data_lab.deploy()
+    assert hosts_of(data_lab, "keeper") == [target]
+
+
+def test_data_keep_their_host_and_their_service(data_lab: Lab) -> None:
+    """The host is not removed with them, and a killed instance comes back beside them."""
+    lab, host = data_lab, home(data_lab)
+    before = tree(lab, host)
+    refused = lab.inv("host.remove", host, "--yes")
+    assert (refused.returncode, f"volume.move {NAME}" in " ".join(refused.stderr.split())) == (1, True), refused.stderr
+    record = drill(lab, "kill-service", "--target", "service:keeper", "--force", "it runs once")
+    assert record["verdict"] == "PASS", record["why"]
+    assert (hosts_of(lab, "keeper"), tree(lab, host)) == ([host], before)
+
+
+def test_without_its_disk_a_volume_is_neither_saved_nor_moved(data_lab: Lab, tmp_path: Path) -> None:
+    """Its mount point is an empty folder then, as after a boot on which the disk was missing."""
+    lab, host, disk = data_lab, home(data_lab), "/var/lib/a-disk"
+    lab.run(host, f"mv {FOLDER} {disk} && mkdir {FOLDER} && mount --bind {disk} {FOLDER}")
+    try:
+        lab.inv_ok("service.restart", "keeper", "--yes")
+        lab.run(host, f"umount -l {FOLDER}")
+        other = "w2" if host != "w2" else "w1"
+        for words in (("volume.backup", NAME, str(tmp_path / "saved"), "--live"), ("volume.move", NAME, other, "--yes")):
+            refused = lab.inv(*words)
+            assert (refused.returncode, f"{host} has no data of" in refused.stderr) == (1, True), refused.stderr
+        assert list(tmp_path.iterdir()) == []
+    finally:
+        lab.run(host, f"umount -l {FOLDER}; rmdir {FOLDER} && mv {disk} {FOLDER}")
