@@ -13,7 +13,22 @@ from .console.invoke_hooks import wrap_program_method
 from .console.typo_hints import explain_parse_errors
 from .flows.audit import Trail
 from .tasks import alerts as alert_tasks
-from .tasks import bench, chaos, consul, deploy, health, hosts, lab, primary, project, reference, secrets, service, volume
+from .tasks import (
+    bench,
+    chaos,
+    consul,
+    deploy,
+    health,
+    hosts,
+    lab,
+    primary,
+    project,
+    reference,
+    secrets,
+    service,
+    testing,
+    volume,
+)
 from .tasks import host_console as on_host
 from .tasks import host_drain as drains
 from .tasks import host_removal as removal
@@ -43,7 +58,7 @@ def namespace() -> Collection:
     tasks: tuple[Task[Any], ...] = (
         deploy.detect, deploy.plan, deploy.deploy, deploy.rollback, deploy.unlock,
         hosts.add_worker, hosts.trust, health.status, health.verify,
-        primary.promote, primary.events, consul.ui, consul.consul, project.demo, project.test, reference.docs,
+        primary.promote, primary.events, consul.ui, consul.consul, project.demo, testing.test, reference.docs,
     )  # fmt: skip
     since = (pauses.pause, pauses.resume, destroy, doctor, upgrade, outdated, audit, dashboard, logs, metrics)
     for task in (*tasks, *since):

@@ -1,17 +1,9 @@
-"""demo and test: deploy the lab's cluster on this machine, and run the tests."""
+"""The `demo` command: deploy the example cluster to the lab on this machine."""
 
 from __future__ import annotations
 
-import os
-import shlex
-import shutil
-import signal
-import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,7 +11,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ...core.model.cluster import Cluster
-from ...core.resources import INSTALLED, ROOT
+from ...core.resources import INSTALLED
 from ..console.command import command
 from ..console.inputs import load_with_services, select_hosts
 from ..console.output import say
@@ -27,12 +19,7 @@ from ..console.output import say
 if TYPE_CHECKING:
     from ...core.model.service import Services
 
-# The tests that need no lab, in two halves that take equally long
-FAST = (("tests/unit/agents", "tests/sim"), ("tests/unit", "--ignore=tests/unit/agents", "tests/shell"))
-LONG_NIGHTS = ("--nights", "1200")  # seconds of simulation with --long, and all processors
-REPLAY = ("tests/sim/test_nights.py", "-k", "promise", "-s", "-q", "-p", "no:cacheprovider")
 _MOST_REQUESTS = 20  # of the demo to one service: the balancer is free to choose one instance twice
-NOTHING_COLLECTED = 5  # pytest's exit code where --only selects no test of a folder
 
 
 @command()
@@ -88,61 +75,3 @@ def answers(ask: Callable[[], tuple[int, bytes]], instances: int, pause: float =
         if len({text.rpartition(" ")[2] for text in texts}) >= instances:
             break
     return status, texts if status == 200 else [text]
-
-
-def _ensure_nft() -> None:
-    """The tests check the firewall's rules and the drills' tables with nft itself, and are skipped without it."""
-    from ...lab import debian_packages as packages
-
-    if shutil.which("nft", path=f"{os.environ.get('PATH', '')}:/usr/sbin") is None and packages.can_install():
-        packages.install(["nftables"], lambda text: say(f"test: {text}"))
-
-
-@command(checkout_only=True, help={"unit": "only the tests that need no lab", "only": "pytest's -k expression",
-               "long": "also those that try more of the same in the lab, and 20 minutes of simulation; minutes more",
-               "seed": "replay one simulated night and print its history, and nothing else"})  # fmt: skip
-def test(c: Context, unit: bool = False, only: str = "", long: bool = False, seed: int = -1) -> None:
-    """Run linters, types and tests. The lab's tests rebuild the lab, and take it down at the end."""
-    if seed >= 0:
-        _exit_on_failure(subprocess.call([sys.executable, "-m", "pytest", *REPLAY, "--seed", str(seed)], cwd=ROOT))
-        return
-    _ensure_nft()
-    marks = "not arm64" if long else "not arm64 and not long"
-    pytest = [sys.executable, "-m", "pytest", "-m", marks, *(["-k", only] if only else [])]
-    halves = [[*pytest, *half, "-p", "no:cacheprovider"] for half in FAST]
-    halves[0] += LONG_NIGHTS if long else ()
-    types = [] if only else [[sys.executable, "-m", "mypy"]]
-    if not only:
-        _exit_on_failure(subprocess.call([sys.executable, "-m", "ruff", "check", "."], cwd=ROOT))
-    if unit:
-        codes = [subprocess.call(argv, cwd=ROOT) for argv in (*types, *halves)]
-    else:
-        codes = _together([*pytest, "tests/e2e", "--durations=40"], [*types, halves[0]], [halves[1]])
-    found = [code for code in codes if code != NOTHING_COLLECTED]
-    _exit_on_failure(next(filter(None, found), 0) if found else NOTHING_COLLECTED)
-
-
-def _together(lab: list[str], *others: list[list[str]]) -> list[int]:
-    """The exit codes. The lab's tests wait most of the time: the others run beside them, and are printed afterwards."""
-    with ExitStack() as stack:
-        outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in others]
-        running = [
-            subprocess.Popen(["nice", "-n", "19", "sh", "-c", " && ".join(map(shlex.join, argvs))], cwd=ROOT, stdout=output,
-                             stderr=subprocess.STDOUT, start_new_session=True)
-            for argvs, output in zip(others, outputs, strict=True)
-        ]  # fmt: skip
-        try:
-            codes = [subprocess.call(lab, cwd=ROOT), *(process.wait() for process in running)]
-        finally:
-            for process in running:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-        for output in outputs:
-            output.seek(0)
-            print(output.read().decode("utf-8", "replace"), flush=True)
-    return codes
-
-
-def _exit_on_failure(code: int) -> None:
-    if code:
-        raise Exit(code=code)

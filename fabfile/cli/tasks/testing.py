@@ -1,0 +1,165 @@
+"""The `test` command and its three tiers: unit, default and full."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from invoke.context import Context
+from invoke.exceptions import Exit
+
+from ...core.config.fault import shown
+from ...core.errors import InputError
+from ...core.resources import ROOT
+from ..console.command import command
+from ..console.options import comma_list
+from ..console.output import say, table
+
+SIMULATION = "simulation"
+PROPERTIES = "properties"
+_UNIT_PATHS = ("tests/unit", "tests/shell", "tests/sim")
+_SIMULATION_SECONDS = 1200
+_NO_TESTS_SELECTED = 5  # pytest's exit code
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One run of a Python tool. `arguments` follow `python -m`; `background` runs it alongside the next step."""
+
+    name: str
+    arguments: tuple[str, ...]
+    background: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The exit code of a step and its wall-clock time in seconds."""
+
+    name: str
+    code: int
+    seconds: float
+
+    @property
+    def failed(self) -> bool:
+        return self.code not in (0, _NO_TESTS_SELECTED)
+
+
+def parts() -> list[str]:
+    """Return the parts of the full tier: one per directory of tests in tests/e2e, and two that need no lab."""
+    features = {module.parent.name for module in (ROOT / "tests/e2e").glob("*/test_*.py")}
+    return [*sorted(features), PROPERTIES, SIMULATION]
+
+
+def default_steps(*, unit: bool, only: str) -> list[Step]:
+    """Return the steps of the unit tier, followed by the smoke tests unless `unit` is set.
+
+    `only` is a pytest -k expression. With one, the linter and the type checker do not run.
+    """
+    # Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
+    workers = min((os.cpu_count() or 1) + 1, 8)
+    steps = [] if only else [Step("lint", ("ruff", "check", ".")), Step("types", ("mypy",), background=True)]
+    steps.append(_pytest("unit", only, *_UNIT_PATHS, "-n", str(workers), "--dist", "loadfile"))
+    if not unit:
+        steps.append(_pytest("smoke", only, "tests/e2e", "-m", "smoke", "--verbose", "--durations=15"))
+    return steps
+
+
+def full_steps(names: Sequence[str], only: str) -> list[Step]:
+    """Return one step per named part of the full tier. Raises InputError if a name is not a part."""
+    known = parts()
+    if unknown := [name for name in names if name not in known]:
+        raise InputError([f"--full {shown(name)}: unknown part" for name in unknown], f"choose from: {', '.join(known)}")
+    without_lab = {
+        SIMULATION: ("tests/sim", "--nights", str(_SIMULATION_SECONDS)),
+        PROPERTIES: (*_UNIT_PATHS, "-m", "hypothesis", "--hypothesis-profile", "explore"),
+    }
+    return [
+        _pytest(name, only, *without_lab.get(name, (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", "--durations=10")))
+        for name in dict.fromkeys(names)
+    ]
+
+
+def _pytest(name: str, only: str, *arguments: str) -> Step:
+    return Step(name, ("pytest", *arguments, *(("-k", only) if only else ())))
+
+
+def run_steps(steps: Sequence[Step], *, keep_going: bool) -> list[Result]:
+    """Run the steps in order. Stop after the first failure unless `keep_going` is set."""
+    if not steps:
+        return []
+    first, *rest = steps
+    results = _run_together(first, rest.pop(0)) if first.background and rest else [_run(first)]
+    if not keep_going and any(result.failed for result in results):
+        return results
+    return results + run_steps(rest, keep_going=keep_going)
+
+
+def _run(step: Step, output: int | None = None) -> Result:
+    if output is None:
+        say(f"test: {step.name}")
+    started = time.monotonic()
+    code = subprocess.call([sys.executable, "-m", *step.arguments], cwd=ROOT, stdout=output, stderr=output)
+    return Result(step.name, code, time.monotonic() - started)
+
+
+def _run_together(background: Step, foreground: Step) -> list[Result]:
+    """Run both steps at once, and print the output of the background step afterwards."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    with tempfile.TemporaryFile() as output, ThreadPoolExecutor(1) as pool:
+        pending = pool.submit(_run, background, output.fileno())
+        finished = _run(foreground)
+        results = [pending.result(), finished]
+        output.seek(0)
+        say(f"test: {background.name}")
+        print(output.read().decode("utf-8", "replace"), end="", flush=True)
+    return results
+
+
+def _ensure_nft() -> None:
+    """Install nftables where possible: the firewall tests are skipped without it."""
+    from ...lab import debian_packages as packages
+
+    if shutil.which("nft", path=f"{os.environ.get('PATH', '')}:/usr/sbin") is None and packages.can_install():
+        packages.install(["nftables"], lambda text: say(f"test: {text}"))
+
+
+def _summary_row(result: Result) -> list[str]:
+    outcome = "FAIL" if result.failed else "no tests selected" if result.code else "PASS"
+    minutes, seconds = divmod(round(result.seconds), 60)
+    return [result.name, outcome, f"{minutes}:{seconds:02}"]
+
+
+@command(
+    checkout_only=True,
+    optional=["full"],
+    help={
+        "unit": "run only the linter, the type checker and the tests that need no lab",
+        "full": "run the full tier instead (several hours), or the named parts of it: --full volumes,hosts",
+        "only": "run only the tests that match this pytest -k expression",
+        "seed": "replay one simulation run and print its history",
+    },
+)
+def test(c: Context, unit: bool = False, full: str | bool = "", only: str = "", seed: int = -1) -> None:
+    """Run the linter, type checker, unit tests and smoke tests. Replaces the lab, and removes it afterwards."""
+    given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
+    if len(given) > 1:
+        raise InputError([f"{' and '.join(given)} cannot be used together"], "run one at a time")
+    if seed >= 0:
+        steps = [_pytest("replay", "promise", "tests/sim/test_nights.py", "-s", "-q", "--seed", str(seed))]
+    elif full:
+        steps = full_steps(parts() if full is True else comma_list("--full", full), only)
+    else:
+        steps = default_steps(unit=unit, only=only)
+    _ensure_nft()
+    results = run_steps(steps, keep_going=bool(full))
+    print()
+    table(["step", "result", "time"], [_summary_row(result) for result in results])
+    if any(result.failed for result in results) or all(result.code for result in results):
+        raise Exit(code=1)

@@ -1,0 +1,62 @@
+"""The `test` command: which tests each tier selects, and how failures reach the exit code."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from fabfile.cli.tasks import testing
+from fabfile.cli.tasks.testing import Step
+from fabfile.core.resources import ROOT
+from tests.support.typed import Typed
+
+PASSING = Step("passing", ("platform",))
+FAILING = Step("failing", ("no_such_module",))
+
+
+def test_every_test_module_belongs_to_a_tier() -> None:
+    steps = [*testing.default_steps(unit=True, only=""), *testing.full_steps(testing.parts(), "")]
+    selected = [ROOT / word for step in steps for word in step.arguments if word.startswith("tests/")]
+    modules = (ROOT / "tests").rglob("test_*.py")
+    assert [module.name for module in modules if not any(map(module.is_relative_to, selected))] == ["test_smoke.py"]
+
+
+@pytest.mark.parametrize(("keep_going", "expected"), [(False, [False, True]), (True, [False, True, False])])
+def test_only_the_full_tier_continues_after_a_failure(keep_going: bool, expected: list[bool]) -> None:
+    results = testing.run_steps([PASSING, FAILING, PASSING], keep_going=keep_going)
+    assert [result.failed for result in results] == expected
+
+
+def test_a_failed_background_step_is_reported_with_its_output(capfd: pytest.CaptureFixture[str]) -> None:
+    background = Step("background", FAILING.arguments, background=True)
+    results = testing.run_steps([background, PASSING, PASSING], keep_going=False)
+    assert [(result.name, result.failed) for result in results] == [("background", True), ("passing", False)]
+    assert "no_such_module" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("words", "named"),
+    [(("--full", "volumes,volums"), "volums"), (("--unit", "--full"), "--unit and --full"), (("--full", "hosts,"), "empty")],
+)
+def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named: str) -> None:
+    code, out, err = typed("test", *words)
+    assert (code, out) == (1, "")
+    assert named in err
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [(("--full", "good"), 0), (("--full", "bad,good"), 1), (("--full",), 1), (("--full", "good", "--only", "absent"), 1)],
+)
+def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
+    typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], expected: int
+) -> None:
+    for part, outcome in (("good", True), ("bad", False)):
+        (tmp_path / "tests/e2e" / part).mkdir(parents=True)
+        (tmp_path / "tests/e2e" / part / "test_it.py").write_text(f"def test_it(): assert {outcome}\n")
+    monkeypatch.setattr(testing, "ROOT", tmp_path)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    code, out, _ = typed("test", *words)
+    assert code == expected
+    assert "good" in out
