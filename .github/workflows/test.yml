@@ -1,0 +1,39 @@
+# Runs the default test tier against the publishers' releases of Consul and Caddy.
+# This file has been checked with actionlint, but has not run on GitHub yet.
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  default-tier:
+    name: default tier (${{ matrix.arch }})
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {arch: amd64, runner: ubuntu-24.04}
+          - {arch: arm64, runner: ubuntu-24.04-arm}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The lab publishes each node's SSH server on 127.0.7.N:22, which conflicts with a server on 0.0.0.0:22.
+      - name: Free port 22
+        run: sudo systemctl stop ssh.socket ssh.service || true
+      # Root is needed for network namespaces and to install missing packages.
+      # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
+      - name: Run the tests
+        run: sudo env CI=true NEXUS_TEST_RELEASED=1 NEXUS_TEST_DEBIAN=12 ./inv test
