@@ -1,51 +1,56 @@
-"""The lab for tests: pytest-docker starts new nodes from the same Compose file as `inv lab.up`, and removes them.
+"""Fixtures for the end-to-end tests. pytest-docker starts the lab from the same Compose file as `inv lab.up`.
 
-Tests look at hosts from inside (namespaces.py), not through the toolkit. They run the toolkit as a process: a fork
-(forked_inv.py) or a new interpreter. NEXUS_LAB_KEEP=1 keeps the lab afterwards, and starts from a running one.
-NEXUS_TEST_DEBIAN=13 has all nodes run that Debian.
+A module uses one of `lab`, `services_lab` and `fresh_lab`. Tests run the toolkit as a process (support/forked_inv.py)
+and inspect hosts from the inside (support/namespaces.py), not through the toolkit.
+
+NEXUS_LAB_KEEP=1 leaves the nodes running afterwards. NEXUS_TEST_DEBIAN=13 selects the Debian release of all nodes.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
-import sys
 from collections.abc import Generator, Iterator
 
 import pytest
 
-from fabfile.lab import compose, engine, nodes
-from fabfile.lab import compose_plugin as plugin
-from fabfile.lab import node_image as image
-from fabfile.lab import service_image as images
-from fabfile.lab.keys import key_file, known_hosts_file, write
+from fabfile.lab import compose, compose_plugin, engine, node_image, nodes
+from fabfile.lab.keys import write
 from tests.e2e.support import host_events
-from tests.e2e.support.lab import KEEP, RELEASES, ROOT, Lab, plain_services, wipe
+from tests.e2e.support.baseline import Baseline, log, program_settings
+from tests.e2e.support.lab import KEEP, RELEASES, Lab
+
+_BASELINE = pytest.StashKey[Baseline]()
+_STARTING_POINTS = frozenset({"fresh_lab", "lab", "services_lab"})
+
+
+def _starting_points(item: pytest.Item) -> frozenset[str]:
+    return _STARTING_POINTS.intersection(getattr(item, "fixturenames", ()))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Tests of the first deploy run first, on new hosts. The others use the lab as those tests leave it; those with services
-    come last, for others wipe hosts that services would run on; the Debian 13 among them at the very end, for its image
-    is built meanwhile."""
-
-    def order(item: pytest.Item) -> tuple[bool, bool, bool]:
-        fixtures = getattr(item, "fixturenames", ())
-        return "watched" not in fixtures, "services_lab" in fixtures, "mixed_lab" in fixtures
-
-    items.sort(key=order)
+    """Reject modules that mix starting points, and order the others so that a feature needs one first deploy."""
+    by_module: dict[object, set[str]] = {}
+    for item in items:
+        by_module.setdefault(item.path, set()).update(_starting_points(item))
+    if mixed := [f"{path} uses {' and '.join(sorted(used))}" for path, used in by_module.items() if len(used) > 1]:
+        raise pytest.UsageError(*mixed)
+    items.sort(key=lambda item: (item.path.parent, sorted(by_module[item.path])))
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """The report of a failed test also says what the hosts went through."""
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Attach the hosts' recent events to a failure, and keep its damage away from later modules."""
     report = yield
-    if report.failed and (events := host_events.recent()):
-        report.sections.append(("the hosts' last 90 s", events))
+    if report.failed and (baseline := item.config.stash.get(_BASELINE, None)):
+        baseline.discard()
+        if events := host_events.recent():
+            report.sections.append(("host events of the last 90 s", events))
     return report
 
 
-def _say(text: str) -> None:
-    print(f"lab: {text}", file=sys.stderr, flush=True)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if (baseline := config.stash.get(_BASELINE, None)) and baseline.versions:
+        terminalreporter.write_line(f"tested with {', '.join(sorted(baseline.versions))}")
 
 
 @pytest.fixture(scope="session")
@@ -60,73 +65,64 @@ def docker_compose_command() -> str:
 
 @pytest.fixture(scope="session")
 def docker_compose_file() -> Iterator[str]:
-    """Writes the lab's Compose file, after making sure of the engine, the Compose plugin and the node image."""
+    """Prepare the engine, the Compose plugin and the node image, and write the Compose file."""
     nodes.STATE.mkdir(parents=True, exist_ok=True, mode=0o700)
-    docker = engine.ensure(nodes.STATE, _say)
-    plugin.ensure(docker, nodes.STATE, _say)
-    write(compose.compose_file(nodes.STATE), compose.render(image.ensure(docker, nodes.STATE, _say, RELEASES.nodes)))
+    docker = engine.ensure(nodes.STATE, log)
+    compose_plugin.ensure(docker, nodes.STATE, log)
+    write(compose.compose_file(nodes.STATE), compose.render(node_image.ensure(docker, nodes.STATE, log, RELEASES.nodes)))
     os.environ.update(engine.environment(nodes.STATE))
     yield str(compose.compose_file(nodes.STATE))
     if not KEEP:
-        nodes.down(_say)  # pytest-docker has removed the containers; this stops the engine, if we started it
+        nodes.down(log)  # pytest-docker has removed the containers; this also stops an engine that the lab started
 
 
 @pytest.fixture(scope="session")
 def docker_setup() -> list[str]:
-    return ["up --detach"] if KEEP else ["down --volumes --remove-orphans --timeout 2", "up --detach"]
+    return ["down --volumes --remove-orphans --timeout 0", "up --detach"]
 
 
 @pytest.fixture(scope="session")
 def docker_cleanup() -> list[str]:
-    return [] if KEEP else ["down --volumes --timeout 2"]
+    return [] if KEEP else ["down --volumes --timeout 0"]
 
 
 @pytest.fixture(scope="session")
-def fresh_lab(docker_services: object, tmp_path_factory: pytest.TempPathFactory) -> Lab:
-    """Seven hosts that run and answer by SSH, and an inventory. Nothing is deployed."""
-    assert docker_services
-    nodes.up(_say)
-    home = tmp_path_factory.mktemp("inventory")
-    shutil.copy(known_hosts_file(nodes.STATE), home / "known_hosts")
-    shipped = (ROOT / "hosts.yml").read_text()
-    (home / "hosts.yml").write_text(
-        shipped.replace(".nexus/lab-nodes/id_ed25519", str(key_file(nodes.STATE))).replace(
-            ".nexus/lab-nodes/known_hosts", "known_hosts"
-        )
-    )
-    for program, variable in (("consul", "NEXUS_TEST_CONSUL"), ("caddy", "NEXUS_TEST_CADDY")):
-        if binary := os.environ.get(variable):  # tests run against the binary that it names
-            with (home / "hosts.yml").open("a") as more:
-                more.write(f"\n{program}: {{binary: {binary}}}\n")
-    return Lab(home / "hosts.yml")
+def baseline(docker_services: object, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Baseline:
+    """The running nodes, with an inventory outside the checkout."""
+    # The default tier may need only PyPI and Debian packages.
+    full_tier = any(_starting_points(item) and not item.get_closest_marker("smoke") for item in request.session.items)
+    settings = program_settings(tmp_path_factory.mktemp("programs"), current_caddy=full_tier)
+    request.config.stash[_BASELINE] = Baseline(Lab(tmp_path_factory.mktemp("inventory") / "hosts.yml"), settings)
+    return request.config.stash[_BASELINE]
 
 
-@pytest.fixture(scope="session")
-def lab(fresh_lab: Lab) -> Lab:
-    """The lab with the deployed cluster, without services."""
-    if KEEP and not fresh_lab.state.exists():
-        wipe(fresh_lab)
-    before = fresh_lab.deployed
-    output = fresh_lab.deploy()
-    assert before or "deployed: 6 of 6 hosts changed, verified" in output
-    return fresh_lab
+@pytest.fixture(scope="module")
+def fresh_lab(baseline: Baseline) -> Lab:
+    """Seven new hosts that answer over SSH. Nothing is deployed."""
+    return baseline.new_nodes()
+
+
+@pytest.fixture(scope="module")
+def lab(baseline: Baseline, request: pytest.FixtureRequest) -> Lab:
+    """The deployed, healthy cluster without services."""
+    return baseline.cluster(request.path.parent.name, services=False)
+
+
+@pytest.fixture(scope="module")
+def services_lab(baseline: Baseline, request: pytest.FixtureRequest) -> Lab:
+    """The deployed, healthy cluster with the services hello (a command) and boxed (a container)."""
+    return baseline.cluster(request.path.parent.name, services=True)
 
 
 @pytest.fixture
 def restored_lab(lab: Lab) -> Iterator[Lab]:
-    """The deployed lab, for tests that change it: a deploy restores it afterwards."""
+    """`lab`, for tests that change it: a deploy restores it afterwards."""
     yield lab
     lab.deploy()
 
 
-@pytest.fixture(scope="session")
-def services_lab(lab: Lab) -> Iterator[Lab]:
-    """The lab with hello and boxed, all passing. They run from the first test that needs them to the end."""
-    images.ensure()
-    (lab.inventory.parent / "services.yml").write_text(plain_services())
-    output = lab.deploy()
-    assert "as wanted" in output
-    yield lab
-    if KEEP:
-        (lab.inventory.parent / "services.yml").write_text("services: {}\n")
-        lab.deploy()
+@pytest.fixture(autouse=True)
+def _healthy_cluster(request: pytest.FixtureRequest) -> None:
+    """Start every test from a cluster that was checked to be healthy."""
+    if _starting_points(request.node) - {"fresh_lab"} and not request.node.get_closest_marker("degraded"):
+        request.getfixturevalue("baseline").check_health()

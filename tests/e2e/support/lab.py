@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,7 @@ ROOT = Path(__file__).resolve().parents[3]
 KEEP = bool(os.environ.get("NEXUS_LAB_KEEP"))
 _DEBIAN = releases.check("NEXUS_TEST_DEBIAN", os.environ.get("NEXUS_TEST_DEBIAN", ""))
 RELEASES = releases.choose(_DEBIAN, "", None, releases.own_number(debian_packages.os_release()))
+WAIT_SECONDS = 60  # generous on purpose: a limit only ends a test that would otherwise hang
 MANAGERS = ("m1", "m2", "m3")
 HOSTS = ("m1", "m2", "m3", "w1", "w2", "lb1")
 
@@ -58,8 +61,36 @@ class Lab:
         return subprocess.Popen(
             self.argv(*arguments), cwd=ROOT, env=self.env(), start_new_session=True,
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a shell's background job ignores Ctrl-C
         )  # fmt: skip
+
+    def kill_at(self, step: str, *arguments: str, timeout: float = 300) -> str:
+        """Run `inv`, and send SIGKILL to its process group at the first line of output that matches the regex `step`.
+
+        Returns the output up to that line. Raises AssertionError if no such line appears within `timeout` seconds.
+        """
+        lines: list[str] = []
+        with subprocess.Popen(
+            self.argv(*arguments),
+            cwd=ROOT,
+            env=self.env({"PYTHONUNBUFFERED": "1"}),
+            start_new_session=True,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as process:
+            watchdog = threading.Timer(timeout, os.killpg, (process.pid, signal.SIGKILL))
+            watchdog.start()
+            try:
+                for line in process.stdout or ():
+                    lines.append(line)
+                    if re.search(step, line):
+                        return "".join(lines)
+            finally:
+                watchdog.cancel()
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+        raise AssertionError(f"inv {' '.join(arguments)} never printed {step!r}:\n{''.join(lines)}")
 
     @staticmethod
     def argv(*arguments: str) -> list[str]:
@@ -88,11 +119,6 @@ class Lab:
         """The operator's state folder of this cluster."""
         return self.inventory.parent / ".nexus" / "lab"
 
-    @property
-    def deployed(self) -> bool:
-        """Whether this test run has deployed anything yet, or started from a kept lab."""
-        return KEEP or self.state.exists()
-
     def secrets(self) -> dict[str, Any]:
         return dict(json.loads((self.state / "secrets.json").read_text()))
 
@@ -105,6 +131,10 @@ class Lab:
 
     def status(self) -> dict[str, Any]:
         return dict(json.loads(self.inv("status", "--json").stdout))
+
+    def wait_healthy(self, seconds: float = 120) -> None:
+        """Wait until `inv status` reports no problem. Raises AssertionError with its output otherwise."""
+        eventually(lambda: self.status()["healthy"], seconds, lambda: self.inv("status").stderr)
 
     def deploy(self) -> str:
         return self.inv_ok("deploy", "--hosts", "all", "--yes")
@@ -121,7 +151,7 @@ class Lab:
         """Waits until all units are active. One `is-active` of several units succeeds if any is active."""
         self.eventually(host, " && ".join(f"systemctl is-active {unit}" for unit in units))
 
-    def eventually(self, host: str, command: str, seconds: float = 30) -> None:
+    def eventually(self, host: str, command: str, seconds: float = WAIT_SECONDS) -> None:
         """Waits until the command succeeds on the host. AssertionError: not within this many seconds."""
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
@@ -133,7 +163,9 @@ class Lab:
         self.run(host, command)
 
 
-def eventually(condition: Callable[[], bool], seconds: float, describe: Callable[[], object] = lambda: "") -> float:
+def eventually(
+    condition: Callable[[], bool], seconds: float = WAIT_SECONDS, describe: Callable[[], object] = lambda: ""
+) -> float:
     """Waits until the condition holds; returns how many seconds it took. A condition that raises does not hold yet.
 
     AssertionError: it did not hold in time; `describe` adds to the message.

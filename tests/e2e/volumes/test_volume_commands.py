@@ -37,6 +37,11 @@ def tree(lab: Lab, host: str) -> str:
     return lab.run(host, f"python3 - {FOLDER}", stdin=_TREE)
 
 
+def fill(lab: Lab, host: str, size: int) -> None:
+    """Create files with unusual names, modes and links in the volume. The largest has `size` bytes."""
+    lab.run(host, "python3 -", stdin=f"{inspect.getsource(odd_files)}\nmake(Path({FOLDER!r}), {size})\n")
+
+
 def volumes(lab: Lab) -> dict[tuple[str, str], dict[str, Any]]:
     return {(v["name"], v["host"]): v for v in json.loads(lab.inv("volume.list", "--json").stdout)}
 
@@ -65,9 +70,7 @@ def data_lab(services_lab: Lab) -> Iterator[Lab]:
     file.write_text(before + SERVICE)
     try:
         services_lab.deploy()
-        host = home(services_lab)
-        made = f"{inspect.getsource(odd_files)}\nmake(Path({FOLDER!r}), 150_000_000)\n"
-        services_lab.run(host, "python3 -", stdin=made)
+        fill(services_lab, home(services_lab), 150_000_000)
         yield services_lab
     finally:
         file.write_text(before)

@@ -1,0 +1,261 @@
+"""The default tier's scenarios: each main operation once, on one shared cluster.
+
+Every scenario leaves the cluster as it found it. Variants and failure cases belong to the full tier.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from fabfile.drills.course.load import Load
+from fabfile.drills.course.load_connections import context_for, fetch
+from fabfile.lab import compose, service_image
+from tests.e2e.cluster.test_snapshots import processes
+from tests.e2e.failover.test_services import HELLO, history, other_primary, primary, running, settled
+from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.hosts.test_host_replace import address_of
+from tests.e2e.security.test_security_tokens import call
+from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, home_of, hosts_of, more_services
+from tests.e2e.volumes import test_volume_commands as volume
+
+pytestmark = pytest.mark.smoke
+HELLO_UNIT = "nexus-svc-hello.service"
+
+
+@contextmanager
+def no_failed_request(samples: int = 20) -> Iterator[None]:
+    """Send GET requests to hello from before the block until `samples` more have completed after it."""
+    with Load(HELLO, rate=20) as load:
+        eventually(lambda: len(load.samples) >= 5)
+        yield
+        completed = len(load.samples)
+        eventually(lambda: len(load.samples) >= completed + samples)
+    assert load.failed() == []
+
+
+def greetings() -> set[bytes]:
+    """Return the first word of several responses from hello, enough to reach every instance."""
+    context = context_for(HELLO)
+    return {fetch(HELLO, context)[1].partition(b" ")[0] for _ in range(12)}
+
+
+@pytest.fixture
+def cluster(services_lab: Lab) -> Lab:
+    """The cluster, once the load balancer serves hello."""
+    eventually(lambda: serves(b"hello"))
+    return services_lab
+
+
+def serves(greeting: bytes) -> bool:
+    try:
+        return greetings() == {greeting}
+    except OSError:  # Caddy has no certificate yet
+        return False
+
+
+def test_first_deploy_creates_a_healthy_cluster(cluster: Lab, baseline: Baseline) -> None:
+    assert "deployed: 6 of 6 hosts changed, verified" in baseline.first_deploy
+    assert "as wanted" in baseline.first_deploy
+    peers = cluster.consul("m2", "operator raft list-peers").splitlines()[1:]
+    assert len([line for line in peers if "true" in line.split()]) == 3
+    members = cluster.run("m2", "consul members").splitlines()[1:]
+    assert len([line for line in members if line.split()[2] == "alive"]) == 6
+    status = cluster.status()
+    assert {"cluster", "healthy", "primary", "raft_leader", "hosts", "services"} <= set(status)
+    assert status["healthy"], status["problems"]
+    assert status["raft_leader"] in MANAGERS
+    assert {host["name"]: host["consul"] for host in status["hosts"]} == dict.fromkeys(HOSTS, "alive")
+    assert all({"name", "roles", "arch", "reachable", "consul", "units"} <= set(host) for host in status["hosts"])
+    output = cluster.inv_ok("verify")
+    assert output.count("PASS") >= 6
+    assert "FAIL" not in output
+
+
+def test_second_deploy_changes_nothing(cluster: Lab) -> None:
+    """No file is touched, and each host gets at most two SSH connections."""
+
+    def on_all_hosts(command: str) -> dict[str, str]:
+        return {host: cluster.run(host, command) for host in HOSTS}
+
+    logins = "journalctl -u ssh -o cat | grep -c 'Accepted publickey'"
+    files = "find /etc/consul.d /etc/nexus /etc/systemd/system /usr/local/bin -printf '%p %i %C@\\n' | sort"
+    logins_before, files_before = on_all_hosts(logins), on_all_hosts(files)
+    assert "nothing changed" in cluster.deploy()
+    assert on_all_hosts(files) == files_before
+    assert all(int(count) - int(logins_before[host]) <= 2 for host, count in on_all_hosts(logins).items())
+
+
+def test_rolling_update_and_service_rollback_lose_no_request(cluster: Lab) -> None:
+    file = cluster.inventory.with_name("services.yml")
+    original = file.read_text()
+    try:
+        with no_failed_request():
+            file.write_text(original.replace('"hello from "', '"updated from "'))
+            cluster.inv_ok("service.deploy", "--yes")
+            eventually(lambda: serves(b"updated"))
+            cluster.inv_ok("service.rollback", "hello", "--yes")
+            eventually(lambda: serves(b"hello"))
+    finally:
+        file.write_text(original)
+        cluster.deploy()
+
+
+def test_host_rollback_restores_the_previous_generation(cluster: Lab, tmp_path: Path) -> None:
+    checksum = "sha256sum /etc/consul.d/consul.hcl"
+    before = cluster.run("w1", checksum)
+    entry = "w1: {ssh: 127.0.7.4, roles: [worker]"
+    changed = cluster.variant(tmp_path, entry, entry + ", labels: {disk: ssd}")
+    changed.inv_ok("deploy", "--hosts", "w1", "--yes")
+    assert cluster.run("w1", checksum) != before
+    assert "disk" in changed.inv_ok("rollback", "--hosts", "w1", "--yes")
+    assert cluster.run("w1", checksum) == before
+    cluster.eventually("m1", "consul members | grep '^w1 .*alive'")
+
+
+def test_add_worker_joins_a_host_and_adds_one_line(cluster: Lab) -> None:
+    before = cluster.inventory.read_text()
+    cluster.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(cluster, "spare"))
+    try:
+        assert cluster.run("m1", "consul members").count("alive") == 7
+        added = [line for line in cluster.inventory.read_text().splitlines() if line not in before.splitlines()]
+        assert added == ["  w3: {ssh: 127.0.7.7, roles: [worker]}"]
+        assert cluster.status()["healthy"]
+        again = cluster.inv_ok("add-worker", "127.0.7.7", "--yes")
+        assert "w3 (127.0.7.7) is in hosts.yml already" in again
+        assert "nothing changed" in again
+    finally:
+        cluster.inv_ok("host.remove", "w3", "--yes")
+    assert cluster.inventory.read_text() == before
+
+
+@pytest.mark.parametrize("name", ["hello", "boxed"])
+def test_killed_service_is_restarted(cluster: Lab, name: str) -> None:
+    unit = f"nexus-svc-{name}.service"
+    host, pid = next(iter(running(cluster, unit).items()))
+    cluster.run(host, f"docker kill nexus-svc-{name}" if name == "boxed" else f"kill -KILL {pid}")
+    eventually(lambda: running(cluster, unit).get(host) not in (None, pid))
+    cluster.eventually(host, f"curl --fail --max-time 2 localhost:{8081 if name == 'boxed' else 8080}/health")
+    eventually(lambda: settled(cluster))
+
+
+def test_standby_takes_over_from_a_killed_primary(cluster: Lab) -> None:
+    before, epoch = primary(cluster)
+    with no_failed_request():
+        cluster.run(before, "systemctl kill -s KILL nexus-orchestrator")
+        eventually(other_primary(cluster, before))
+    successor = primary(cluster, but=before)
+    assert successor[1] > epoch
+    cluster.wait_healthy()
+    assert primary(cluster) == successor
+    assert history(cluster) == ()
+
+
+def test_dead_worker_loses_no_request_and_leaves_no_duplicate(cluster: Lab) -> None:
+    host = next(host for host in hosts_of(cluster, "hello") if host != "m1")
+    with no_failed_request():
+        subprocess.run(["docker", "kill", compose.container(host)], check=True, capture_output=True)
+        try:
+            eventually(lambda: len(set(hosts_of(cluster, "hello")) - {host}) == 2)
+            eventually(lambda: hosts_of(cluster, "boxed") not in ([], [host]))
+            for count in ("1", "2"):  # a dead host must not block other work
+                assert f"{host}: " in cluster.inv_ok("service.scale", "hello", count, "--yes")
+        finally:
+            subprocess.run(["docker", "start", compose.container(host)], check=True, capture_output=True)
+    eventually(lambda: service_image.ensure([host]) is None)
+    cluster.wait_healthy()
+    eventually(lambda: settled(cluster))
+    eventually(lambda: host not in running(cluster, HELLO_UNIT))
+    eventually(lambda: len(running(cluster, HELLO_UNIT)) == 2)
+
+
+def test_volume_moves_with_its_service(cluster: Lab) -> None:
+    try:
+        with more_services(cluster, volume.SERVICE):
+            source = home_of(cluster, "keeper")
+            target = "w2" if source != "w2" else "w1"
+            volume.fill(cluster, source, 2_000_000)
+            before = volume.tree(cluster, source)
+            cluster.inv_ok("volume.move", volume.NAME, target, "--yes")
+            assert (volume.home(cluster), hosts_of(cluster, "keeper")) == (target, [target])
+            assert volume.tree(cluster, target) == before
+    finally:
+        for name, host in volume.volumes(cluster):
+            eventually(lambda name=name, host=host: volume.removed(cluster, name, host))
+
+
+def test_replaced_worker_keeps_its_name_and_loses_no_request(cluster: Lab) -> None:
+    """Only the address changes in hosts.yml. The old machine is cleaned, and its token is revoked."""
+
+    def replace_w1(node: str, address: str) -> None:
+        service_image.ensure([node])
+        cluster.inv_ok("host.replace", "w1", address, "--yes", "--fingerprint", fingerprint(cluster, node), timeout=300)
+
+    before = cluster.inventory.read_text()
+    token = cluster.secrets()["tokens"]["worker/w1"]["accessor"]
+    with no_failed_request():
+        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in cluster.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
+        replace_w1("spare", "127.0.7.7")
+        try:
+            assert cluster.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
+            assert address_of(cluster, "w1") == "198.18.7.17"
+            assert cluster.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
+            assert "198.18.7.14" not in cluster.run("m1", "nft list table inet nexus")
+            assert token not in cluster.consul("m1", "acl token list")
+            assert "there is nothing to replace" in cluster.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
+        finally:
+            replace_w1("w1", "127.0.7.4")
+    assert cluster.inventory.read_text() == before
+    assert address_of(cluster, "w1") == "198.18.7.14"
+
+
+def test_snapshot_restore_loses_no_request(cluster: Lab, tmp_path: Path) -> None:
+    """Keys return to their saved values, the epoch keeps growing, and no instance restarts."""
+    file = str(tmp_path / "lab.snap")
+    cluster.consul("m1", "kv put mine/setting before")
+    cluster.inv_ok("snapshot.save", file)
+    cluster.consul("m1", "kv put mine/setting after")
+    cluster.consul("m1", "kv put mine/more 1")
+    instances, epoch = processes(cluster), cluster.status()["epoch"]
+    with no_failed_request(samples=100):
+        cluster.inv_ok("snapshot.restore", file, "--yes")
+    assert cluster.consul("m1", "kv get mine/setting") == "before\n"
+    assert cluster.consul("m1", "kv get mine/more", check=False) == ""
+    assert cluster.status()["epoch"] > epoch + 99
+    assert instances <= processes(cluster)
+    cluster.inv_ok("verify", "--history")
+    cluster.wait_healthy()
+    cluster.consul("m1", "kv delete -recurse mine")
+
+
+def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
+    token = cluster.secrets()["tokens"]["worker/w1"]["secret"]
+    code, body = call(cluster, "w1", token, ("GET", "kv/nexus/placement/w1/orders", ""))
+    assert (code, json.loads(body)[0]["Key"]) == (200, "nexus/placement/w1/orders")
+    for request in (("PUT", "kv/nexus/primary", "me"), ("GET", "kv/nexus/placement/w2/orders", ""), ("GET", "snapshot", "")):
+        assert call(cluster, "w1", token, request)[0] == 403, request
+    assert call(cluster, "w1", "", ("GET", "kv/nexus/placement/w1/orders", ""))[0] == 403
+
+
+def test_destroy_removes_everything_and_a_new_cluster_can_be_deployed(cluster: Lab) -> None:
+    """The old secrets are saved, and the new cluster has different ones."""
+    management_token = cluster.secrets()["management"]
+    managed = "/var/lib/nexus* /etc/nexus /etc/consul.d /usr/local/bin/consul /etc/systemd/system/{,*/}nexus*"
+    try:
+        cluster.inv_ok("destroy", "--yes", "--cluster", "lab")
+        for host in HOSTS:
+            left = cluster.run(host, f"bash -c 'ls -d {managed}'", check=False).split()
+            assert [path for path in left if "nexus-lab-" not in path] == []  # the node image has a unit of its own
+            assert "nexus" not in cluster.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
+        assert list(cluster.state.glob("before-destroy-*/secrets.json"))
+    finally:
+        service_image.ensure()
+        assert "verified" in cluster.deploy()
+    assert cluster.secrets()["management"] != management_token
+    cluster.wait_healthy()
