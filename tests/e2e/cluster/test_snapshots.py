@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import shutil
-import signal
 import time
 from pathlib import Path
 
@@ -38,7 +36,7 @@ def test_snapshots_are_kept_on_all_managers(services_lab: Lab, tmp_path: Path) -
     lab.run("m1", "rm /usr/local/lib/nexus/snapshot.sh")
     lab.deploy()
     lab.run("m2", "systemctl start nexus-snapshot")
-    found = json.loads(lab.inv_ok("snapshot.list", "--json", timeout=60).partition("\n]")[0] + "\n]")
+    found = json.loads(lab.inv_ok("snapshot.list", "--json").partition("\n]")[0] + "\n]")
     deployed = next(s for s in found if s["why"] == "deploy")
     assert (sorted(deployed["hosts"]), deployed["here"]) == (list(MANAGERS), True)
     timed = next(s for s in found if s["why"] == "scheduled" and s["hosts"] == ["m2"])
@@ -100,17 +98,14 @@ def test_a_restore_costs_no_request(services_lab: Lab, tmp_path: Path) -> None:
     lab.consul("m1", "kv delete -recurse mine")
 
 
-@pytest.mark.parametrize("moment", [1.5, 2.5, 3.5])
-def test_a_killed_restore_is_done_again(services_lab: Lab, tmp_path: Path, moment: float) -> None:
-    """kill -9 of the operator at any moment: the hosts know when to start their orchestrators; the same command ends it."""
+@pytest.mark.parametrize("step", ["the orchestrators stop", "Consul takes the new state", "restored; the way back"])
+def test_a_killed_restore_is_done_again(services_lab: Lab, tmp_path: Path, step: str) -> None:
+    """kill -9 of the operator at each step: the hosts know when to start their orchestrators; the same command ends it."""
     lab, file = services_lab, tmp_path / "lab.snap"
     lab.inv_ok("snapshot.save", str(file))
-    running = lab.start_inv("snapshot.restore", str(file), "--yes")
-    time.sleep(moment)
-    os.killpg(running.pid, signal.SIGKILL)
-    running.wait()
+    lab.kill_at(step, "snapshot.restore", str(file), "--yes")
     for host in MANAGERS:
-        lab.run(host, "systemctl is-active nexus-orchestrator || systemctl is-active nexus-orchestrator-undo.timer")
+        lab.eventually(host, "systemctl is-active nexus-orchestrator || systemctl is-active nexus-orchestrator-undo.timer")
     lab.inv_ok("snapshot.restore", str(file), "--yes")
     lab.inv_ok("verify", "--history")
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])

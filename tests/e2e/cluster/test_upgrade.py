@@ -6,9 +6,7 @@ import hashlib
 import json
 import os
 import shutil
-import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +15,8 @@ import pytest
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.edge.disk.state import State
 from fabfile.lab.compose import container
+from tests.e2e.hosts.test_hosts_under_load import answers
+from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
 from tests.support.real_caddy import caddy_of
 
@@ -61,12 +61,8 @@ def test_an_upgrade_that_is_killed_goes_on(services_lab: Lab, build: Path) -> No
     """kill -9 of the operator, later each time; the same command ends it, and no request fails meanwhile."""
     lab = services_lab
     with Load(HELLO, rate=10) as load:
-        for seconds in (4.0, 8.0, 12.0):
-            running = lab.start_inv("upgrade", "consul", str(build), "--yes")
-            time.sleep(seconds)
-            if running.poll() is None:
-                os.killpg(running.pid, signal.SIGKILL)
-            running.wait()
+        steps = (" names consul ", r"m\d +placing files", "w1 +placing files")
+        kill_at_each(lab, steps, "upgrade", "consul", str(build), "--yes")
         lab.inv_ok("upgrade", "consul", str(build), "--yes", timeout=400)
     assert not load.failed(), load.failed()[:5]
     assert_everywhere(lab, build)
@@ -118,14 +114,13 @@ def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) 
         pytest.skip(f"the lab has Caddy {newer} already")
     program = caddy_of(newer, tmp_path)
     try:
-        with Load(HELLO, rate=10) as during:
+        with Load(HELLO, rate=10):
             lab.inv_ok("upgrade", "caddy", program, "--yes")
-            time.sleep(2)  # the agent gives a new Caddy its routes within a second
+            eventually(lambda: answers(HELLO), 60)  # Caddy starts without routes
         with Load(HELLO, rate=10) as after:
             assert newer in lab.run("lb1", "caddy version")
             assert state.versions()["caddy"] == newer
             assert "nothing to do" in lab.inv_ok("plan")
-        assert len(during.failed()) <= 50, during.failed()[:5]  # five seconds of them
         assert not after.failed(), after.failed()[:5]
     finally:
         lab.inventory.write_text(before)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 from typing import Any
 
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.lab import Lab
 
 
 def records(lab: Lab, *options: str) -> list[dict[str, Any]]:
@@ -24,9 +22,6 @@ def test_changes_are_on_record(services_lab: Lab) -> None:
     assert "--host w1 --reason audited" in paused["command"]
     assert any("resume --host w1" in lab.run(m, "journalctl -t nexus-audit --no-pager") for m in ("m1", "m2", "m3"))
     before = {record["id"] for record in records(lab)}
-    running = lab.start_inv("service.restart", "hello", "--yes")
-    eventually(lambda: any(r["id"] not in before and "ended" not in r for r in records(lab)), 20)
-    os.killpg(running.pid, signal.SIGKILL)
-    running.wait()
+    lab.kill_at(": restarted, passing", "service.restart", "hello", "--yes")  # after the first of two instances
     assert [r.get("outcome") for r in records(lab) if r["id"] not in before] == [None]
     assert "not ended" in lab.inv_ok("audit", "--since", "10m")

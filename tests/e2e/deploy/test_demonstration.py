@@ -48,10 +48,10 @@ def test_visits_are_counted_by_both_hosts_and_outlive_the_database(shipped_lab: 
     assert "of-the-lab" not in shipped_lab.run(home, "ps -eo args")
     shipped_lab.run(home, "systemctl kill -s KILL nexus-svc-redis")
     eventually(lambda: visit()[0] > counted, 20)
+    eventually(lambda: hosts_of(shipped_lab, "redis") == [home], 60)
 
 
 def test_nobody_gets_in_without_the_password(shipped_lab: Lab) -> None:
     """Redis answers the cluster's hosts, and tells them nothing."""
-    eventually(lambda: bool(hosts_of(shipped_lab, "redis")), 30)  # the test before has killed it
     [home] = hosts_of(shipped_lab, "redis")
     assert "NOAUTH" in shipped_lab.run(home, "redis-cli get visits 2>&1", check=False)

@@ -65,6 +65,6 @@ def test_two_primaries_are_refused_before_any_connection(lab: Lab, tmp_path: Pat
         "cluster: x\nhosts:\n  m1: {ssh: 192.0.2.1, roles: [manager], primary: true}\n"
         "  m2: {ssh: 192.0.2.2, roles: [manager], primary: true}\n  m3: {ssh: 192.0.2.3, roles: [manager]}\n"
     )
-    done = Lab(inventory).inv("deploy", "--yes", timeout=10)
+    done = Lab(inventory).inv("deploy", "--yes")
     assert done.returncode == 1
     assert "hosts.m2.primary" in done.stderr

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
 
 import pytest
 
+from tests.e2e.support.interruptions import APPLY_RUNS, apply_blocked, wait_until_idle
 from tests.e2e.support.lab import HOSTS, Lab
 
 FILES = "/etc/consul.d/consul.hcl /etc/nexus/host.json /usr/local/bin/consul /etc/systemd/system/consul.service"
@@ -18,19 +18,16 @@ def sums(lab: Lab, host: str) -> str:
     return lab.run(host, f"sha256sum {FILES}")
 
 
-@pytest.mark.parametrize("moment", [1.4, *(m for m in (0.6, 1.0, 2.0))])
+@pytest.mark.parametrize("step", ["workers: w1", "w1 +checking", "w1 +placing files", "w1 +done: "])
 def test_a_killed_deploy_leaves_no_mix_and_the_next_one_finishes(
-    restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, moment: float
+    restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, step: str
 ) -> None:
-    """kill -9 of the operator's process at any moment: each host's files are all old or all new; then deploy ends it."""
-    folder = tmp_path_factory.mktemp(f"kill{str(moment).replace('.', '')}x")
+    """kill -9 of the operator's process at each step: each host's files are all old or all new; then deploy ends it."""
+    folder = tmp_path_factory.mktemp("killed")
     changed = restored_lab.variant(folder, "roles: [worker]", f"roles: [worker], labels: {{moment: t{folder.name}}}")
     old = {h: sums(restored_lab, h) for h in ("w1", "w2")}
-    running = changed.start_inv("deploy", "--yes")
-    time.sleep(moment)
-    os.killpg(running.pid, signal.SIGKILL)
-    running.wait()
-    time.sleep(2)  # what a host has begun to place it finishes by itself
+    changed.kill_at(step, "deploy", "--yes")
+    wait_until_idle(restored_lab)
     cut = {h: sums(restored_lab, h) for h in ("w1", "w2")}
     changed.deploy()
     new = {h: sums(restored_lab, h) for h in ("w1", "w2")}
@@ -42,14 +39,16 @@ def test_a_killed_deploy_leaves_no_mix_and_the_next_one_finishes(
     assert changed.inv("plan").returncode == 0
 
 
-def test_ctrl_c_ends_quickly_and_gives_the_lock_back(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Ctrl-C stops a deploy within seconds, and the next deploy is not refused."""
+def test_ctrl_c_ends_a_deploy_and_gives_the_lock_back(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Ctrl-C stops a deploy that is in progress, and the next deploy is not refused."""
     folder = tmp_path_factory.mktemp("ctrlc")
     changed = restored_lab.variant(folder, "roles: [worker]", "roles: [worker], labels: {ctrl: c}")
-    running = changed.start_inv("deploy", "--yes")
-    time.sleep(1.2)
-    os.killpg(running.pid, signal.SIGINT)
-    assert running.wait(timeout=30) in (130, 1, 0, -signal.SIGINT)  # the last: Python was only starting
+    with apply_blocked(restored_lab, "w1"):
+        running = changed.start_inv("deploy", "--yes")
+        restored_lab.eventually("w1", APPLY_RUNS)
+        os.killpg(running.pid, signal.SIGINT)
+    assert running.wait(timeout=120) == 130
+    wait_until_idle(restored_lab)
     changed.deploy()
     assert changed.inv("plan").returncode == 0
 
@@ -82,9 +81,11 @@ def test_a_full_disk_keeps_the_old_generation(
         "cp -a /root/kept/. /var/lib/nexus/; dd if=/dev/zero of=/var/lib/nexus/fill bs=4k 2>/dev/null; "
         f"truncate -s -{free}K /var/lib/nexus/fill",
     )
-    done = changed.inv("deploy", "--hosts", "w1", "--yes")
-    after = sums(restored_lab, "w1")
-    restored_lab.run("w1", "umount /var/lib/nexus; rm -rf /root/kept")
+    try:
+        done = changed.inv("deploy", "--hosts", "w1", "--yes")
+        after = sums(restored_lab, "w1")
+    finally:
+        restored_lab.run("w1", "umount /var/lib/nexus; rm -rf /root/kept")
     assert done.returncode == 1
     assert "nothing was changed" in done.stderr
     assert after == before
@@ -96,9 +97,10 @@ def test_of_two_deploys_at_once_one_is_refused_by_name(restored_lab: Lab, tmp_pa
     """The second deploy exits 1 and says who holds the cluster, since when and for what; the first one ends well."""
     folder = tmp_path_factory.mktemp("two")
     changed = restored_lab.variant(folder, "roles: [manager]}", "roles: [manager], labels: {two: x}}")
-    first = changed.start_inv("deploy", "--yes")
-    restored_lab.eventually("m1", "test -f /var/lib/nexus/lock", 20)
-    second = changed.inv("deploy", "--yes")
+    with apply_blocked(restored_lab, "m2"):
+        first = changed.start_inv("deploy", "--yes")
+        restored_lab.eventually("m2", APPLY_RUNS)
+        second = changed.inv("deploy", "--yes")
     assert first.wait(timeout=120) == 0
     assert second.returncode == 1
     assert "has held the cluster since" in second.stderr

@@ -35,11 +35,11 @@ def test_a_growth_that_is_told_to_end_puts_hosts_yml_back(restored_lab: Lab) -> 
     before = restored_lab.inventory.read_bytes()
     key = restored_lab.run("spare", "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
     running = restored_lab.start_inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", key)
-    until = time.monotonic() + 30
+    until = time.monotonic() + 120
     while restored_lab.inventory.read_bytes() == before:
         assert time.monotonic() < until
         time.sleep(0.02)
     running.send_signal(signal.SIGTERM)
-    assert running.wait(60) == 128 + signal.SIGTERM
+    assert running.wait(120) == 128 + signal.SIGTERM
     assert restored_lab.inventory.read_bytes() == before
     assert restored_lab.run("m1", "ls /var/lib/nexus/lock", check=False) == ""

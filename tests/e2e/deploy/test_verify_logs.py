@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
+from collections.abc import Iterator
 
-from tests.e2e.support.lab import Lab
+import pytest
+
+from fabfile.edge.disk.state import State
+from tests.e2e.support.lab import Lab, eventually
 
 # Writes a line into the log of a unit, as one of its processes.
 WRITE = """
@@ -23,6 +28,13 @@ def write(lab: Lab, host: str, unit: str, line: str) -> None:
     lab.run(host, f"sh -s -- {unit} '{line}'", stdin=WRITE)
 
 
+@pytest.fixture(autouse=True)
+def _discard_injected_errors(lab: Lab) -> Iterator[None]:
+    """`verify` counts errors since the last verified deploy, so later tests would see the injected ones."""
+    yield
+    State(lab.state).keep_verified(time.time())
+
+
 def test_verify_knows_harmless_lines_and_counts_the_others(restored_lab: Lab) -> None:
     """A reload of Caddy is no fault; an error of Consul is one, with host, unit and number. Others may have left some."""
     write(restored_lab, "lb1", "caddy.service", RELOADED)
@@ -30,6 +42,7 @@ def test_verify_knows_harmless_lines_and_counts_the_others(restored_lab: Lab) ->
     before = counted(logs_line(restored_lab))
     for _ in range(2):
         write(restored_lab, "w1", "consul.service", "[ERROR] agent: made up")
+    eventually(lambda: counted(logs_line(restored_lab)) >= before + 2, 60, lambda: logs_line(restored_lab))
     after = logs_line(restored_lab)
     assert after.startswith("FAIL")
     assert counted(after) == before + 2

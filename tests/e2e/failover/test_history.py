@@ -15,20 +15,6 @@ from tests.e2e.support.lab import MANAGERS, Lab, eventually
 RECORD = "/var/lib/nexus-orchestrator/beliefs"
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _of_this_cluster(services_lab: Lab) -> None:
-    """The tests of the tokens delete the whole KV store: an epoch is given a second time, and the managers' own records
-    rightly say so."""
-    for manager in MANAGERS:
-        services_lab.run(manager, f"systemctl stop nexus-orchestrator; rm -f {RECORD}; systemctl start nexus-orchestrator")
-
-
-@pytest.fixture(autouse=True)
-def _led(_of_this_cluster: None, services_lab: Lab) -> None:
-    """Each test begins with a primary, whatever the one before it has hurt."""
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
-
-
 def checks(lab: Lab) -> dict[str, dict[str, Any]]:
     """P1, P3, P5 -> the check."""
     return {row["name"][:2]: row for row in json.loads(lab.inv("verify", "--history", "--json").stdout)}

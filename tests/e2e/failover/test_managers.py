@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +10,7 @@ import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import service_image as images
+from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import Lab, eventually, plain_services, services, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -66,31 +64,31 @@ def test_three_managers_become_five_and_three_again(services_lab: Lab, tmp_path:
         with Load(HELLO, rate=10) as load:
             lab.deploy()
             assert voters(lab) == {"m1", "m2", "m3", "w1", "w2"}
-            assert lab.status()["healthy"]
+            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+            eventually(lambda: len(load.samples) > 50, 60)
     finally:
         lab.inventory.write_text(before)
     lab.deploy()
     eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
     assert not load.failed(), load.failed()[:5]
-    assert len(load.samples) > 50
 
 
 @pytest.fixture
-def one_host(fresh_lab: Lab, tmp_path: Path) -> Iterator[Lab]:
+def one_host(services_lab: Lab, tmp_path: Path) -> Iterator[Lab]:
     """A cluster of its own on m1 alone, with every role; afterwards all hosts are bare, and the shipped one is deployed."""
-    wipe(fresh_lab)
+    wipe(services_lab)
     home = tmp_path / "one"
     home.mkdir()
-    shutil.copy(fresh_lab.inventory.parent / "known_hosts", home / "known_hosts")
+    shutil.copy(services_lab.inventory.parent / "known_hosts", home / "known_hosts")
     (home / "services.yml").write_text(plain_services().replace("replicas: 2", "replicas: 1"))
-    text = fresh_lab.inventory.read_text()
+    text = services_lab.inventory.read_text()
     (home / "hosts.yml").write_text(text.partition("\nhosts:")[0] + _hosts(["m1"]))
-    images.ensure(["m1"])  # a run of this file alone has no services' image on it yet
+    images.ensure(["m1"])  # Docker does not start at boot on a lab node
     yield Lab(home / "hosts.yml")
-    wipe(fresh_lab)
-    shutil.rmtree(fresh_lab.state, ignore_errors=True)
-    fresh_lab.deploy()
+    wipe(services_lab)
+    shutil.rmtree(services_lab.state, ignore_errors=True)
+    services_lab.deploy()
 
 
 def _hosts(managers: list[str]) -> str:
@@ -112,9 +110,9 @@ def test_one_host_grows_to_three_and_to_five(one_host: Lab) -> None:
             lab.inventory.write_text(head + _hosts(managers))
             lab.deploy()
             assert voters(lab) == set(managers)
-            assert lab.status()["healthy"]
+            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        eventually(lambda: len(load.samples) > 50, 60)
     assert not load.failed(), load.failed()[:5]
-    assert len(load.samples) > 50
 
 
 def test_growing_is_continued_where_it_was_cut_off(one_host: Lab) -> None:
@@ -123,12 +121,7 @@ def test_growing_is_continued_where_it_was_cut_off(one_host: Lab) -> None:
     lab.deploy()
     head = lab.inventory.read_text().partition("\nhosts:")[0]
     lab.inventory.write_text(head + _hosts(["m1", "m2", "m3"]))
-    for seconds in (2.0, 4.0, 6.0, 8.0):
-        running = lab.start_inv("deploy", "--hosts", "all", "--yes")
-        time.sleep(seconds)
-        os.killpg(running.pid, signal.SIGKILL)
-        running.wait()
-        lab.inv("unlock", "--yes")
+    kill_at_each(lab, ("m2 +uploading", "m2 +placing files", "m3 +placing files"), "deploy", "--hosts", "all", "--yes")
     lab.deploy()
     eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)  # the last one may have had nothing left to do
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])

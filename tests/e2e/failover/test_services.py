@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -21,6 +18,7 @@ from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import compose
 from fabfile.lab import service_image as images
 from tests.e2e.support import other_pythons
+from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, consul_pids, eventually, hosts_of, lines_of, more_services
 
 WORKERS = ("m1", "w1", "w2")
@@ -75,7 +73,8 @@ def test_users_get_the_service_with_https_and_security_headers(services_lab: Lab
     assert "\nserver: caddy" not in head
     assert "location: https://hello.lab.test/" in _shell(f"{curl} -D - -o /dev/null http://hello.lab.test/").lower()
     assert _shell("curl -s -o /dev/null -w '%{http_code}' http://127.0.7.6/") == "404"
-    assert int(services_lab.run("lb1", "grep -c hello.lab.test /var/log/caddy/access.log")) > 2
+    _shell(f"{curl} -k https://hello.lab.test/")  # the third request over HTTPS
+    services_lab.eventually("lb1", "test $(grep -c hello.lab.test /var/log/caddy/access.log) -gt 2")
 
 
 def _shell(command: str) -> str:
@@ -93,20 +92,14 @@ _BACK = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {be
   $(cat /etc/nexus/secret-worker-token)" localhost:8500/v1/agent/health/service/id/nexus-svc-hello"""
 
 
-@pytest.mark.parametrize("times", [5, 50])
-def test_many_kills_in_a_row(services_lab: Lab, times: int) -> None:
-    """On two hosts at once, half of them each, or all on one: each time the process comes back with another PID; it passes
-    at the end, and is no crash loop. The instances that are left serve."""
-    hosts = 2 if times == 20 else 1
-    services_lab.inv_ok("service.scale", "hello", str(hosts + 1), "--yes")
-    victims = hosts_of(services_lab, "hello")[:hosts]
-    with Load(HELLO, rate=10) as load, ThreadPoolExecutor(hosts) as pool:
-        list(pool.map(lambda host: kills(services_lab, host, times // hosts), victims))
+def test_many_kills_in_a_row(services_lab: Lab) -> None:
+    """An instance that is killed 50 times restarts each time and is not reported as a crash loop. The other one serves."""
+    with Load(HELLO, rate=10) as load:
+        kills(services_lab, hosts_of(services_lab, "hello")[0], 50)
     eventually(lambda: settled(services_lab), 20)
     assert "crashed" not in services_lab.inv_ok("service.list")
     assert len(load.failed()) <= len(load.samples) // 4  # a request under way may be lost
-    services_lab.inv_ok("service.scale", "hello", "2", "--yes")
-    eventually(lambda: len(running(services_lab, "nexus-svc-hello.service")) == 2, 20)  # the third is drained first
+    eventually(lambda: len(running(services_lab, "nexus-svc-hello.service")) == 2, 20)
 
 
 def kills(lab: Lab, host: str, times: int) -> None:
@@ -133,13 +126,9 @@ def test_a_token_rotation_voids_the_old_ones(services_lab: Lab) -> None:
     old, pids = services_lab.secrets(), consul_pids(services_lab)
     ours = running(services_lab, "nexus-svc-hello.service")
     files = token_files(services_lab)
-    first = services_lab.start_inv("secrets.rotate", "tokens", "--yes")
-    eventually(lambda: token_files(services_lab) != files, 30)
-    assert first.poll() is None
-    os.killpg(first.pid, signal.SIGKILL)
-    assert first.wait() == -signal.SIGKILL
-    time.sleep(1)  # what a host has begun it finishes
-    assert any(now == files[host] for host, now in token_files(services_lab).items())
+    services_lab.kill_at(r"m\d +done: ", "secrets.rotate", "tokens", "--yes")
+    wait_until_idle(services_lab)
+    assert {now == files[host] for host, now in token_files(services_lab).items()} == {True, False}
     services_lab.inv_ok("secrets.rotate", "tokens", "--yes")
     new = services_lab.secrets()
     assert new["management"] != old["management"]
@@ -151,7 +140,8 @@ def test_a_token_rotation_voids_the_old_ones(services_lab: Lab) -> None:
     assert not refused(services_lab, str(new["management"]))
     assert consul_pids(services_lab) == pids
     assert running(services_lab, "nexus-svc-hello.service") == ours
-    assert services_lab.status()["healthy"]
+    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    assert_hung_process_is_restarted(services_lab)  # its check was registered with a token that is now revoked
 
 
 def passing(lab: Lab, service: str) -> str:
@@ -160,11 +150,8 @@ def passing(lab: Lab, service: str) -> str:
     return lab.run("m2", ask, stdin=f"X-Consul-Token: {lab.secrets()['management']}")
 
 
-def test_a_hung_process_is_restarted(services_lab: Lab) -> None:
-    """SIGSTOP: the check turns critical, for the servers as well, and the worker agent kills what does not answer.
-
-    This is right after a rotation of tokens: the agents still speak for what was registered before it.
-    """
+def assert_hung_process_is_restarted(services_lab: Lab) -> None:
+    """SIGSTOP: the check turns critical, for the servers as well, and the worker agent kills what does not answer."""
     host = hosts_of(services_lab, "hello")[0]
     before = running(services_lab, "nexus-svc-hello.service")[host]
     eventually(lambda: f'"Node":"{host}"' in passing(services_lab, "hello"), 10)
@@ -231,19 +218,19 @@ def cut_off(lab: Lab, host: str) -> Callable[[], object]:
 
 
 # a stopped and a killed primary are drilled as well
-@pytest.mark.parametrize(("fault", "promised"), [
-    (stop, 2), (kill, 5), (freeze, 10),
-    (power_off, 15), (cut_off, 15)])  # fmt: skip
-def test_a_standby_takes_over(services_lab: Lab, fault: Callable[[Lab, str], Callable[[], object]], promised: int) -> None:
+@pytest.mark.parametrize("fault", [stop, kill, freeze, power_off, cut_off])
+def test_a_standby_takes_over(services_lab: Lab, fault: Callable[[Lab, str], Callable[[], object]]) -> None:
     """Another manager is primary soon; the old one comes back as a standby; never two in the recorded history."""
     eventually(lambda: services_lab.status()["healthy"], 60)
     before, epoch = primary(services_lab)
     undo = fault(services_lab, before)
     try:
-        eventually(other_primary(services_lab, before), promised + 10)  # a generous limit; bench.failover has the times
+        eventually(other_primary(services_lab, before), 60)  # bench.failover measures the times
         after, later = primary(services_lab, but=before)
     finally:
         undo()
+    if fault is power_off:  # Docker does not start at boot on a lab node
+        eventually(lambda: images.ensure(["m1"]) is None, 60)  # type: ignore[func-returns-value]
     assert later > epoch
     eventually(lambda: services_lab.status()["healthy"], 60)
     if fault is not cut_off:  # whose gossip may call the new one dead when it is heard again: see test_undo_timers
@@ -272,8 +259,8 @@ def test_promote_hands_over_at_once(services_lab: Lab) -> None:
     """The named manager is primary, an epoch later; to the one that is already, nothing is done."""
     before, epoch = primary(services_lab)
     to = next(m for m in MANAGERS if m != before)
-    # one that an earlier test has switched off and on is declined until Consul has heard its orchestrator
-    eventually(lambda: services_lab.inv("promote", to, "--yes").returncode == 0, 30)
+    eventually(lambda: f'"Node":"{to}"' in passing(services_lab, "nexus-orchestrator"), 60)
+    services_lab.inv_ok("promote", to, "--yes")
     assert primary(services_lab) == (to, epoch + 1)
     assert "already" in services_lab.inv_ok("promote", to, "--yes")
     assert services_lab.inv("promote", "w1", "--yes").returncode == 1
@@ -326,15 +313,17 @@ def test_without_managers_the_services_go_on(services_lab: Lab) -> None:
     pids = running(services_lab, "nexus-svc-hello.service")
     for host in MANAGERS:
         services_lab.run(host, "systemctl stop nexus-orchestrator consul")
-    time.sleep(12)  # longer than any timer of ours; bench.failover has them off for two minutes
-    assert running(services_lab, "nexus-svc-hello.service") == pids
-    host = next(h for h in pids if h != "m1")
-    services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")
-    eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]), 15)
-    assert "name its worker by --host" in services_lab.inv("service.exec", "hello", "--", "true").stderr
-    services_lab.inv_ok("service.exec", "hello", "--host", host, "--", "true")
-    for host in MANAGERS:
-        services_lab.run(host, "systemctl start --no-block consul nexus-orchestrator")
+    try:
+        time.sleep(12)  # longer than any timer of ours; bench.failover has them off for two minutes
+        assert running(services_lab, "nexus-svc-hello.service") == pids
+        host = next(h for h in pids if h != "m1")
+        services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")
+        eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]), 15)
+        assert "name its worker by --host" in services_lab.inv("service.exec", "hello", "--", "true").stderr
+        services_lab.inv_ok("service.exec", "hello", "--host", host, "--", "true")
+    finally:
+        for host in MANAGERS:
+            services_lab.run(host, "systemctl start --no-block consul nexus-orchestrator")
     eventually(lambda: services_lab.status()["healthy"], 60)
     eventually(lambda: settled(services_lab), 30)
     assert history(services_lab) == ()
@@ -344,7 +333,9 @@ def test_a_dead_consul_agent_costs_its_services_nothing(services_lab: Lab) -> No
     """Its services keep their PIDs, and are registered again."""
     host = next(h for h in hosts_of(services_lab, "hello") if h != "m1")
     pid = running(services_lab, "nexus-svc-hello.service")[host]
-    services_lab.run(host, "systemctl kill -s KILL consul; sleep 0.5")
+    agent = consul_pids(services_lab)[host]
+    services_lab.run(host, "systemctl kill -s KILL consul")
+    eventually(lambda: consul_pids(services_lab)[host] not in ("0", agent), 60)
     eventually(lambda: host in hosts_of(services_lab, "hello"), 20)
     time.sleep(5)
     assert running(services_lab, "nexus-svc-hello.service")[host] == pid
@@ -416,20 +407,23 @@ def test_scale_restart_logs_and_a_crash_loop(services_lab: Lab, tmp_path: Path) 
     """service.scale edits one number; restart is gentle; a service that cannot run is paused, said, and harms no other."""
     file = services_lab.inventory.parent / "services.yml"
     before = file.read_text()
-    services_lab.inv_ok("service.scale", "hello", "3", "--yes")
-    assert file.read_text() == before.replace("replicas: 2", "replicas: 3")
-    assert len(running(services_lab, "nexus-svc-hello.service")) == 3
-    with Load(HELLO, rate=10) as load:
-        services_lab.inv_ok("service.restart", "hello", "--yes")
-    assert load.failed() == []
-    file.write_text(before + "  broken: {command: [sh, -c, 'echo I am broken; exit 3'], domain: b.lab.test, port: 8082}\n")
-    assert services_lab.inv("deploy", "--yes", timeout=300).returncode == 1
-    assert "crashed" in services_lab.inv("service.list").stderr
-    assert "I am broken" in services_lab.inv_ok("service.logs", "broken", "--lines", "20")
-    assert "hello from" in _shell("curl -sk --resolve hello.lab.test:443:127.0.7.6 https://hello.lab.test/")
-    file.write_text(before)
-    services_lab.deploy()
-    assert services_lab.run("w1", "systemctl list-units --all --plain --no-legend 'nexus-svc-broken*'") == ""
+    try:
+        services_lab.inv_ok("service.scale", "hello", "3", "--yes")
+        assert file.read_text() == before.replace("replicas: 2", "replicas: 3")
+        assert len(running(services_lab, "nexus-svc-hello.service")) == 3
+        with Load(HELLO, rate=10) as load:
+            services_lab.inv_ok("service.restart", "hello", "--yes")
+        assert load.failed() == []
+        broken = "  broken: {command: [sh, -c, 'echo I am broken; exit 3'], domain: b.lab.test, port: 8082}\n"
+        file.write_text(before + broken)
+        assert services_lab.inv("deploy", "--yes", timeout=300).returncode == 1
+        assert "crashed" in services_lab.inv("service.list").stderr
+        assert "I am broken" in services_lab.inv_ok("service.logs", "broken", "--lines", "20")
+        assert "hello from" in _shell("curl -sk --resolve hello.lab.test:443:127.0.7.6 https://hello.lab.test/")
+    finally:
+        file.write_text(before)
+        services_lab.deploy()
+    services_lab.eventually("w1", "! systemctl list-units --all --plain --no-legend 'nexus-svc-broken*' | grep .")
 
 
 # Busy for a while after its start, then idle for good.

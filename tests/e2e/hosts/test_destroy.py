@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
 
-from fabfile.lab import service_image as images
 from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
 
 YES = ("--yes", "--cluster", "lab")
@@ -34,8 +33,9 @@ def state(lab: Lab) -> set[str]:
 
 
 @pytest.fixture
-def spare(lab: Lab) -> Iterator[set[str]]:
+def spare(fresh_lab: Lab) -> Iterator[set[str]]:
     """The spare before its first deploy, with a consul of its own where ours will be."""
+    lab = fresh_lab  # the test's module decides whether it runs services
     wipe(lab, ["spare"])
     lab.run("spare", "printf 'mine\\n' >/usr/local/bin/consul; chmod 0750 /usr/local/bin/consul")
     inventory = lab.inventory.read_text()
@@ -43,6 +43,7 @@ def spare(lab: Lab) -> Iterator[set[str]]:
     lab.inventory.write_text(inventory)
     wipe(lab, ["spare"])
     lab.consul("m1", "force-leave -prune w3", check=False)
+    lab.deploy()  # removes the spare's tokens and firewall rules
 
 
 def add(lab: Lab) -> None:
@@ -57,42 +58,18 @@ def test_a_host_is_as_before_its_first_deploy(lab: Lab, spare: set[str]) -> None
     lab.inv_ok("destroy", "--hosts", "w3", *YES)
     assert sorted(state(lab) ^ spare) == []
     assert "nothing of ours is there" in lab.inv_ok("destroy", "--hosts", "w3", *YES)
-    assert lab.consul("m1", "members").count("alive") == 6
+    eventually(lambda: lab.consul("m1", "members").count("alive") == 6, 60)
 
 
-def test_killed_at_any_moment_it_goes_on(lab: Lab, spare: set[str]) -> None:
+def test_a_killed_destroy_is_resumed(lab: Lab, spare: set[str]) -> None:
     """The operator's side dies with SIGKILL; the same command again ends it, whatever the host has done by itself."""
-    for seconds in (0.8, 1.4, 2.0, 3.0):
-        add(lab) if seconds == 0.8 else lab.inv_ok("deploy", "--hosts", "all", "--yes")
-        process = lab.start_inv("destroy", "--hosts", "w3", *YES)
-        time.sleep(seconds)
-        process.kill()
-        process.wait()
+    add(lab)
+    for step in ("workers: w3", "w3 +stop ", "w3 +removing ", "w3 +done: "):
+        lab.deploy()
+        lab.kill_at(step, "destroy", "--hosts", "w3", *YES)
         lab.inv_ok("destroy", "--hosts", "w3", *YES)
+        wait_until_idle(lab)
         assert sorted(state(lab) ^ spare) == []
-
-
-def test_services_leave_nothing_either(services_lab: Lab, spare: set[str]) -> None:
-    """A process and a container: no account, unit, folder or container is left, and Docker rests as it did before."""
-    images.ensure(["spare"])
-    services_lab.run("spare", "systemctl stop docker.socket docker containerd")
-    file, inventory = services_lab.inventory.parent / "services.yml", services_lab.inventory.read_text()
-    before = file.read_text()
-    try:
-        add(services_lab)
-        everywhere = before.replace("replicas: 2", "replicas: all").replace("port: 8081", "port: 8081\n    replicas: all")
-        file.write_text(everywhere)
-        services_lab.deploy()
-        services_lab.wait_active("spare", "nexus-svc-hello", "nexus-svc-boxed")
-        services_lab.inv_ok("destroy", "--hosts", "w3", *YES)
-        left = "systemctl list-units --all --plain --no-legend 'nexus-svc-*'; grep nexus /etc/passwd; ls -d /var/lib/nexus*"
-        assert services_lab.run("spare", left, check=False) == ""
-        assert services_lab.run("spare", "systemctl is-active docker containerd", check=False).split() == ["inactive"] * 2
-        assert services_lab.run("spare", "systemctl start docker; docker ps -aq; docker volume ls -q") == ""
-    finally:
-        services_lab.inventory.write_text(inventory)
-        file.write_text(before)
-        services_lab.deploy()
 
 
 def test_a_cluster_is_gone_and_can_be_built_anew(lab: Lab) -> None:

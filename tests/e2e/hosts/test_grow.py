@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e.support.lab import Lab
 
 
 def fingerprint(lab: Lab, host: str) -> str:
     return lab.run(host, "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
+
+
+@pytest.fixture(autouse=True)
+def _spare_is_unknown(lab: Lab) -> None:
+    """Remove the spare's host key from known_hosts: add-worker keeps it pinned even if the deploy fails."""
+    known = lab.inventory.parent / "known_hosts"
+    known.write_text("".join(line for line in known.read_text().splitlines(True) if not line.startswith("127.0.7.7 ")))
 
 
 def test_a_wrong_fingerprint_adds_nothing(lab: Lab) -> None:
@@ -21,8 +30,6 @@ def test_a_wrong_fingerprint_adds_nothing(lab: Lab) -> None:
 
 def test_yes_alone_does_not_vouch_for_a_key(lab: Lab) -> None:
     """--yes without a fingerprint is refused, with the fingerprint to compare."""
-    known = lab.inventory.parent / "known_hosts"  # other tests may have pinned the spare
-    known.write_text("".join(line for line in known.read_text().splitlines(True) if not line.startswith("127.0.7.7 ")))
     before = lab.inventory.read_bytes()
     done = lab.inv("add-worker", "127.0.7.7", "--yes")
     assert done.returncode == 1
@@ -30,12 +37,15 @@ def test_yes_alone_does_not_vouch_for_a_key(lab: Lab) -> None:
     assert lab.inventory.read_bytes() == before
 
 
-def test_a_failed_deploy_leaves_hosts_yml_as_it_was(lab: Lab) -> None:
+def test_a_failed_deploy_leaves_hosts_yml_as_it_was(restored_lab: Lab) -> None:
     """A host that cannot be deployed (its disk is full) is not in hosts.yml afterwards."""
+    lab = restored_lab
     before = lab.inventory.read_bytes()
     lab.run("spare", "mkdir -p /var/lib/nexus && mount -t tmpfs -o size=5m tmpfs /var/lib/nexus")
-    done = lab.inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
-    lab.run("spare", "umount /var/lib/nexus")
+    try:
+        done = lab.inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+    finally:
+        lab.run("spare", "umount /var/lib/nexus && rm -rf /var/lib/nexus")
     assert done.returncode == 1
     assert lab.inventory.read_bytes() == before
     assert lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split() == ["/usr/local/bin:"]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import time
 from collections.abc import Iterator
 
@@ -12,6 +10,7 @@ import pytest
 from fabfile.drills.course.load import Load, LoadTarget
 from tests.e2e.failover.test_managers import voters
 from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import _WIPE, Lab, eventually
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -35,7 +34,7 @@ def members(lab: Lab) -> set[str]:
 
 def assert_gone(lab: Lab) -> None:
     """Neither Consul, nor the vault, nor another host's firewall knows w3, and it has nothing of ours."""
-    assert members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}
+    eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, 60, lambda: members(lab))
     assert not [name for name in (*lab.secrets()["tokens"], *lab.secrets()["certs"]) if name.endswith("w3")]
     assert "worker/w3" not in lab.consul("m1", "acl token list")
     assert "198.18.7.17" not in lab.run("m1", "nft list table inet nexus")
@@ -67,13 +66,9 @@ def test_a_worker_leaves_and_no_request_fails(grown: Lab) -> None:
 def test_a_removal_that_is_killed_goes_on(grown: Lab) -> None:
     """kill -9 of the operator, later each time; the same command ends what the others began."""
     lab = grown
-    for seconds in (2.0, 4.0, 6.0, 9.0):
-        running = lab.start_inv("host.remove", "w3", "--yes")
-        time.sleep(seconds)
-        if running.poll() is None:
-            os.killpg(running.pid, signal.SIGKILL)
-        running.wait()
-    lab.inv("host.remove", "w3", "--yes")  # the last one may have had nothing left to do
+    steps = ("w3: leaves Consul", "w3: (stop|remove) ", "w3 is out of hosts.yml", r"m\d +done: ")
+    kill_at_each(lab, steps, "host.remove", "w3", "--yes")
+    lab.inv_ok("host.remove", "w3", "--yes")
     assert "w3" not in lab.inventory.read_text()
     assert_gone(lab)
 
@@ -89,7 +84,7 @@ def test_a_dead_worker_is_taken_out(grown: Lab) -> None:
         plain = lab.inv("host.remove", "w3", "--yes")
         assert (plain.returncode, "--dead" in plain.stderr) == (1, True)
         lab.inv_ok("host.remove", "w3", "--dead", "--yes")
-        assert members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}
+        eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, 60, lambda: members(lab))
         lab.run("spare", "systemctl start consul")
         time.sleep(5)
         assert "w3" not in members(lab)
@@ -127,7 +122,8 @@ def test_a_dead_manager_is_taken_out(services_lab: Lab) -> None:
             lab.run("m3", "systemctl stop ssh.socket ssh; systemctl kill --signal=STOP consul 'nexus-*'", check=False)
             eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
             lab.inv_ok("host.remove", "m3", "--dead", "--yes", timeout=300)
-            assert (voters(lab), "m3" in members(lab)) == ({"m1", "m2"}, False)
+            assert voters(lab) == {"m1", "m2"}
+            eventually(lambda: "m3" not in members(lab), 60)
             eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
         assert not load.failed(), load.failed()[:5]
         assert "PASS" in lab.inv_ok("verify", "--history")

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +12,7 @@ from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import service_image as images
 from tests.e2e.failover.test_managers import voters
 from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import _WIPE, Lab, eventually
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -83,13 +81,9 @@ def test_what_hosts_yml_cannot_change_is_refused(services_lab: Lab, tmp_path: Pa
 def test_a_replacement_that_is_killed_goes_on(calm: Lab) -> None:
     """kill -9 of the operator, later each time; the same command ends what the others began."""
     lab, words = calm, ("host.replace", "w1", "127.0.7.7", "--yes", "--fingerprint", fingerprint(calm, "spare"))
-    for seconds in (2.0, 4.0, 7.0, 10.0, 14.0):
-        running = lab.start_inv(*words)
-        time.sleep(seconds)
-        if running.poll() is None:
-            os.killpg(running.pid, signal.SIGKILL)
-        running.wait()
-    lab.inv(*words, timeout=300)  # the last one may have had nothing left to do
+    steps = ("w1: leaves Consul", "w1: (stop|remove) ", "hosts.yml: w1 is at ", r"m\d +done: ", "w1 +placing files")
+    kill_at_each(lab, steps, *words)
+    lab.inv_ok(*words, timeout=300)
     assert address_of(lab, "w1") == "198.18.7.17"
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
 

@@ -16,8 +16,9 @@ from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, consul_pids, event
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 
 
-def test_a_program_runs_as_root_on_all_hosts(lab: Lab) -> None:
+def test_a_program_runs_as_root_on_all_hosts(services_lab: Lab) -> None:
     """Whoever logs in there; its words pass unchanged."""
+    lab = services_lab
     done = lab.inv("host.exec", "all", "--json", "--", "sh", "-c", 'id -un; echo "$1"; exit 3', "sh", "$HOME; *")
     records = [json.loads(line) for line in done.stdout.splitlines()]
     assert {record["host"] for record in records} == set(HOSTS), done.stderr
@@ -26,8 +27,9 @@ def test_a_program_runs_as_root_on_all_hosts(lab: Lab) -> None:
     assert lab.inv_ok("host.exec", "w2", "--user", "nobody", "--", "id", "-un").split() == ["w2", "nobody"]
 
 
-def test_ctrl_c_ends_it_on_all_hosts(lab: Lab) -> None:
+def test_ctrl_c_ends_it_on_all_hosts(services_lab: Lab) -> None:
     """Also where sudo stands between."""
+    lab = services_lab
 
     def running() -> list[str]:
         return [host for host in ("w1", "w2") if lab.run(host, "pgrep -f '[s]leep 4322'", check=False)]
@@ -35,8 +37,8 @@ def test_ctrl_c_ends_it_on_all_hosts(lab: Lab) -> None:
     started = lab.start_inv("host.exec", "workers", "--", "sleep", "4322")
     eventually(lambda: running() == ["w1", "w2"], 20)
     started.send_signal(signal.SIGINT)
-    assert started.wait(20) == 130
-    assert running() == []
+    assert started.wait(120) == 130
+    eventually(lambda: running() == [], 60, running)
 
 
 def in_a_terminal(lab: Lab, *words: str) -> tuple[int, str]:
@@ -46,13 +48,14 @@ def in_a_terminal(lab: Lab, *words: str) -> tuple[int, str]:
     shell = subprocess.Popen(argv, cwd=ROOT, env=env, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True)
     os.close(theirs)
     try:
-        return shell.wait(30), os.read(ours, 4096).decode()
+        return shell.wait(120), os.read(ours, 4096).decode()
     finally:
         os.close(ours)
 
 
-def test_a_shell_has_the_operators_terminal(lab: Lab) -> None:
+def test_a_shell_has_the_operators_terminal(services_lab: Lab) -> None:
     """Behind sudo, too."""
+    lab = services_lab
     code, said = in_a_terminal(lab, "host.shell", "w2", "--", "sh", "-c", "stty size; id -un; tty; exit 4")
     assert (code, said.split()[:3]) == (4, ["0", "0", "root"])
     assert said.split()[3].startswith("/dev/pts/")
@@ -70,8 +73,9 @@ def test_a_command_in_a_service_has_it_too(services_lab: Lab, service: str, verb
     assert (piped.returncode, piped.stdout) == (4, "")
 
 
-def test_journals_of_several_hosts_are_one(lab: Lab) -> None:
+def test_journals_of_several_hosts_are_one(services_lab: Lab) -> None:
     """By time, of the units that keep the cluster; a unit that nobody has is told with what comes near."""
+    lab = services_lab
     lines = [json.loads(line) for line in lab.inv_ok("host.logs", "managers", "--json", "--lines", "60").splitlines()]
     assert [line["at"] for line in lines] == sorted(line["at"] for line in lines)
     assert [line["unit"] for line in lines if line["unit"] != "consul" and not line["unit"].startswith("nexus-")] == []
@@ -103,7 +107,8 @@ def test_caddy_is_restarted_when_its_routes_are_back(services_lab: Lab) -> None:
 
 
 @pytest.fixture
-def without_m3(lab: Lab) -> Iterator[Lab]:
+def without_m3(services_lab: Lab) -> Iterator[Lab]:
+    lab = services_lab
     lab.run("m3", "systemctl stop consul")
     eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
     yield lab
@@ -121,7 +126,8 @@ def test_a_quorum_keeps_the_servers_that_it_needs(without_m3: Lab) -> None:
         "host.restart", "m3", "--unit", "consul", "--yes")  # fmt: skip
 
 
-def test_another_unit_is_restarted_after_a_word_of_warning(lab: Lab) -> None:
+def test_another_unit_is_restarted_after_a_word_of_warning(services_lab: Lab) -> None:
+    lab = services_lab
     said = lab.inv_ok("host.restart", "w1", "--unit", "systemd-journald", "--yes")
     assert "systemd-journald.service is not the cluster's" in said
     assert "w1: systemd-journald.service is restarted, and well" in said

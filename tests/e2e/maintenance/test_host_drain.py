@@ -72,10 +72,12 @@ def test_in_a_pause_nothing_moves(drains: Lab) -> None:
     lab, host = drains, next(h for h in hosts_of(drains, "hello") if h != "m1")
     lab.inv_ok("pause", "--host", host, "--for", "5m", "--yes")
     lab.run(host, "systemctl stop consul")
-    time.sleep(20)
-    assert {i["host"] for i in services(lab)["hello"]["instances"]} >= {host}
-    lab.run(host, "systemctl start consul")
-    lab.inv_ok("resume", "--host", host)
+    try:
+        time.sleep(20)
+        assert {i["host"] for i in services(lab)["hello"]["instances"]} >= {host}
+    finally:
+        lab.run(host, "systemctl start consul")
+        lab.inv_ok("resume", "--host", host)
     lab.inv_ok("pause", "--for", "5m", "--reason", "a switch", "--yes")
     try:
         done = lab.inv("service.scale", "hello", "3", "--yes")

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -43,9 +40,8 @@ def test_a_worker_and_the_primary_reboot_and_no_request_fails(reboots: Lab) -> N
     assert not load.failed(), load.failed()[:5]
     assert [host for host in HOSTS if boot(lab, host) != before[host]] == ["m1", "w1"]
     eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-    status = lab.status()
-    assert status["drained"] == []
-    assert status["primary"] in ("m2", "m3")
+    eventually(lambda: lab.status()["drained"] == [], 60)
+    assert lab.status()["primary"] in ("m2", "m3")
     assert voters(lab) == {"m1", "m2", "m3"}
     assert "PASS" in lab.inv_ok("verify", "--history")
 
@@ -54,12 +50,9 @@ def test_a_reboot_that_is_killed_goes_on(reboots: Lab) -> None:
     """kill -9 of the operator, later each time: in the end all have started again, and none is left drained."""
     lab, hosts = reboots, ("w1", "w2", "m3")
     before = {host: boot(lab, host) for host in hosts}
-    for seconds in (3.0, 6.0, 10.0, 15.0):
-        running = lab.start_inv("host.reboot", ",".join(hosts), "--yes")
-        time.sleep(seconds)
-        if running.poll() is None:
-            os.killpg(running.pid, signal.SIGKILL)
-        running.wait()
+    # Whichever hosts these runs finish, at least one is left for the last run.
+    for step in (": its instances start elsewhere", ": reboots$", ": is up again", " is in use again"):
+        lab.kill_at(step, "host.reboot", ",".join(hosts), "--yes", timeout=400)
     lab.inv_ok("host.reboot", ",".join(hosts), "--yes", timeout=400)
     assert all(boot(lab, host) != before[host] for host in hosts)
-    assert lab.status()["drained"] == []
+    eventually(lambda: lab.status()["drained"] == [], 60)
