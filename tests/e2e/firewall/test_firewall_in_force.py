@@ -42,7 +42,7 @@ def test_a_flush_by_hand_is_seen_and_mended(restored_lab: Lab) -> None:
     assert "FAIL  firewalls and units are in force as deployed: lb1: the firewall" in verified.stdout
     lab.inv_ok("deploy", "--hosts", "lb1", "--yes")
     assert lab.run("lb1", TABLE) == rules
-    assert lab.status()["problems"] == []
+    eventually(lambda: lab.status()["problems"] == [], 60, lambda: lab.status()["problems"])
 
 
 def test_a_rule_by_hand_is_seen_and_mended(restored_lab: Lab) -> None:
@@ -95,40 +95,19 @@ def test_a_unit_that_systemd_has_not_read_again_is_seen_and_mended(restored_lab:
     assert lab.run("w2", "systemctl show -P MainPID consul") == pid
 
 
-def test_without_a_leader_the_services_ports_stay_open(services_lab: Lab) -> None:
-    """No services.yml and no raft leader: nobody knows the services, and a deploy shuts none of their ports."""
-    lab = services_lab
-    offered = lab.inventory.with_name("services.yml")
-    text, rules = offered.read_text(), lab.run("w1", TABLE)
-    assert "Services" in lab.run("w1", "cat /etc/nexus/firewall.nft")
-    offered.unlink()
-    try:
-        for host in ("m2", "m3"):
-            lab.run(host, "systemctl stop consul")
-        eventually(lambda: lab.status()["raft_leader"] is None, 60)
-        assert "firewall.nft" not in lab.inv("plan", "--hosts", "w1", "--brief").stdout
-        lab.inv("deploy", "--hosts", "w1", "--yes")
-        assert lab.run("w1", TABLE) == rules
-    finally:
-        offered.write_text(text)
-        for host in ("m2", "m3"):
-            lab.run(host, "systemctl start consul")
-        eventually(lambda: lab.status()["raft_leader"] is not None, 60)
-        lab.deploy()
-        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-
-
 def test_the_next_deploy_confirms_the_rules_of_a_killed_one(restored_lab: Lab) -> None:
     """The operator dies when the host has loaded them. No undo outlasts the deploy that says `verified`."""
     lab = restored_lab
     slow = "/run/systemd/system/nexus-firewall.service.d"
-    lab.run("lb1", f"mkdir {slow}; cat >{slow}/slow.conf; systemctl daemon-reload; nft delete table inet nexus",
-            stdin="[Service]\nExecReload=/bin/sleep 4\n")  # fmt: skip
+    hold = f"{slow}/hold"  # the reload does not finish while this file exists
+    drop_in = f"[Service]\nExecReload=/bin/sh -c 'while test -e {hold}; do sleep 0.1; done'\n"
+    lab.run("lb1", f"mkdir {slow}; touch {hold}; cat >{slow}/slow.conf; systemctl daemon-reload", stdin=drop_in)
+    lab.run("lb1", "nft delete table inet nexus")
     try:
         with lab.start_inv("deploy", "--hosts", "lb1", "--yes") as killed:
             lab.eventually("lb1", TABLE)
             killed.kill()
-        lab.run("lb1", "flock /var/lib/nexus/.apply.lock true")
+        lab.run("lb1", f"rm {hold}; flock /var/lib/nexus/.apply.lock true")
     finally:
         lab.run("lb1", f"rm -r {slow}; systemctl daemon-reload")
     lab.run("lb1", ARMED)

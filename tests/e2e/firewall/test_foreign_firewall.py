@@ -47,7 +47,7 @@ def test_verify_names_the_host_that_refuses_and_whose_rules_they_are(services_la
 def test_verify_passes_where_every_port_answers(services_lab: Lab) -> None:
     """Each balancer reaches the instances, each host the managers; Docker's own chains are nobody's firewall.
 
-    Only this check is asked for: Consul may have logged an error while the test before refused its connections.
+    Only this check is asked for: Consul may have logged an error while another test refused its connections.
     """
     assert f"PASS  {CHECK}: " in services_lab.inv("verify").stdout
     shown = services_lab.inv("status")

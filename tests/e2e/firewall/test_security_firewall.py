@@ -14,7 +14,6 @@ from tests.e2e.support.security_checks import OPERATOR, deployed_files, scan, wi
 
 def test_an_operator_outside_admin_from_is_refused_first(lab: Lab, tmp_path: Path) -> None:
     """admin_from without the operator: refused with the address that the host sees, and nothing changes."""
-    lab.deploy()
     before = deployed_files(lab)
     for words in (("plan",), ("deploy", "--yes")):
         done = with_admin_from(lab, tmp_path, "192.0.2.0/24").inv(*words)
@@ -37,8 +36,9 @@ table ip other4 {
 """
 
 
-def test_admin_from_shuts_ssh_and_leaves_foreign_tables_alone(lab: Lab, tmp_path: Path) -> None:
+def test_admin_from_shuts_ssh_and_leaves_foreign_tables_alone(restored_lab: Lab, tmp_path: Path) -> None:
     """With admin_from a stranger finds no SSH; another program's table has the same rules as before."""
+    lab = restored_lab
     lab.run("w1", "nft -f -", stdin=_FOREIGN)
     listed = "nft list table inet other; nft list table ip other4; nft list table ip nat"
     try:

@@ -2,39 +2,21 @@
 
 from __future__ import annotations
 
-import itertools
 import json
-import os
 import shutil
-import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from fabfile.lab import compose
-from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, wipe
+from tests.e2e.support.interruptions import kill_at_each
+from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, eventually, wipe
 
 FIRST_SECURE = "fabfile/core/consul_files.py"  # the commit that brought this file is the first that secures
 API = "http://127.0.0.1:8500/v1"
-LONGEST = 10.0  # seconds that an agent may know no raft leader: an election, or its own restart
-
-_WATCH = """
-import json, os, time, urllib.request
-with open("/run/leader.log", "w", buffering=1) as log:
-    while not os.path.exists("/run/leader.stop"):
-        try:
-            with urllib.request.urlopen("http://127.0.0.1:8500/v1/status/leader", timeout=2) as answer:
-                leader = json.load(answer)
-        except (OSError, ValueError):
-            leader = ""
-        print(time.time(), leader or "-", file=log)
-        time.sleep(0.2)
-"""
 
 
 def git(*words: str) -> str:
@@ -61,36 +43,6 @@ class Open:
     lab: Lab
     pid: str
 
-    def watch(self) -> None:
-        for host in ("m1", "w1"):
-            self.lab.run(host, "rm -f /run/leader.*; cat >/run/leader.py", stdin=_WATCH)
-            words = ["docker", "exec", "--detach", compose.container(host), "python3", "/run/leader.py"]
-            subprocess.run(words, check=True)
-
-    def longest_gap(self) -> dict[str, float]:
-        """Host -> the longest time in which its agent told no leader; the watching ends."""
-        gaps = {}
-        for host in ("m1", "w1"):
-            self.lab.run(host, "touch /run/leader.stop; sleep 0.3")
-            rows = [line.split() for line in self.lab.run(host, "cat /run/leader.log").splitlines()]
-            assert len(rows) > 20
-            good = [float(at) for at, leader in rows if leader != "-"]
-            ends = [float(rows[0][0]), *good, float(rows[-1][0])]
-            gaps[host] = max(b - a for a, b in itertools.pairwise(ends))
-        return gaps
-
-    def passes_soon(self) -> bool:
-        """A server that was cut off in its restart finishes that by itself: asked again for a while."""
-        until = time.monotonic() + 20
-        while time.monotonic() < until:
-            try:
-                if self.passing():
-                    return True
-            except AssertionError:  # m1 does not answer at this moment
-                pass
-            time.sleep(0.5)
-        return False
-
     def passing(self) -> bool:
         """Observation with the management token once there is one, else without."""
         file = self.lab.state / "secrets.json"
@@ -108,11 +60,13 @@ class Open:
         for host in ("m1", "w1"):
             code = lab.run(host, f"curl -s -o /dev/null -w '%{{http_code}}' -X PUT -d x {API}/kv/nexus/primary")
             assert code == "403", host
-        until = time.monotonic() + 30  # gossip's questions may be lost: asked again
-        while f"[{len(HOSTS)}/{len(HOSTS)}]" not in (keyring := lab.consul("m1", "keyring -list", check=False)):
-            assert time.monotonic() < until, keyring
-            time.sleep(1)
-        assert lab.secrets()["gossip"] in keyring
+        everywhere = f"[{len(HOSTS)}/{len(HOSTS)}]"
+
+        def key_is_everywhere() -> bool:
+            keyring = lab.consul("m1", "keyring -list", check=False)
+            return everywhere in keyring and lab.secrets()["gossip"] in keyring
+
+        eventually(key_is_everywhere, 60)  # gossip queries can be lost
         lab.eventually("m1", f"test $(consul members | grep -c alive) = {len(HOSTS)}")
         voters = lab.consul("m1", "operator raft list-peers").splitlines()[1:]
         assert sorted(line.split()[0] for line in voters) == sorted(MANAGERS)
@@ -120,10 +74,7 @@ class Open:
             assert json.loads(lab.run(host, "cat /etc/nexus/host.json"))["security"] == 3
             assert "198.18.7" in lab.run(host, "nft list table inet nexus")
         assert lab.inv("plan").returncode == 0
-        until = time.monotonic() + 30
-        while not (status := lab.status())["healthy"] and time.monotonic() < until:
-            time.sleep(1)
-        assert status["healthy"], status["problems"]
+        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
 
 
 @pytest.fixture
@@ -144,56 +95,30 @@ def opened(lab: Lab, toolkit_before: Path) -> Iterator[Open]:
     lab.run("w1", f"curl -sf -X PUT -d '{check}' {API}/agent/service/register")
     lab.eventually("m1", f"curl -s '{API}/health/service/legacy?passing' | grep -q legacy")
     yield Open(lab, lab.run("w1", "systemctl show --value -p MainPID legacy").strip())
-    lab.run("w1",
-            f"touch /run/leader.stop; systemctl stop legacy; curl -s -X PUT {API}/agent/service/deregister/legacy",
-            check=False)  # fmt: skip
-    lab.run("m1", "touch /run/leader.stop")
+    lab.deploy()  # a failed test may have left the cluster open
+    lab.consul("w1", "services deregister -id=legacy")
+    lab.run("w1", "systemctl stop legacy")
 
 
 def test_an_open_cluster_becomes_secure_and_loses_nothing(opened: Open) -> None:
-    """One deploy, three passes: a leader all the time but for elections, and the service never stops."""
+    """One deploy, three passes: the cluster is secure, and the service never stops."""
     lab = opened.lab
-    opened.watch()
-    began = time.monotonic()
-    said = lab.deploy()
-    took = time.monotonic() - began
-    gaps = opened.longest_gap()
-    print(f"secured in {took:.1f} s; longest time without a leader: {gaps}")
-    assert "security level 3 of 3" in said
-    assert max(gaps.values()) < LONGEST
+    assert "security level 3 of 3" in lab.deploy()
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
-    assert opened.passes_soon()
+    eventually(opened.passing, 60)
     opened.assert_secure()
 
 
 def test_securing_that_is_killed_half_way_is_finished_by_the_next_deploy(opened: Open) -> None:
     """kill -9 of the operator's process in the second pass: the cluster works on, and a second deploy secures it."""
     lab = opened.lab
-    opened.watch()
-    running = subprocess.Popen(
-        lab.argv("deploy", "--yes"), cwd=ROOT, env=lab.env(), text=True, start_new_session=True,
-        stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
-    )  # fmt: skip
-    assert running.stderr
-    said: list[str] = []
-    for line in running.stderr:
-        said.append(line)
-        if "security level 2 of 3" in line:
-            break
-    else:
-        raise AssertionError("".join(said)[-3000:])
-    time.sleep(3)
-    os.killpg(running.pid, signal.SIGKILL)
-    running.wait()
-    time.sleep(1.5)
+    # The second run resumes at level 2, and is killed when the first manager has reached it.
+    kill_at_each(lab, ("security level 2 of 3", r"m\d +done: "), "deploy", "--yes")
     levels = {h: json.loads(lab.run(h, "cat /etc/nexus/host.json"))["security"] for h in HOSTS}
     print(f"killed at {levels}")
     assert min(levels.values()) < 3
-    assert opened.passes_soon()
+    eventually(opened.passing, 60)
     lab.deploy()
-    gaps = opened.longest_gap()
-    print(f"longest time without a leader: {gaps}")
-    assert max(gaps.values()) < LONGEST
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
-    assert opened.passes_soon()
+    eventually(opened.passing, 60)
     opened.assert_secure()

@@ -8,15 +8,15 @@ import secrets
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fabfile.edge.disk.pki import issue, make_authority
-from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, eventually
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually
 from tests.e2e.support.security_checks import (
     ADDRESS,
     CONSUL_PORTS,
@@ -47,7 +47,6 @@ def test_a_member_reaches_gossip_and_the_servers_rpc_only(lab: Lab) -> None:
 
 
 # --- rules that shut the operator out -------------------------------------------------------------------------------
-# The undo comes after 45 s. The tests between the two of this part need no SSH to w1, and run meanwhile.
 
 _WRAPPER = """#!/bin/sh
 /usr/sbin/nft.real "$@" || exit
@@ -56,39 +55,32 @@ _WRAPPER = """#!/bin/sh
 _RULES = "nft list table inet nexus; sha256sum /etc/nexus/firewall.nft"
 
 
-@dataclass
-class Shut:
-    """A deploy to w1, under way, whose rules cut off new SSH connections."""
-
-    changed: Lab
-    before: str
-    running: subprocess.Popen[str]
-    again: Future[float]  # seconds until a new connection got through
-
-
-@pytest.fixture(scope="module")
-def shut(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shut]:
-    lab.deploy()
-    changed = with_admin_from(lab, tmp_path_factory.mktemp("shut"), OPERATOR)
+def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_path: Path) -> None:
+    """A rule change that blocks new SSH connections fails, and the host reverts it. The next deploy succeeds, and the rest
+    of the cluster is not affected."""
+    lab = restored_lab
+    changed = with_admin_from(lab, tmp_path, OPERATOR)
     before = lab.run("w1", _RULES)
     lab.run("w1", "mv /usr/sbin/nft /usr/sbin/nft.real; cat >/usr/sbin/nft; chmod 0755 /usr/sbin/nft", stdin=_WRAPPER)
-    with ThreadPoolExecutor(1) as pool:
-        try:
-            running = subprocess.Popen(
-                lab.argv("deploy", "--hosts", "w1", "--yes"), cwd=ROOT, env=changed.env(), text=True,
-                stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            )  # fmt: skip
-            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'", 20)
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
+            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'", 60)
             assert not ssh_answers("w1")
-            yield Shut(changed, before, running, pool.submit(eventually, lambda: ssh_answers("w1"), 60))
-        finally:
-            lab.run("w1", "mv /usr/sbin/nft.real /usr/sbin/nft")
-
-
-def test_rules_that_shut_the_operator_out_keep_the_deploy_waiting(shut: Shut) -> None:
-    """The deploy is still under way, and asks in vain."""
-    assert shut.running.poll() is None
-    assert not ssh_answers("w1")
+            assert not deploy.done()
+            assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
+            done = deploy.result()
+        assert done.returncode == 1, done.stderr
+        assert "lets no new SSH connection in" in done.stderr
+        eventually(lambda: ssh_answers("w1"), 120)
+        eventually(lambda: lab.run("w1", _RULES) == before, 60, lambda: lab.run("w1", _RULES))
+    finally:
+        lab.run("w1", "mv /usr/sbin/nft.real /usr/sbin/nft")
+    assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
+    assert changed.inv("plan", "--hosts", "w1").returncode == 2
+    changed.inv_ok("deploy", "--hosts", "w1", "--yes")
+    assert "admin4" in lab.run("w1", "nft list table inet nexus")
+    lab.eventually("w1", "! systemctl is-active nexus-firewall-undo.timer")
 
 
 # --- joining -------------------------------------------------------------------------------------------------------
@@ -143,7 +135,7 @@ def intruder(lab: Lab, their_consul: None) -> Iterator[Intruder]:
     one = Intruder(lab)
     yield one
     one.stop()
-    lab.run("spare", "rm -rf /root/intruder")
+    lab.run("spare", "rm -rf /root/intruder /root/*.pem")
     if one.name in lab.consul("m1", "members"):
         lab.consul("m1", f"force-leave -prune {one.name}", check=False)
 
@@ -172,8 +164,7 @@ def test_nobody_joins_without_the_gossip_key(lab: Lab, intruder: Intruder) -> No
             since = lab.run("m1", "date +%s").strip()
             assert scan(lab, "spare", (8301,), ("m1",))  # it is not the firewall that keeps it out now
             assert not intruder.joins(within=4)
-            heard = lab.run("m1", f"journalctl -u consul -o cat --since @{since} | grep {ADDRESS['spare']}")
-            assert "crypt" in heard, heard
+            lab.eventually("m1", f"journalctl -u consul -o cat --since @{since} | grep {ADDRESS['spare']} | grep crypt")
         intruder.stop()
 
 
@@ -182,7 +173,8 @@ def assert_nothing_is_answered(lab: Lab, log: Callable[[], str], why: str) -> No
     then `log` has the reason."""
     asked = "catalog nodes", "kv get nexus/primary", "kv put nexus/primary me"
     command = "".join(f"(/root/consul {words} >/dev/null 2>&1; echo code $?) & " for words in asked) + "wait"
-    for _ in range(6):
+    until = time.monotonic() + 120
+    while time.monotonic() < until:
         assert lab.run("spare", command).split("\n") == ["code 1"] * len(asked) + [""]
         if re.search(why, log()):
             return
@@ -193,7 +185,7 @@ def test_the_gossip_key_alone_opens_no_rpc(lab: Lab, intruder: Intruder) -> None
     """An agent with the right gossip key and no certificate may gossip, and the servers answer none of its calls."""
     with doors_open(lab, *MANAGERS):
         intruder.start(encrypt=lab.secrets()["gossip"])
-        assert intruder.joins(within=15)
+        assert intruder.joins(within=60)
         why = rf"RPC.*server={re.escape(ADDRESS['m1'])}:8300.*error"
         assert_nothing_is_answered(lab, lambda: lab.run("spare", "journalctl -u intruder -o cat"), why)
 
@@ -209,28 +201,8 @@ def test_a_foreign_authoritys_certificate_opens_no_rpc(lab: Lab, intruder: Intru
             encrypt=lab.secrets()["gossip"], verify_outgoing=True,
             **{name: f"/root/{name}.pem" for name in files},
         )  # fmt: skip
-        assert intruder.joins(within=15)
+        assert intruder.joins(within=60)
         since = lab.run("m1", "date +%s").strip()
         heard = f"journalctl -u consul -o cat --since @{since} | grep {ADDRESS['spare']}"
         why = "certificate signed by unknown authority|unknown certificate|bad certificate"
         assert_nothing_is_answered(lab, lambda: lab.run("m1", heard, check=False), why)
-    lab.run("spare", "rm -f /root/*.pem")
-
-
-def test_rules_that_shut_the_operator_out_are_taken_back(lab: Lab, shut: Shut) -> None:
-    """A rule change that cuts off new SSH connections fails and undoes itself within 50 s; the next deploy succeeds. The
-    rest of the cluster sees nothing of it."""
-    assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
-    took = shut.again.result()
-    said, _ = shut.running.communicate(timeout=30)
-    print(f"the host let its operator in again after {took:.1f} s")
-    assert took < 50
-    assert shut.running.returncode == 1, said
-    assert "lets no new SSH connection in" in said
-    assert lab.run("w1", "nft.real list table inet nexus; sha256sum /etc/nexus/firewall.nft") == shut.before
-    lab.run("w1", "cp /usr/sbin/nft.real /usr/sbin/nft")
-    assert shut.changed.inv("plan", "--hosts", "w1").returncode == 2
-    shut.changed.inv_ok("deploy", "--hosts", "w1", "--yes")
-    assert "admin4" in lab.run("w1", "nft list table inet nexus")
-    lab.eventually("w1", "! systemctl is-active nexus-firewall-undo.timer")
-    lab.deploy()

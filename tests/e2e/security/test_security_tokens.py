@@ -76,7 +76,7 @@ def as_manager(lab: Lab, method: str, path: str, body: str = "") -> str:
 
 @pytest.fixture
 def playground(lab: Lab) -> Iterator[str]:
-    """Keys to read, and a session to lock with; all of it taken away afterwards. The next deploy starts what is off."""
+    """Keys to read, and a session to lock with; all of it taken away afterwards."""
     for host in MANAGERS:
         lab.run(host, "systemctl stop nexus-orchestrator")  # or the lock would be taken
     for host in ("w1", "w2"):
@@ -84,8 +84,12 @@ def playground(lab: Lab) -> Iterator[str]:
     session = json.loads(as_manager(lab, "PUT", "session/create", '{"TTL": "60s", "LockDelay": "1ms"}'))["ID"]
     yield session
     as_manager(lab, "PUT", f"session/destroy/{session}")
-    as_manager(lab, "DELETE", "kv/nexus/?recurse")
-    as_manager(lab, "DELETE", "kv/elsewhere")
+    # Only the keys that the tests write: the epoch and the history must stay consistent with the managers' own records.
+    written = [f"nexus/{kind}/{host}/x" for kind in ("placement", "report") for host in ("w1", "w2")]
+    for key in ("nexus/primary", "elsewhere", *written):
+        as_manager(lab, "DELETE", f"kv/{key}")
+    for host in MANAGERS:
+        lab.run(host, "systemctl reset-failed nexus-orchestrator; systemctl start nexus-orchestrator")
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -33,7 +33,7 @@ def test_hostile_words_on_the_command_line_are_refused(lab: Lab, tmp_path: Path,
     mark = tmp_path / "mark"
     known = lab.inventory.parent / "known_hosts"
     before = lab.inventory.read_bytes(), known.read_bytes(), sorted(p.name for p in lab.inventory.parent.iterdir())
-    done = lab.inv(*(word.replace("MARK", str(mark)) for word in HOSTILE[case]), timeout=30)
+    done = lab.inv(*(word.replace("MARK", str(mark)) for word in HOSTILE[case]))
     assert done.returncode == 1, done.stdout + done.stderr
     assert done.stderr.strip()
     assert "Traceback" not in done.stderr

@@ -12,7 +12,8 @@ import pytest
 from tests.e2e.support.lab import Lab
 
 _SSHD = "/etc/ssh/sshd_config.d/10-nexus-test.conf"
-_RELOAD = "systemctl reload ssh || kill -HUP $(cat /run/sshd.pid 2>/dev/null || systemctl show -P MainPID ssh)"
+# A reload returns before sshd listens again; a restart does not.
+_RESTART = "systemctl reset-failed ssh; systemctl restart ssh"
 _CLOUD = """Match User root
   ForceCommand echo 'Please login as the user "ops" rather than the user "root".'; echo; sleep 10; exit 142
 """
@@ -72,7 +73,7 @@ def test_a_folder_where_consul_cannot_run_stops_the_deploy(lab: Lab) -> None:
 
 def test_a_cloud_image_names_its_user_and_that_one_works(lab: Lab, tmp_path: Path) -> None:
     """A forced command prints on stdout, sleeps 10 s and exits with 142: its words come out, with the key to set."""
-    lab.run("w1", f"cat >{_SSHD} && {{ {_RELOAD}; }}", stdin=_CLOUD)
+    lab.run("w1", f"cat >{_SSHD} && {{ {_RESTART}; }}", stdin=_CLOUD)
     try:
         refused = lab.inv("detect", "--hosts", "w1")
         said = " ".join(refused.stderr.split())
@@ -83,7 +84,7 @@ def test_a_cloud_image_names_its_user_and_that_one_works(lab: Lab, tmp_path: Pat
         assert "w1" in other.inv_ok("detect", "--hosts", "w1")
         assert other.inv("plan").returncode == 0
     finally:
-        lab.run("w1", f"rm -f {_SSHD}; {_RELOAD}")
+        lab.run("w1", f"rm -f {_SSHD}; {_RESTART}")
 
 
 def test_a_slow_login_works(lab: Lab) -> None:
