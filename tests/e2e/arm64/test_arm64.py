@@ -1,7 +1,7 @@
 """An emulated arm64 host among amd64 ones: it joins as a worker, with its own Consul, and runs a command.
 
-Minutes long, so no run of `inv test` has it: `pytest tests/lab -m arm64`. The emulator comes from Debian's packages. It
-knows nothing of nftables, so this cluster has no firewall of ours.
+It takes several minutes and runs with `inv test --full arm64`. The emulator comes from Debian's packages. It does not
+support nftables, so this cluster has no managed firewall.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def start(folder: Path) -> None:
 
 @pytest.fixture(scope="module")
 def with_arm64(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    """The lab with a host of another architecture, which add-worker brings in. The last of a run: nobody cleans up."""
+    """The lab with a host of another architecture, which add-worker brings in."""
     lab, folder = services_lab, tmp_path_factory.mktemp("arm64")
     if not debian_packages.can_install() or os.uname().machine != "x86_64":
         pytest.skip("the emulator is installed by root on Debian or Ubuntu, on x86_64")
@@ -67,9 +67,10 @@ def with_arm64(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> I
     docker = engine.find(nodes.STATE)
     assert docker is not None
     build_image(docker)
-    before = lab.inventory.read_text()
+    services, known = (lab.inventory.with_name(name) for name in ("services.yml", "known_hosts"))
+    before = {file: file.read_text() for file in (lab.inventory, services, known)}
     try:
-        lab.inventory.write_text(f"firewall: false\n{before}")
+        lab.inventory.write_text(f"firewall: false\n{before[lab.inventory]}")
         start(folder)
         settle = [*exec_argv(NODE.name), "sh", "-s", "--", keys.ensure_key(nodes.STATE), "root"]
         answer = subprocess.run(settle, input=_SETTLE.read_text(), text=True, capture_output=True, check=True).stdout
@@ -80,7 +81,15 @@ def with_arm64(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> I
         yield lab
     finally:
         docker.run("rm", "--force", "--volumes", compose.container(NODE.name))
-        lab.inventory.write_text(before)
+        services.write_text(before[services])
+        try:
+            if NODE.ssh in lab.inventory.read_text():
+                lab.eventually("m1", "consul members | grep '^a1 .* failed '")
+                lab.inv_ok("host.remove", "a1", "--dead", "--yes", timeout=300)
+        finally:
+            for file, text in before.items():
+                file.write_text(text)
+        lab.deploy()  # enables the firewalls again
 
 
 def test_an_arm64_host_joins_and_runs_a_service(with_arm64: Lab) -> None:
