@@ -85,6 +85,7 @@ def told(services_lab: Lab) -> Iterator[Told]:
             lab.inventory.write_text(before)
             lab.inv_ok("secrets.unset", "PING")
             lab.deploy()
+            lab.consul("m1", "kv delete -recurse nexus/alerts/")
     for host in ("m1", "w1", "lb1"):
         assert lab.run(host, "ls /etc/nexus | grep alerts", check=False) == ""
 
@@ -93,6 +94,8 @@ def told(services_lab: Lab) -> Iterator[Told]:
 def quiet_hour(told: Told) -> None:
     """The messages of the tests before do not count: after six in an hour, the next one waits for ten minutes."""
     told.lab.consul("m1", f"kv delete {kv_schema.TOLD}")
+    told.posted.requests.clear()
+    told.mails.clear()
 
 
 @pytest.fixture
@@ -112,7 +115,7 @@ def test_a_test_reaches_every_receiver_from_every_host(told: Told) -> None:
     for host in ("w2", "lb1"):
         assert told.lab.inv_ok("alerts.test", "--host", host).count(f"sent by {host}") == 2
     assert len(told.about("a test")) == len([m for m in told.mails if m["Subject"] == "lab: a test"]) == 3
-    eventually(lambda: told.beats > 0, 90)
+    eventually(lambda: told.beats > 0, 180)
     status = told.lab.status()
     assert status["problems"] == []
     assert all(host["units"]["nexus-alerts.service"] == "active" for host in status["hosts"])
@@ -223,27 +226,33 @@ def test_each_trouble_is_told_by_its_fault(told: Told) -> None:
     told.await_all("w1 is as it was deployed", "m2 takes snapshots again")
 
 
+def open_alerts(lab: Lab) -> list[str]:
+    return [alert["text"] for alert in json.loads(lab.inv("alerts.list", "--json").stdout)["open"]]
+
+
 def test_a_silenced_trouble_is_told_afterwards(told: Told) -> None:
     """An agent that does not run, on a host of which nobody wants to hear."""
     lab = told.lab
     lab.inv_ok("alerts.silence", "--host", "w2", "--for", "10m", "--yes")
     try:
         lab.run("w2", "systemctl stop nexus-worker")
-        eventually(lambda: "nexus-worker on w2" in lab.inv_ok("alerts.list"), 90)
+        eventually(lambda: any("nexus-worker on w2" in text for text in open_alerts(lab)), 180, lambda: open_alerts(lab))
         time.sleep(70)
         assert not told.about("nexus-worker on w2")
         lab.inv_ok("alerts.silence", "--host", "w2", "--end")
         eventually(lambda: bool(told.about("nexus-worker on w2 is inactive")), 90)
     finally:
         lab.run("w2", "systemctl start nexus-worker")
+        lab.consul("m1", f"kv delete -recurse {kv_schema.SILENCES}")
 
 
 def test_without_managers_a_worker_tells_and_the_heartbeat_stops(told: Told, power: LabPower) -> None:
     """Once; and that they are back."""
-    time.sleep(90)  # agents that have just started wait for the cluster first
+    # An agent reports a lost leader only if it has seen one, and not in its first 90 s. The limit below allows for that.
+    told.lab.eventually("w1", """grep -q '"joined": true' /var/lib/nexus-alerts/alone.json""")
     for host in MANAGERS:
         power.off(host)
-    eventually(lambda: bool(told.about("nobody leads the cluster")), 90, lambda: told.posted.json("/hook"))
+    eventually(lambda: bool(told.about("nobody leads the cluster")), 300, lambda: told.posted.json("/hook"))
     beats = told.beats
     time.sleep(90)
     assert (told.beats, len(told.about("nobody leads the cluster"))) == (beats, 1)

@@ -5,25 +5,26 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.e2e.support.lab import HOSTS, Lab, eventually
+from remote_agents.nexus_agents.shared import kv_schema
+from tests.e2e.support.lab import HOSTS, Lab
 
 MANAGERS = [name for name in HOSTS if name.startswith("m")]
 
 
 def test_the_cluster_does_one_drill_by_itself(services_lab: Lab, tmp_path: Path) -> None:
     """Every timer fires, one host acts, and the operator finds its record; without consent the timer is gone again."""
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.consul("m1", f"kv delete {kv_schema.DRILL_TURN}")  # a recent scheduled drill would suppress this one
     lab = services_lab.variant(tmp_path, "\nhosts:", '\ndrills: {schedule: "Sun 04:00", only: [kill-primary]}\nhosts:')
-    lab.deploy()
-    before = lab.status()
     try:
+        lab.deploy()
+        before = lab.status()
         for one in before["hosts"]:
             if (one.get("check") or {}).get("differs"):  # of an earlier test, and mended since: it would bar the drill
                 lab.run(one["name"], "systemctl start nexus-check.service")
         assert "04:00:00 UTC" in lab.run(before["primary"], "systemctl list-timers --all nexus-drill.timer; "
                                          "systemctl show -P TimersCalendar nexus-drill.timer")  # fmt: skip
         lab.inv_ok("chaos.hold", "a test")
-        lab.run(before["primary"], "systemctl start nexus-drill.service")
+        lab.run(before["primary"], "systemctl start nexus-drill.service && journalctl --sync")
         assert "holds all drills: a test" in lab.run(before["primary"], "journalctl -u nexus-drill -n 5 -o cat")
         lab.inv_ok("chaos.unhold")
         for host in sorted(MANAGERS, key=lambda name: name != before["primary"]):
@@ -34,5 +35,7 @@ def test_the_cluster_does_one_drill_by_itself(services_lab: Lab, tmp_path: Path)
             ("kill-primary", "PASS", [before["primary"]])], said  # fmt: skip
         assert lab.status()["epoch"] == before["epoch"] + 1, said
     finally:
+        for key in (kv_schema.HOLD, kv_schema.DRILL_TURN, kv_schema.DRILL_RUNS):
+            services_lab.consul("m1", f"kv delete -recurse {key}")
         services_lab.deploy()
     assert lab.run("m1", "ls /etc/systemd/system/nexus-drill* 2>/dev/null", check=False) == ""

@@ -7,6 +7,7 @@ import random
 import secrets
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -55,18 +56,25 @@ def problems(lab: Lab) -> list[str]:
     return [str(line) for line in found]
 
 
-@pytest.fixture
-def fault(lab: Lab) -> Iterator[str]:
+@contextmanager
+def corrupted_config(lab: Lab) -> Iterator[str]:
     """A broken file on the host, whose undo is far away."""
     name = f"t{secrets.token_hex(4)}"
     before = sums(lab)
-    lab.wait_active(HOST, "nexus-worker")  # the test before may have undone a fault just now
     assert verb(lab, "arm", name, "corrupt-config", "900", CONFIG) == "armed"
-    assert verb(lab, "inject", name).startswith("injected")
-    assert broken(lab)
-    yield name
-    assert verb(lab, "revert", name) == "reverted"
+    try:
+        assert verb(lab, "inject", name).startswith("injected")
+        assert broken(lab)
+        yield name
+    finally:
+        assert verb(lab, "revert", name) == "reverted"
     assert sums(lab) == before
+
+
+@pytest.fixture
+def fault(lab: Lab) -> Iterator[str]:
+    with corrupted_config(lab) as name:
+        yield name
 
 
 def test_a_boot_undoes_what_a_drill_left_on_the_disk(lab: Lab, fault: str) -> None:
@@ -103,11 +111,13 @@ def test_a_stopped_timer_is_told_and_heal_undoes_its_fault(lab: Lab, fault: str)
     assert not broken(lab)
 
 
-def test_the_parsers_know_the_hosts_words(lab: Lab, fault: str) -> None:
+def test_the_parsers_know_the_hosts_words(lab: Lab) -> None:
     """The list of a real systemd: armed while its timer waits."""
-    [found] = fault_protocol.parse_leftovers(verb(lab, "list").encode())
+    began = time.monotonic()
+    with corrupted_config(lab) as fault:
+        [found] = fault_protocol.parse_leftovers(verb(lab, "list").encode())
     assert (found.id, found.state, found.is_forgotten) == (fault, "injected", False)
-    assert 850 < found.seconds <= 900
+    assert 900 - (time.monotonic() - began) - 2 <= found.seconds <= 900  # the host counts in whole seconds
 
 
 def test_lab_up_knows_the_spare_that_was_pinned(lab: Lab) -> None:
