@@ -132,9 +132,11 @@ def test_maintenance_closes_a_service_whose_instances_go_on(site_lab: Lab) -> No
     [host] = hosts_of(site_lab, "site")
     pid = site_lab.run(host, "systemctl show -P MainPID nexus-svc-site")
     site_lab.inv_ok("service.maintenance", "site", "on", "--page", "soon.html", "--yes")
-    eventually(says("<p>{soon}</p>", 503), 10, lambda: site("/x"))
-    assert '"maintenance": "soon.html"' in (folder / "services.yml").read_text()
-    site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
+    try:
+        eventually(says("<p>{soon}</p>", 503), 10, lambda: site("/x"))
+        assert '"maintenance": "soon.html"' in (folder / "services.yml").read_text()
+    finally:
+        site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
     eventually(says("/x"), 10, lambda: site("/x"))
     assert site_lab.run(host, "systemctl show -P MainPID nexus-svc-site") == pid
 

@@ -9,7 +9,7 @@ import http.client
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
@@ -23,6 +23,7 @@ HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 ECHO = LoadTarget("127.0.7.6", "echo.lab.test")
 LATE = LoadTarget("127.0.7.6", "late.lab.test")
 STREAMS_SINCE = (2, 7, 0)  # the first Caddy whose reload can leave a WebSocket alone
+REQUESTS = 100_000  # the minimum that one test sends while instances change
 GRACE = 10.0  # seconds that Caddy's old configuration has for what is under way, before it may cut it
 
 
@@ -74,16 +75,9 @@ def change_instances(lab: Lab) -> None:
     eventually(lambda: services(lab)["hello"]["passing"] == 2, 30)
 
 
-@pytest.mark.parametrize(
-    ("users", "pause", "until"),
-    [
-        (16, 0.0, 0),
-        (16, 0.0, 100_000),
-        (64, 0.15, 100_000),
-    ],
-)
-def test_kept_connections_lose_nothing(services_lab: Lab, users: int, pause: float, until: int) -> None:
-    """Through scale up, restart, scale down; `until`: again and again, up to so many requests.
+@pytest.mark.parametrize(("users", "pause"), [(16, 0.0), (64, 0.15)])
+def test_kept_connections_lose_nothing(services_lab: Lab, users: int, pause: float) -> None:
+    """Scale up, restart and scale down repeatedly, until the clients have sent `REQUESTS` requests.
 
     64 users at full speed would wait for each other in this one process, and not for the balancer: hence the pause.
     A user whose thread stands still for the whole drain is idle for Caddy, which closes the connection; where the user
@@ -92,18 +86,12 @@ def test_kept_connections_lose_nothing(services_lab: Lab, users: int, pause: flo
     """
     before = caddy_reloads(services_lab)
     with BusyUsers(HELLO, users, pause) as load:
-        _repeat(lambda: change_instances(services_lab), lambda: load.sent >= until)
+        while load.sent < REQUESTS:
+            change_instances(services_lab)
     reloads = caddy_reloads(services_lab) - before
     assert reloads >= 2, "nothing was changed under the load"
-    assert load.sent > 1000
     lost = f"{len(load.failures)} of {load.sent} in {reloads} reloads: {load.failures[:5]}"
     assert len(load.failures) * 4 <= reloads, lost
-
-
-def _repeat(act: Callable[[], None], done: Callable[[], bool]) -> None:
-    act()
-    while not done():
-        act()
 
 
 @pytest.fixture

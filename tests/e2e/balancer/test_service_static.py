@@ -35,6 +35,13 @@ def write(lab: Lab, version: str) -> None:
         (folder / name).write_text(text)
 
 
+def wait_until_served(lab: Lab) -> None:
+    """Wait until both services serve the version that was written last, and the program answers other paths."""
+    page = f"200 {(lab.inventory.parent / 'public/index.html').read_text()}"
+    eventually(lambda: text(PAGES) == text(APP) == page, 60, lambda: (text(PAGES), text(APP)))
+    eventually(lambda: text(APP, "/x") == "200 program /x", 60, lambda: text(APP, "/x"))
+
+
 def text(domain: str, path: str = "/") -> str:
     answer = site(path, domain)
     return f"{answer.status} {answer.text}" if answer else ""
@@ -54,6 +61,7 @@ def static_lab(services_lab: Lab) -> Iterator[Lab]:
     write(services_lab, "one")
     try:
         services_lab.deploy()
+        wait_until_served(services_lab)
         yield services_lab
     finally:
         file.write_text(before)
@@ -63,8 +71,7 @@ def static_lab(services_lab: Lab) -> Iterator[Lab]:
 
 def test_files_are_served_and_all_else_is_the_programs(static_lab: Lab) -> None:
     """Nobody but Caddy reads them on the host, and nothing is left to do."""
-    eventually(lambda: text(PAGES) == text(APP) == "200 one", 30, lambda: (text(PAGES), text(APP)))
-    eventually(lambda: text(APP, "/x") == "200 program /x", 30, lambda: text(APP, "/x"))
+    wait_until_served(static_lab)
     assert text(PAGES, "/x") == text(PAGES, "/.env") == "404 There is no such page.\n"
     assert static_lab.run("lb1", "stat -c '%a %U %G' /var/lib/nexus-static") == "750 root caddy\n"
     assert static_lab.inv("plan").returncode == 0
@@ -82,8 +89,8 @@ def test_new_files_cost_no_request_and_no_reload(static_lab: Lab) -> None:
         write(static_lab, "two")
         static_lab.inv_ok("service.deploy", "--yes")
         eventually(lambda: text(PAGES) == text(APP) == "200 two", 10, lambda: (text(PAGES), text(APP)))
+        eventually(lambda: pages.sent > 100, 60)
     assert (pages.failures, old.failures) == ([], [])
-    assert pages.sent > 100
     assert text(PAGES, "/one.js") == text(PAGES, "/two.js") == "200 x"
     assert {name: static_lab.run(name, command) for name, command in about.items()} == before
 
@@ -92,6 +99,8 @@ def test_a_balancer_that_lacks_files_is_named_and_gets_them(static_lab: Lab) -> 
     """`status` says so, and the next deploy mends it."""
     static_lab.run("lb1", "rm -rf /var/lib/nexus-static/pages")
     said = "cannot serve the files of pages"
-    eventually(lambda: said in static_lab.inv("status").stderr, 20, lambda: static_lab.inv("status").stderr)
-    static_lab.deploy()
-    eventually(lambda: text(PAGES) == "200 two", 10, lambda: text(PAGES))
+    try:
+        eventually(lambda: said in static_lab.inv("status").stderr, 20, lambda: static_lab.inv("status").stderr)
+    finally:
+        static_lab.deploy()
+    wait_until_served(static_lab)

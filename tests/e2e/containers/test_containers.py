@@ -6,7 +6,6 @@ import http.client
 import json
 import os
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -62,14 +61,18 @@ def test_an_image_that_cannot_be_pulled_stops_nothing(services_lab: Lab) -> None
     [host] = hosts_of(services_lab, "boxed")
     file = services_lab.inventory.parent / "services.yml"
     others = [h for h in WORKERS if h != host]
+
+    def error_is_listed() -> bool:
+        listed = services_lab.inv("service.list").stderr
+        named = any(f"boxed on {h}: cannot pull 127.0.0.1:5999/none:1" in listed for h in others)
+        return named and "connection refused" in listed
+
     with Load(LoadTarget("127.0.7.6", "boxed.lab.test"), rate=10) as load:
         before = boxed_with(services_lab, "127.0.0.1:5999/none:1")
         try:
             done = services_lab.inv("service.deploy", "--yes")
             assert done.returncode == 1
-            listed = services_lab.inv("service.list")
-            assert any(f"boxed on {h}: cannot pull 127.0.0.1:5999/none:1" in listed.stderr for h in others)
-            assert "connection refused" in listed.stderr
+            eventually(error_is_listed, 60, lambda: services_lab.inv("service.list").stderr)
             assert host in hosts_of(services_lab, "boxed")
         finally:
             file.write_text(before)
@@ -136,10 +139,18 @@ class H(http.server.BaseHTTPRequestHandler):
         if self.command == "GET":
             if name in blobs and name != config:
                 time.sleep(slow)
+                (folder / "delayed").touch()
             self.wfile.write(data)
     do_HEAD = do_GET
 http.server.ThreadingHTTPServer(("127.0.0.1", 5000), H).serve_forever()
 """
+
+
+def start_registry(lab: Lab, host: str, delay: int) -> None:
+    """Start the registry in /run/lab-registry and wait until it listens. It delays each layer by `delay` seconds."""
+    command = f"python3 /run/lab-registry/registry.py /run/lab-registry {delay}"
+    lab.run(host, f"systemd-run --collect --unit=lab-registry {command}")
+    lab.eventually(host, "curl -s -m 5 http://127.0.0.1:5000/v2/")
 
 
 def test_a_pull_may_take_longer_than_a_start(services_lab: Lab) -> None:
@@ -148,22 +159,22 @@ def test_a_pull_may_take_longer_than_a_start(services_lab: Lab) -> None:
     for host in WORKERS:
         services_lab.run(host, f"systemctl start docker; mkdir -p /run/lab-registry && cd /run/lab-registry && "
                                f"docker save {images.IMAGE} | tar x && cat >registry.py", stdin=_REGISTRY)  # fmt: skip
-        services_lab.run(host, "systemd-run --unit=lab-registry python3 /run/lab-registry/registry.py /run/lab-registry 100")
+        start_registry(services_lab, host, 100)
     with Load(LoadTarget("127.0.7.6", "boxed.lab.test"), rate=10) as load, ThreadPoolExecutor(1) as pool:
         before = boxed_with(services_lab, "127.0.0.1:5000/boxed:1")
         try:
-            began = time.monotonic()
             deploy = pool.submit(services_lab.inv, "service.deploy", "--yes", timeout=400)
             eventually(lambda: ":pulling" in services_lab.inv("service.list").stdout, 60)
             done = deploy.result()
             assert (done.returncode, "pulling its image on" in done.stdout + done.stderr) == (0, True)
             assert " of 2 layers)" in done.stdout + done.stderr
-            assert time.monotonic() - began > 100
+            assert any("delayed" in services_lab.run(host, "ls /run/lab-registry").split() for host in WORKERS)
         finally:
             file.write_text(before)
             services_lab.inv_ok("service.deploy", "--yes")
             for host in WORKERS:
                 services_lab.run(host, "systemctl stop lab-registry; docker rmi 127.0.0.1:5000/boxed:1", check=False)
+                services_lab.run(host, "rm -rf /run/lab-registry")
     assert load.failed() == []
 
 

@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
-from fabfile.drills.course.load_connections import context_for, fetch
 from fabfile.lab import service_image as images
 from fabfile.lab.compose import container
-from tests.e2e.containers.test_containers import _REGISTRY, WORKERS
+from tests.e2e.containers.test_containers import _REGISTRY, WORKERS, _answers, start_registry
 from tests.e2e.support.lab import Lab, eventually, hosts_of
 
 TOKEN = "lab-token-5b1f"
@@ -45,6 +44,8 @@ def services_yml(services_lab: Lab) -> Iterator[Path]:
     file = services_lab.inventory.parent / "services.yml"
     before = file.read_text()
     yield file
+    for host in WORKERS:  # a test may have stopped it
+        services_lab.run(host, "systemctl start docker.socket docker")
     file.write_text(before)
     services_lab.deploy()
 
@@ -72,7 +73,7 @@ def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, se
         services_lab.run(idle, "systemctl stop docker.socket docker")
     services_lab.deploy()
     eventually(lambda: shown(services_lab, "mine") == {"one"}, 30)
-    eventually(lambda: fetch(MINE, context_for(MINE))[0] == 200, 30)
+    eventually(lambda: _answers(MINE), 30)
     assert services_lab.inv("plan").returncode == 0
     with Load(MINE, rate=10) as load:
         for text in ("two", "three"):
@@ -94,7 +95,7 @@ def test_a_registry_with_a_password(services_lab: Lab, services_yml: Path, tmp_p
         unpack = "systemctl start docker; mkdir -p /run/lab-registry && cd /run/lab-registry && base64 -d | tar x"
         services_lab.run(host, unpack, stdin=saved)
         services_lab.run(host, "cat >/run/lab-registry/registry.py", stdin=_WITH_PASSWORD)
-        services_lab.run(host, "systemd-run --unit=lab-registry python3 /run/lab-registry/registry.py /run/lab-registry 0")
+        start_registry(services_lab, host, 0)
     value = tmp_path / "value"
     value.write_text(TOKEN)
     before = services_yml.read_text()
@@ -122,4 +123,4 @@ def test_a_registry_with_a_password(services_lab: Lab, services_yml: Path, tmp_p
         services_lab.inv("secrets.unset", "LAB_TOKEN")
         for host in WORKERS:
             remove = "docker image ls -q 127.0.0.1:5000/boxed | xargs -r docker rmi -f"
-            services_lab.run(host, f"systemctl stop lab-registry; {remove}", check=False)
+            services_lab.run(host, f"systemctl stop lab-registry; rm -rf /run/lab-registry; {remove}", check=False)

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from fabfile.drills.course.load import Load, LoadTarget
+from fabfile.drills.course.load import Load, LoadTarget, RequestSample
 from fabfile.drills.course.load_connections import context_for, fetch
 from fabfile.edge.disk import pki
+from tests.e2e.containers.test_containers import _answers
 from tests.e2e.support.lab import Lab, eventually, hosts_of, services
 
 SHOP = LoadTarget("127.0.7.6", "shop.lab.test")
@@ -68,7 +69,7 @@ class Shop:
         return state["passing"] == state["wanted"] and {fetch(SHOP, context) for _ in range(8)} == {(200, text)}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def shop(services_lab: Lab) -> Iterator[Shop]:
     file = services_lab.inventory.parent / "services.yml"
     made = Shop(services_lab, file.read_text())
@@ -82,6 +83,7 @@ def shop(services_lab: Lab) -> Iterator[Shop]:
             check={"http": "/", "interval": "1s"}, env={"MOOD": "calm"}, secrets=["SHOP_KEY"],
             files=["shop.conf:/etc/shop.conf"],
         )  # fmt: skip
+        eventually(lambda: _answers(SHOP), 60)  # TLS handshakes fail until Caddy has issued the certificate
         eventually(made.is_changed, 30)
         yield made
     finally:
@@ -152,10 +154,15 @@ _CHANGES: dict[str, Callable[[Shop], object]] = {
 }
 
 
-@pytest.mark.parametrize("what", _CHANGES)
-def test_no_request_fails_while_it_changes(shop: Shop, what: str) -> None:
+def failed_requests(shop: Shop, what: str) -> list[RequestSample]:
+    """Apply one change under load and return the requests that failed."""
     with Load(SHOP, rate=RATE) as load:
         _CHANGES[what](shop)
-        eventually(shop.is_changed, 60, lambda: services(shop.lab)["shop"])
-    assert len(load.samples) > RATE
-    assert load.failed() == [], f"{len(load.failed())} of {len(load.samples)}"
+        eventually(shop.is_changed, 60, lambda: (what, services(shop.lab)["shop"]))
+        eventually(lambda: len(load.samples) > RATE, 60)
+    return load.failed()
+
+
+def test_no_request_fails_while_it_changes(shop: Shop) -> None:
+    """The changes form one scenario because they build on each other: a rollback needs an earlier version, for example."""
+    assert {what: failed for what in _CHANGES if (failed := failed_requests(shop, what))} == {}

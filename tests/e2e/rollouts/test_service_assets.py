@@ -10,6 +10,7 @@ from pathlib import Path
 
 from fabfile.drills.course.load_connections import LoadTarget, context_for, fetch
 from fabfile.lab.compose import container
+from tests.e2e.containers.test_containers import _answers
 from tests.e2e.containers.test_service_images import _DOCKERFILE, shown
 from tests.e2e.containers.test_service_images import services_yml as services_yml
 from tests.e2e.support.lab import Lab, eventually
@@ -81,9 +82,11 @@ def test_no_script_is_missing_while_a_version_rolls(services_lab: Lab, services_
         eventually(lambda: shown(services_lab, "pages") == {version}, 60)
 
     deploy("one")
-    eventually(lambda: get("/assets/app-one.js")[0] == 200, 30)
+    eventually(lambda: _answers(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.js")), 30)
     with Browsers("one") as browsers:
+        eventually(lambda: "one" in browsers.pages, 60, lambda: browsers.missing)
         deploy("two")
+        eventually(lambda: "two" in browsers.pages, 60, lambda: browsers.missing)
         eventually(lambda: get("/assets/manifest")[1] == b"two\n", 10)
     assert browsers.missing == []
     assert {*browsers.pages} == {"one", "two"}

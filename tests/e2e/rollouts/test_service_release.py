@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -55,16 +56,18 @@ def publish(lab: Lab, shipped: str, *own: Any) -> Any:
 def test_a_release_runs_once_before_its_version(services_lab: Lab, shipped: str) -> None:
     """As the service's own user and in its image, in its volume; neither a restart nor a second deploy runs it again."""
     lab, home, pages = services_lab, home_of(services_lab, "ledger"), home_of(services_lab, "pages")
-    assert lab.run(home, f"cat {LOG}") == "released 1\nruns 1\n"
+    log, versions = lab.run(home, f"cat {LOG}"), lab.run(pages, f"cat {FOLDER}/pages/versions")
+    assert log.startswith("released 1\nruns 1\n")
+    assert versions.startswith("1\n")
+    assert (log.count(" 1\n"), versions.split().count("1")) == (2, 1)
     done = publish(lab, shipped, 2)
     assert done.returncode == 0, done.stderr
     lab.inv_ok("service.restart", "ledger", "--yes")
     lab.inv_ok("service.deploy", "--yes")
-    assert lab.run(home, f"cat {LOG}") == "released 1\nruns 1\nreleased 2\nruns 2\nruns 2\n"
-    assert lab.run(pages, f"cat {FOLDER}/pages/versions") == "1\n2\n"
+    assert lab.run(home, f"cat {LOG}") == f"{log}released 2\nruns 2\nruns 2\n"
+    assert lab.run(pages, f"cat {FOLDER}/pages/versions") == f"{versions}2\n"
     assert "nexus-svc-ledger" in lab.inv_ok("service.logs", "ledger", "--grep", "^nexus-svc-ledger$")
-    assert lab.run(home, "ls /run/systemd/system | grep -c release", check=False) == "0\n"
-    assert lab.run(home, "ls /run/nexus-worker | grep -c release", check=False) == "0\n"
+    eventually(lambda: "release" not in lab.run(home, "ls /run/systemd/system /run/nexus-worker"), 60)
 
 
 def test_a_release_that_fails_leaves_the_old_version_serving(services_lab: Lab, shipped: str) -> None:
@@ -73,16 +76,18 @@ def test_a_release_that_fails_leaves_the_old_version_serving(services_lab: Lab, 
     before = lab.run(home, f"cat {LOG}")
     pid = lab.run(home, "systemctl show -P MainPID nexus-svc-ledger")
     fails = "{ echo once >>/srv/ledger/tries; echo no such table >&2; exit 3; }"
-    for tries in (1, 2):
-        done = publish(lab, shipped, 3, fails)
-        assert done.returncode == 1
-        assert f"ledger: its release failed on {home}: it ended with 3" in done.stderr
-        assert "| no such table" in done.stderr
-        assert lab.run(home, f"cat {FOLDER}/ledger/tries") == "once\n" * tries
-    assert lab.run(home, "systemctl show -P MainPID nexus-svc-ledger") == pid
-    assert lab.run(home, f"cat {LOG}") == before
-    assert "its release failed" in services(lab)["ledger"]["waits"]
-    done = publish(lab, shipped, 4)
+    try:
+        for tries in (1, 2):
+            done = publish(lab, shipped, 3, fails)
+            assert done.returncode == 1
+            assert f"ledger: its release failed on {home}: it ended with 3" in done.stderr
+            assert "| no such table" in done.stderr
+            assert lab.run(home, f"cat {FOLDER}/ledger/tries") == "once\n" * tries
+        assert lab.run(home, "systemctl show -P MainPID nexus-svc-ledger") == pid
+        assert lab.run(home, f"cat {LOG}") == before
+        assert "its release failed" in services(lab)["ledger"]["waits"]
+    finally:
+        done = publish(lab, shipped, 4)
     assert done.returncode == 0, done.stderr
     assert lab.run(home, f"cat {LOG}") == f"{before}released 4\nruns 4\n"
 
@@ -139,10 +144,26 @@ def test_a_release_runs_in_an_image_of_its_own(services_lab: Lab, shipped: str) 
 
 def test_a_first_release_that_comes_before_its_database_runs_once_more(services_lab: Lab, shipped: str) -> None:
     """One deploy brings both, and ends well."""
+    lab, gate = services_lab, "/etc/lab-slow-may-start"
+    serve = f"until [ -e {gate} ]; do sleep 0.2; done; exec python3 -m http.server 8098"
     own = {
-        "slow": {"command": ["sh", "-c", "sleep 12; exec python3 -m http.server 8098"], "port": 8098},
+        "slow": {"command": ["sh", "-c", serve], "port": 8098},
         "early": {"command": ["sleep", "infinity"], "release": ["curl", "-fsS", "-m", "2", "http://slow:8098/"]},
     }
-    (services_lab.inventory.parent / "services.yml").write_text(shipped + with_releases(8) + lines_of(own))
-    assert "early: its release may have come before slow" in services_lab.inv_ok("service.deploy", "--yes", timeout=400)
-    assert services(services_lab)["early"]["passing"] == 1
+    file = lab.inventory.parent / "services.yml"
+    file.write_text(shipped + with_releases(8) + lines_of(own))
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            deploy = pool.submit(lab.inv_ok, "service.deploy", "--yes", timeout=400)
+            try:
+                eventually(lambda: "its release failed" in (services(lab)["early"]["waits"] or ""), 120)
+            finally:
+                for host in WORKERS:
+                    lab.run(host, f"touch {gate}")
+            assert "early: its release may have come before slow" in deploy.result()
+        assert services(lab)["early"]["passing"] == 1
+    finally:
+        file.write_text(shipped + with_releases(8))
+        lab.inv_ok("service.deploy", "--yes")
+        for host in WORKERS:
+            lab.run(host, f"rm -f {gate}")

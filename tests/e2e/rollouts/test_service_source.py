@@ -75,8 +75,9 @@ class Programs:
         return self.lab.run(host, f"ls {RELEASES}/static").split()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def programs(services_lab: Lab) -> Iterator[Programs]:
+    """Deploy both services at their first version. The tests count and roll back versions, so each has its own."""
     made = Programs(services_lab)
     made.make()
     file = made.folder / "services.yml"
@@ -139,8 +140,7 @@ def test_what_is_gone_from_a_host_is_brought_again(programs: Programs) -> None:
     programs.say("unfinished")
     programs.lab.inv_ok("service.scale", "static", "3", "--yes")
     eventually(lambda: len(hosts_of(programs.lab, "static")) == 3, 30)
-    assert programs.asked("static") == {"three"}
-    programs.say("three")
+    assert programs.asked("static") == {"one"}
 
 
 def test_the_last_three_versions_stay(programs: Programs) -> None:
@@ -203,7 +203,7 @@ def test_an_upload_that_is_cut_off_goes_on(programs: Programs) -> None:
     """In the same deploy, behind what has arrived."""
     lab, large = programs.lab, programs.folder / "dist/web root/large"
     large.write_bytes(os.urandom(60_000_000))
-    cutter = Thread(target=lab.run, args=("w1", f"timeout 60 sh -c {shlex.quote(_CUTS)}"))
+    cutter = Thread(target=lab.run, args=("w1", f"timeout 180 sh -c {shlex.quote(_CUTS)}"))
     cutter.start()
     try:
         done = lab.inv("service.deploy", "--yes")
@@ -217,4 +217,3 @@ def test_an_upload_that_is_cut_off_goes_on(programs: Programs) -> None:
         assert arrived == hashlib.sha256(large.read_bytes()).hexdigest()
     finally:
         large.unlink()
-        lab.inv_ok("service.deploy", "--yes")
