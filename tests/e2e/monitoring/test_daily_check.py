@@ -12,6 +12,8 @@ OVERRIDE = "/etc/consul.d/mine.hcl"
 
 def looked(lab: Lab, host: str) -> dict[str, Any]:
     """Has the host look now. What the cluster knows of it then."""
+    # `systemctl start` would join a check that is already running, and that one may have read the host too early.
+    lab.eventually(host, '[ "$(systemctl show -P ActiveState nexus-check.service)" != activating ]')
     lab.run(host, "systemctl start nexus-check.service")
     return last_look(lab, host)
 
@@ -32,8 +34,10 @@ def test_what_was_changed_by_hand_is_told(restored_lab: Lab) -> None:
     lab.run("w1", "echo >>/etc/nexus/worker.json; systemctl stop nexus-worker; nft delete table inet nexus")
     lab.run("w1", f"mkdir -p $(dirname {DROPIN}); printf '[Service]\\nNice=1\\n' >{DROPIN}; systemctl daemon-reload")
     lab.run("w1", f"echo 'client_addr = \"0.0.0.0\"' >{OVERRIDE}")
-    found = looked(lab, "w1")["differs"]
-    lab.run("w1", f"rm -r {OVERRIDE} $(dirname {DROPIN}); systemctl daemon-reload")
+    try:
+        found = looked(lab, "w1")["differs"]
+    finally:
+        lab.run("w1", f"rm -r {OVERRIDE} $(dirname {DROPIN}); systemctl daemon-reload")
     assert found == [
         "/etc/nexus/worker.json was edited", f"consul.service is changed by {DROPIN}", "nexus-worker.service is inactive",
         "the firewall: its rules are not in force (/etc/nexus/firewall.nft)",
@@ -46,9 +50,11 @@ def test_what_was_changed_by_hand_is_told(restored_lab: Lab) -> None:
 
 def test_a_deploy_under_way_is_no_difference(restored_lab: Lab) -> None:
     """The host says nothing while somebody holds the cluster."""
-    lab, before = restored_lab, looked(restored_lab, "w1")
+    lab = restored_lab
+    looked(lab, "w1")
     lab.run("w1", "printf 'id x\\nwho ann\\nwhat deploy\\nsince 1\\nexpires 99999999999\\n' >/var/lib/nexus/lock")
     try:
+        before = last_look(lab, "w1")  # after the lock is taken: until then, the timer can replace the result
         lab.run("w1", "echo >>/etc/nexus/worker.json")
         assert looked(lab, "w1") == before
     finally:

@@ -17,8 +17,8 @@ BREAK = {
     "w1": "systemctl stop nexus-worker; touch /run/reboot-required",
     "w2": "nft delete table inet nexus; echo nameserver 127.9.9.9 >>/etc/resolv.conf",
     "m2": "echo '# by hand' >>/etc/consul.d/consul.hcl",
-    "m3": "cd /usr/local/bin; cp /bin/sleep old; systemd-run --quiet --unit=doctor-old $PWD/old 600; sleep 0.5; rm old",
-    "lb1": "systemd-run --quiet --unit=doctor-test false; sleep 0.5",
+    "m3": "cd /usr/local/bin; cp /bin/sleep old; systemd-run --quiet -p Type=exec --unit=doctor-old $PWD/old 600; rm old",
+    "lb1": "systemd-run --quiet --unit=doctor-test false",
 }
 PLACES = {
     "unit": "w1", "in force": "w2", "edited files": "m2", "lock left": "m1", "name server": "w2", "reboot": "w1",
@@ -54,10 +54,11 @@ def leave_lock(lab: Lab, host: str) -> None:
 def test_faults_at_once_are_named_and_what_it_says_mends_them(restored_lab: Lab) -> None:
     """Each with its host; --fix mends what is safe, the commands that it names mend the rest, and then nothing is wrong."""
     lab = restored_lab
-    for host, command in BREAK.items():
-        lab.run(host, command)
-    leave_lock(lab, "m1")
     try:
+        for host, command in BREAK.items():
+            lab.run(host, command)
+        lab.eventually("lb1", "systemctl is-failed doctor-test")
+        leave_lock(lab, "m1")
         answer = look(lab)
         harms = {check: found(answer, check, host).get("harm") for check, host in PLACES.items()}
         assert list(harms.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, answer["findings"]
@@ -74,8 +75,8 @@ def test_faults_at_once_are_named_and_what_it_says_mends_them(restored_lab: Lab)
     finally:
         for host, command in CLEAN.items():
             lab.run(host, command, check=False)
+    eventually(lambda: look(lab)["well"], 180, lambda: look(lab)["findings"])
     answer = look(lab)
-    assert answer["well"], answer["findings"]
     left = {check for check, host in PLACES.items() if found(answer, check, host)}
     assert left <= {"name server"}  # that of this machine may be mute, too
     assert "127.9.9.9" not in str(answer)
@@ -110,7 +111,11 @@ def test_it_tells_and_mends_a_lost_quorum(restored_lab: Lab) -> None:
     lab = restored_lab
     for host in ("m2", "m3"):
         lab.run(host, "systemctl stop consul")
-    eventually(lambda: "DOWN: the cluster has no raft leader" in look(lab)["headline"], 30, lambda: look(lab))
-    assert found(look(lab), "unit", "m2")["hosts"] == ["m2", "m3"]
-    lab.inv("doctor", "--fix", "--yes")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    try:
+        eventually(lambda: "DOWN: the cluster has no raft leader" in look(lab)["headline"], 30, lambda: look(lab))
+        assert found(look(lab), "unit", "m2")["hosts"] == ["m2", "m3"]
+        lab.inv("doctor", "--fix", "--yes")
+        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    finally:
+        for host in ("m2", "m3"):
+            lab.run(host, "systemctl start --no-block consul")

@@ -31,14 +31,14 @@ def test_every_host_tells_its_numbers(services_lab: Lab) -> None:
         found = metrics(lab).values()
         if not all(any(name.startswith("consul_") for name in one) for one in found):
             return False
+        if sorted(sample["value"] for one in found for sample in one.get("nexus_orchestrator_primary", [])) != [0, 0, 1]:
+            return False
         hello = [up for one in found if (up := by(one.get("nexus_service_up", []), "service").get("hello")) is not None]
         return {1} == set(hello) == {up for one in found for up in by(one["nexus_agent_up"], "agent").values()}
 
     eventually(whole, 60, lambda: metrics(lab))
     found = metrics(lab)
     assert found.keys() == set(HOSTS)
-    primaries = [one.get("nexus_orchestrator_primary", []) for one in found.values()]
-    assert sorted(sample["value"] for samples in primaries for sample in samples) == [0, 0, 1]
     for one in found.values():
         assert one["nexus_host_memory_available_bytes"][0]["value"] > 0
     [running, *_] = [one for one in found.values() if "hello" in by(one.get("nexus_service_up", []), "service")]
@@ -51,8 +51,9 @@ def test_every_host_tells_its_numbers(services_lab: Lab) -> None:
     assert lab.run("w1", "runuser -u nobody -- test -w /run/nexus-metrics/metrics/metrics.sock || echo closed") == "closed\n"
 
 
-def test_the_cluster_keeps_the_day(lab: Lab) -> None:
+def test_the_cluster_keeps_the_day(services_lab: Lab) -> None:
     """The second point comes after five minutes: here it is enough that the agent may write its key and no other's."""
+    lab = services_lab
     token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
     put = "curl -s -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- http://127.0.0.1:8500/v1/kv/nexus/{}"
     header = f"X-Consul-Token: {token}"
@@ -61,13 +62,16 @@ def test_the_cluster_keeps_the_day(lab: Lab) -> None:
 
 
 @pytest.fixture
-def scraped(lab: Lab, tmp_path: Path) -> Iterator[Lab]:
+def scraped(services_lab: Lab, tmp_path: Path) -> Iterator[Lab]:
     """w2 is where the Prometheus is."""
+    lab = services_lab
     address = State(lab.state).addresses()["w2"].bind
     other = lab.variant(tmp_path, "\nhosts:\n", f"\nmetrics_from: [{address}]\nhosts:\n")
-    other.deploy()
-    yield other
-    lab.deploy()
+    try:
+        other.deploy()
+        yield other
+    finally:
+        lab.deploy()
     assert "8303" not in lab.run("w1", "nft list table inet nexus")
 
 

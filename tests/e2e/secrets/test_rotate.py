@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
-import time
 import urllib.request
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.support.lab import HOSTS, Lab, consul_pids
+from tests.e2e.support.lab import HOSTS, Lab, consul_pids, eventually
 
 _SHOWN = """
 import hashlib, socket, ssl
@@ -43,14 +43,9 @@ def test_a_gossip_rotation_restarts_nobody(restored_lab: Lab) -> None:
     new = restored_lab.secrets()["gossip"]
     assert new != old
     assert consul_pids(restored_lab) == before
-    for _ in range(10):  # it asks by gossip, which may lose a packet
-        if (listed := restored_lab.inv("consul", "--", "keyring", "-list")).returncode == 0:
-            break
-    ring = listed.stdout
-    assert listed.returncode == 0, listed.stderr
-    assert str(new) in ring
-    assert str(old) not in ring
-    assert restored_lab.inv_ok("consul", "--", "members").count("alive") == 6
+    for host in HOSTS:  # from disk: `consul keyring -list` queries by gossip and fails when a packet is lost
+        assert json.loads(restored_lab.run(host, "cat /var/lib/consul/serf/local.keyring")) == [new], host
+    eventually(lambda: restored_lab.inv_ok("consul", "--", "members").count("alive") == 6, 60)
     restored_lab.run("w1", "systemctl restart consul")
     restored_lab.eventually("m1", "consul members | grep '^w1 .*alive'")
 
@@ -77,7 +72,7 @@ def test_a_certificate_rotation_ends_with_the_new_ca_alone(restored_lab: Lab) ->
         assert now.count("BEGIN CERTIFICATE") == 1
         assert now != before
         restored_lab.run(host, "openssl verify -CAfile /etc/consul.d/tls/ca.pem /etc/consul.d/tls/cert.pem")
-    assert restored_lab.status()["healthy"]
+    eventually(lambda: restored_lab.status()["healthy"], 60, lambda: restored_lab.status()["problems"])
 
 
 def test_a_second_operator_takes_part(restored_lab: Lab, tmp_path: Path) -> None:
@@ -98,19 +93,19 @@ def test_a_second_operator_takes_part(restored_lab: Lab, tmp_path: Path) -> None
 
 def test_ui_opens_the_api_on_a_local_port(restored_lab: Lab) -> None:
     """While `inv ui` runs, Consul answers on the named local port; afterwards nothing listens there."""
+
+    def leader() -> str:
+        try:
+            with urllib.request.urlopen("http://127.0.0.1:18500/v1/status/leader", timeout=5) as reply:
+                return str(reply.read().decode())
+        except OSError as error:
+            return repr(error)
+
     running = restored_lab.start_inv("ui", "--port", "18500")
     try:
-        until = time.monotonic() + 20
-        answer = ""
-        while time.monotonic() < until and not answer:
-            try:
-                with urllib.request.urlopen("http://127.0.0.1:18500/v1/status/leader", timeout=5) as reply:
-                    answer = reply.read().decode()
-            except OSError:
-                time.sleep(0.3)
-        assert ":8300" in answer
+        eventually(lambda: ":8300" in leader(), 60, leader)
     finally:
         os.killpg(running.pid, signal.SIGINT)
-        running.wait(timeout=20)
+        running.wait(timeout=60)
     with pytest.raises(OSError, match="refused"):
         urllib.request.urlopen("http://127.0.0.1:18500/v1/status/leader", timeout=5)

@@ -65,9 +65,9 @@ class Watched:
 def watched(fresh_lab: Lab) -> Watched:
     """A fresh deploy with a watcher on w1, on m1 and on the operator's side; then an error with --debug."""
     lab = fresh_lab
-    if lab.deployed:
-        wipe(lab)
-        shutil.rmtree(lab.state, ignore_errors=True)
+    wipe(lab)
+    shutil.rmtree(lab.state.parent, ignore_errors=True)  # the parent too: the watcher checks the modes of all files in it
+    lab.inventory.with_name("services.yml").unlink(missing_ok=True)
     for host in ("w1", "m1"):
         lab.run(host, "rm -f /run/watch.*; cat >/run/watch.py", stdin=_WATCH)
         subprocess.run(["docker", "exec", "--detach", compose.container(host), "python3", "/run/watch.py",
@@ -104,8 +104,10 @@ def watched(fresh_lab: Lab) -> Watched:
             assert done.returncode == (2 if words[0] == "plan" else 0), f"{words}: {done.stdout}{done.stderr}"
             said[" ".join(words)] = done.stdout + done.stderr
         lab.run("w1", "echo '# drift' >>/etc/systemd/system/consul.service; mv /usr/bin/sha256sum /usr/bin/sha256sum.away")
-        done = lab.inv("deploy", "--yes", "--debug", new_interpreter=True)
-        lab.run("w1", "mv /usr/bin/sha256sum.away /usr/bin/sha256sum")
+        try:
+            done = lab.inv("deploy", "--yes", "--debug", new_interpreter=True)
+        finally:
+            lab.run("w1", "mv /usr/bin/sha256sum.away /usr/bin/sha256sum")
         said["deploy --debug"] = done.stdout + done.stderr
         assert done.returncode != 0
         assert "w1" in done.stderr
@@ -118,6 +120,8 @@ def watched(fresh_lab: Lab) -> Watched:
             lab.eventually(host, "test -e /run/watch.done")
     text = {h: lab.run(h, "cat /run/watch.seen") for h in ("w1", "m1")}
     open_ = {h: lab.run(h, "cat /run/watch.loose") for h in ("w1", "m1")}
+    for host in ("w1", "m1"):
+        lab.run(host, "rm /run/watch.*")
     return Watched(lab, said, text, open_, b"\n".join(here).decode("utf-8", "replace"), loose, rounds)
 
 
@@ -169,9 +173,8 @@ def test_nobody_reads_nothing(watched: Watched) -> None:
         assert lab.run(host, environ, check=False) == ""
 
 
-def test_lost_secrets_stop_everything_before_a_change(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_lost_secrets_stop_everything_before_a_change(lab: Lab) -> None:
     """Without secrets.json plan and deploy refuse, say the way out, make no new ones; put back, all is as before."""
-    lab.deploy()
     file = lab.state / "secrets.json"
     kept = file.with_name("kept")
     before = deployed_files(lab)

@@ -226,8 +226,10 @@ def test_a_damaged_file_stops_nothing_and_is_mended(keepers: Keepers) -> None:
     """What runs goes on, a restart of the agent included; the plan names the file."""
     [host] = hosts_of(keepers.lab, "boxkeeper")
     keepers.lab.run(host, "echo '{' >/etc/nexus/services/secret-values.json; systemctl restart nexus-worker")
-    keepers.lab.wait_active(host, "nexus-worker")
-    assert hosts_of(keepers.lab, "boxkeeper") == [host]
-    assert "secret-values.json" in keepers.lab.inv("plan", "--brief").stdout
-    keepers.lab.deploy()
+    try:
+        keepers.lab.wait_active(host, "nexus-worker")
+        assert hosts_of(keepers.lab, "boxkeeper") == [host]
+        assert "secret-values.json" in keepers.lab.inv("plan", "--brief").stdout
+    finally:
+        keepers.lab.deploy()
     keepers.wait_until_shown()
