@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -70,10 +71,20 @@ def published(services_lab: Lab) -> Any:
     services_lab.deploy()
 
 
-def test_a_command_starts_in_a_home_and_sees_nothing_else_there(services_lab: Lab, published: Any) -> None:
-    """Its folder is there, read-only, though the home is its user's alone; its group is the one that is named."""
+@pytest.fixture
+def homes(services_lab: Lab) -> Iterator[None]:
+    """Create two users with home directories on every worker, and remove them afterwards."""
     for host in images.WORKERS:
         services_lab.run(host, _HOME)
+    yield
+    for host in images.WORKERS:
+        for user in ("lab-app", "lab-other"):  # userdel fails until the service's process has exited
+            services_lab.eventually(host, f"userdel --remove {user}; ! id {user}")
+
+
+@pytest.mark.usefixtures("homes")
+def test_a_command_starts_in_a_home_and_sees_nothing_else_there(services_lab: Lab, published: Any) -> None:
+    """Its folder is there, read-only, though the home is its user's alone; its group is the one that is named."""
     own = {
         "command": ["python3", "-c", f"exec({_SEES!r})"], "port": 8092, "check": "/", "user": "lab-app:www-data",
         "working_dir": "/home/lab-app/site",
@@ -129,13 +140,13 @@ def test_a_container_in_the_hosts_network_listens_there_itself(services_lab: Lab
 
 def test_a_container_has_a_folder_of_ours_and_names_of_its_own(services_lab: Lab, published: Any) -> None:
     """The folder holds more than `files` takes, and nobody writes to it. One name leads to the host that it is on."""
-    folder = services_lab.inventory.parent / "pages"
+    folder = services_lab.inventory.parent / "paged"
     (folder / "deep").mkdir(parents=True, exist_ok=True)
     (folder / "index.html").write_text("one\n")
     (folder / "deep/large").write_bytes(bytes(100_000))
     own = {
         "image": images.IMAGE, "args": ["/bin/busybox", "httpd", "-f", "-p", "8095", "-h", "/srv/pages"],
-        "source": "./pages:/srv/pages", "port": 8095, "check": "/index.html", "dns": "192.0.2.53", "group_add": [44],
+        "source": "./paged:/srv/pages", "port": 8095, "check": "/index.html", "dns": "192.0.2.53", "group_add": [44],
         "extra_hosts": ["printer:192.0.2.7", "host.docker.internal:host-gateway"],
     }  # fmt: skip
     host = published("paged", own)

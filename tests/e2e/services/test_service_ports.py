@@ -39,7 +39,7 @@ for run in ((echo, {UDP}), (echo, {UDP_INSIDE}), (web, {SECOND}, b"second"), (we
 _ASK_UDP = """
 import socket, sys
 own = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-own.settimeout(1.5)
+own.settimeout(5)
 own.sendto(b"who", (sys.argv[1], int(sys.argv[2])))
 assert own.recv(9) == b"here"
 """

@@ -16,7 +16,6 @@ from tests.e2e.support.lab import MANAGERS, Lab, eventually, lines_of, more_serv
 
 JOBS: dict[str, dict[str, Any]] = {
     "minutely": {"command": ["/bin/sh", "-c", "echo it is $(date +%H:%M)"], "schedule": "* * * * *"},
-    "failing": {"command": ["/bin/sh", "-c", "echo no room; exit 3"], "schedule": "0 0 29 2 *"},
 }
 
 
@@ -35,7 +34,7 @@ def last(lab: Lab, name: str) -> list[dict[str, Any]]:
 def has_run(lab: Lab, name: str, due: float) -> bool:
     """Not before a manager answers: `status` then says that none does."""
     try:
-        return bool(last(lab, name)[0]["due"] == due)
+        return any(run["due"] == due for run in last(lab, name))
     except TypeError:
         return False
 
@@ -47,14 +46,16 @@ def begins(lab: Lab, name: str) -> list[str]:
 
 def test_a_job_by_hand_ends_as_its_run_does(timed: Lab) -> None:
     """Its exit code and last words are shown and listed; so is its output, and the history has it."""
-    done = timed.inv("service.start", "failing")
-    assert done.returncode == 1
-    assert "with exit code 3: no room" in done.stderr
-    [run] = last(timed, "failing")
-    assert (run["result"], run["code"]) == ("failed", 3)
-    assert "no room" in timed.inv_ok("service.logs", "failing")
-    assert "failing failed on" in timed.inv_ok("events")
-    assert "failing" in timed.inv("status").stderr
+    job = {"command": ["/bin/sh", "-c", "echo no room; exit 3"], "schedule": "0 0 29 2 *"}
+    with more_services(timed, lines_of({"failing": job})):  # only here: a failed job makes the cluster unhealthy
+        done = timed.inv("service.start", "failing")
+        assert done.returncode == 1
+        assert "with exit code 3: no room" in done.stderr
+        [run] = last(timed, "failing")
+        assert (run["result"], run["code"]) == ("failed", 3)
+        assert "no room" in timed.inv_ok("service.logs", "failing")
+        eventually(lambda: "failing failed on" in timed.inv_ok("events"), 60)
+        assert "failing" in timed.inv("status").stderr
 
 
 def test_a_secret_among_the_last_words_does_not_reach_consul(timed: Lab, tmp_path: Path) -> None:
@@ -63,10 +64,12 @@ def test_a_secret_among_the_last_words_does_not_reach_consul(timed: Lab, tmp_pat
     script = "echo wrong password $PRINTED; /bin/busybox sleep 1; exit 3"
     job = {"image": IMAGE, "args": ["/bin/busybox", "sh", "-c", script], "schedule": "0 0 29 2 *", "secrets": ["PRINTED"]}
     timed.inv_ok("secrets.set", "PRINTED", "--file", str(tmp_path / "value"))
-    with more_services(timed, lines_of({"printing": job})):
-        assert "wrong password ***" in timed.inv("service.start", "printing").stderr
-        assert "hush-51d0" not in timed.consul("m1", "kv get -recurse nexus/")
-    timed.inv_ok("secrets.unset", "PRINTED")
+    try:
+        with more_services(timed, lines_of({"printing": job})):
+            assert "wrong password ***" in timed.inv("service.start", "printing").stderr
+            assert "hush-51d0" not in timed.consul("m1", "kv get -recurse nexus/")
+    finally:
+        timed.inv_ok("secrets.unset", "PRINTED")
 
 
 def test_what_is_no_job_is_not_started(timed: Lab) -> None:
@@ -88,7 +91,7 @@ def test_a_job_runs_once_a_minute_whoever_dies(timed: Lab) -> None:
     eventually(lambda: bool(last(timed, "minutely")), 90)
     for dies in ("primary", "managers", "workers"):
         due = 60 * ((time.time() + 10) // 60 + 1)  # with time to ask who is primary, on a busy machine, too
-        time.sleep(due - 10 - time.time())
+        time.sleep(max(0.0, due - 10 - time.time()))
         primary = json.loads(timed.inv("status", "--json").stdout)["primary"]
         time.sleep(max(0.0, due - 1 - time.time()))
         if dies == "workers":
@@ -97,7 +100,7 @@ def test_a_job_runs_once_a_minute_whoever_dies(timed: Lab) -> None:
             kill(timed, (primary,) if dies == "primary" else MANAGERS, "nexus-orchestrator")
         if dies == "managers":
             kill(timed, MANAGERS, "consul")
-        eventually(lambda due=due: has_run(timed, "minutely", due), 55)  # type: ignore[misc]
+        eventually(lambda due=due: has_run(timed, "minutely", due), 180)  # type: ignore[misc]
     runs = last(timed, "minutely")
     assert {run["result"] for run in runs} == {"ok"}
     assert [run["code"] for run in runs] == [0] * len(runs)

@@ -58,17 +58,21 @@ def test_data_outlive_restarts_versions_and_the_agent(services_lab: Lab, shipped
     assert lab.run(shelf, f"ls {FOLDER}/shelf").split() == ["health", "index.html"]
     lab.run(shelf, f"echo mine >{FOLDER}/shelf/note")
 
+    log, pid = lab.run(home, f"cat {LOG}"), "systemctl show -P MainPID nexus-worker"
+    assert set(log.splitlines()) == {"version 1"}  # one line for each start so far
+    killed = lab.run(home, pid)
     lab.run(home, "systemctl kill -s KILL nexus-worker")
+    eventually(lambda: lab.run(home, pid) not in (killed, "0\n"), 60)
     lab.wait_active(home, "nexus-worker")
-    assert lab.run(home, f"cat {LOG}") == "version 1\n"  # it was not started again
+    assert lab.run(home, f"cat {LOG}") == log  # it was not started again
     for name in ("diary", "shelf"):
         lab.inv_ok("service.restart", name, "--yes")
-    assert lab.run(home, f"cat {LOG}") == "version 1\n" * 2
+    assert lab.run(home, f"cat {LOG}") == f"{log}version 1\n"
 
     (lab.inventory.parent / "services.yml").write_text(shipped + with_volumes(2))
     lab.inv_ok("service.deploy", "--yes")
     assert (home_of(lab, "diary"), home_of(lab, "shelf")) == (home, shelf)
-    assert lab.run(home, f"cat {LOG}") == "version 1\n" * 2 + "version 2\n"
+    assert lab.run(home, f"cat {LOG}") == f"{log}version 1\nversion 2\n"
     assert lab.run(shelf, "docker exec nexus-svc-shelf /bin/busybox cat /www/note") == "mine\n"
     assert (with_folder(lab, "diary"), with_folder(lab, "shelf")) == ([home], [shelf])
 
@@ -78,6 +82,7 @@ def test_a_service_waits_for_the_host_that_has_its_data(services_lab: Lab, shipp
     and with it the service and all that it had written."""
     lab, home = services_lab, home_of(services_lab, "diary")
     before, words = lab.run(home, f"cat {LOG}"), f"diary waits for {home}, which has its data"
+    earlier = lab.inv_ok("events", "--lines", "0").count(words)
     restore = power_off(lab, home)
     try:
         eventually(lambda: words in lab.inv("service.list").stderr, 60, lambda: lab.inv("service.list").stderr)
@@ -87,7 +92,7 @@ def test_a_service_waits_for_the_host_that_has_its_data(services_lab: Lab, shipp
         others = [host for host in WORKERS if host != home]
         assert with_folder(lab, "diary", others) == []
         assert [lab.run(h, "systemctl show -P ActiveState nexus-svc-diary").strip() for h in others] == ["inactive"] * 2
-        assert lab.inv_ok("events", "--lines", "0").count(words) == 1
+        assert lab.inv_ok("events", "--lines", "0").count(words) == earlier + 1
     finally:
         restore()
     eventually(lambda: home_of(lab, "diary") == home and lab.status()["healthy"], 90, lambda: lab.status()["problems"])

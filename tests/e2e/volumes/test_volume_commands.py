@@ -102,9 +102,11 @@ def test_a_killed_move_loses_nothing(data_lab: Lab, back: bool) -> None:
     before, target = tree(data_lab, host), "w2" if host != "w2" else "w1"
     running = data_lab.start_inv("volume.move", NAME, target, "--yes")
     half = f"test $(du -sm /var/lib/nexus-volumes/.incoming-{NAME}-* | cut -f 1) -gt 20"
-    data_lab.eventually(target, half, 60)
-    os.killpg(running.pid, signal.SIGKILL)
-    running.wait()
+    try:
+        data_lab.eventually(target, half, 60)
+    finally:
+        os.killpg(running.pid, signal.SIGKILL)
+        running.wait()
     found = volumes(data_lab)[NAME, host]
     assert (found["ok"], found["state"].startswith("held since")) == (False, True)
     assert hosts_of(data_lab, "keeper") == []
