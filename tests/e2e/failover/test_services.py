@@ -314,7 +314,7 @@ def test_without_managers_the_services_go_on(services_lab: Lab) -> None:
     for host in MANAGERS:
         services_lab.run(host, "systemctl stop nexus-orchestrator consul")
     try:
-        time.sleep(12)  # longer than any timer of ours; bench.failover has them off for two minutes
+        time.sleep(12)  # longer than any agent timer; bench.failover stops them for two minutes
         assert running(services_lab, "nexus-svc-hello.service") == pids
         host = next(h for h in pids if h != "m1")
         services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")

@@ -7,7 +7,7 @@ from tests.e2e.support.lab import Lab, eventually
 
 
 def test_without_a_leader_the_services_ports_stay_open(services_lab: Lab) -> None:
-    """No services.yml and no raft leader: nobody knows the services, and a deploy shuts none of their ports."""
+    """Without services.yml and a raft leader the services are unknown, so a deploy closes none of their ports."""
     lab = services_lab
     offered = lab.inventory.with_name("services.yml")
     text, rules = offered.read_text(), lab.run("w1", TABLE)

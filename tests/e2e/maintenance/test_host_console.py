@@ -43,14 +43,14 @@ def test_ctrl_c_ends_it_on_all_hosts(services_lab: Lab) -> None:
 
 def in_a_terminal(lab: Lab, *words: str) -> tuple[int, str]:
     """The exit code of `inv`, and what it has shown."""
-    ours, theirs = os.openpty()
+    controller, theirs = os.openpty()
     argv, env = lab.argv(*words), lab.env({"TERM": "xterm-256color"})
     shell = subprocess.Popen(argv, cwd=ROOT, env=env, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True)
     os.close(theirs)
     try:
-        return shell.wait(120), os.read(ours, 4096).decode()
+        return shell.wait(120), os.read(controller, 4096).decode()
     finally:
-        os.close(ours)
+        os.close(controller)
 
 
 def test_a_shell_has_the_operators_terminal(services_lab: Lab) -> None:
