@@ -124,5 +124,5 @@ def restored_lab(lab: Lab) -> Iterator[Lab]:
 @pytest.fixture(autouse=True)
 def _healthy_cluster(request: pytest.FixtureRequest) -> None:
     """Start every test from a cluster that was checked to be healthy."""
-    if _starting_points(request.node) - {"fresh_lab"} and not request.node.get_closest_marker("degraded"):
+    if _starting_points(request.node) - {"fresh_lab"}:
         request.getfixturevalue("baseline").check_health()

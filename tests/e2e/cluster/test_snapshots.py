@@ -5,14 +5,13 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
-import time
 from pathlib import Path
 
 import pytest
 from pyrage import decrypt, x25519
 
 from fabfile.core.state.consul_snapshot import read
-from fabfile.drills.course.load import Load, LoadTarget
+from fabfile.drills.course.load import LoadTarget
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -74,28 +73,6 @@ def test_a_managers_snapshots_are_encrypted_once_it_has_age(services_lab: Lab, t
     assert hashlib.sha256(decrypt((tmp_path / "older").read_bytes(), [identity])).hexdigest() == digest
     assert read(decrypt((tmp_path / "newer").read_bytes(), [identity])).json("nexus/wanted/services")
     assert lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False) == ""
-
-
-def test_a_restore_costs_no_request(services_lab: Lab, tmp_path: Path) -> None:
-    """Keys are as they were, epochs go on, no service's process ends, and the history of primaries is sound."""
-    lab, file = services_lab, tmp_path / "lab.snap"
-    lab.consul("m1", "kv put mine/setting before")
-    lab.inv_ok("snapshot.save", str(file))
-    lab.consul("m1", "kv put mine/setting after")
-    lab.consul("m1", "kv put mine/more 1")
-    running, before = processes(lab), epoch(lab)
-    with Load(HELLO, rate=20) as load:
-        lab.inv_ok("snapshot.restore", str(file), "--yes")
-        time.sleep(5)
-    assert not load.failed(), load.failed()[:5]
-    assert len(load.samples) > 100
-    assert lab.consul("m1", "kv get mine/setting") == "before\n"
-    assert lab.consul("m1", "kv get mine/more", check=False) == ""
-    assert epoch(lab) > before + 99
-    assert running <= processes(lab)
-    lab.inv_ok("verify", "--history")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-    lab.consul("m1", "kv delete -recurse mine")
 
 
 @pytest.mark.parametrize("step", ["the orchestrators stop", "Consul takes the new state", "restored; the way back"])

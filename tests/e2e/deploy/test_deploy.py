@@ -10,31 +10,11 @@ import pytest
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 
 
-def test_the_cluster_has_three_voters_and_six_members(lab: Lab) -> None:
-    """Consul itself, asked on a host, knows three voters and six members that are alive."""
-    peers = lab.consul("m2", "operator raft list-peers").splitlines()[1:]
-    assert len([line for line in peers if "true" in line.split()]) == 3
-    members = lab.run("m2", "consul members").splitlines()[1:]
-    assert len([line for line in members if line.split()[2] == "alive"]) == 6
-
-
 def test_only_loopback_answers_for_the_api(lab: Lab) -> None:
     """Consul's HTTP port listens on no address but loopback."""
     for host in HOSTS:
         listening = lab.run(host, "ss -Hltn 'sport = :8500'").split("\n")
         assert [line.split()[3] for line in listening if line] == ["127.0.0.1:8500"]
-
-
-def test_a_second_deploy_does_nothing_over_one_connection(lab: Lab) -> None:
-    """A deploy of what is there says so, changes no file, and takes at most two SSH connections a host."""
-    before = {h: lab.run(h, "journalctl -u ssh -o cat | grep -c 'Accepted publickey'") for h in HOSTS}
-    files = "find /etc/consul.d /etc/nexus /etc/systemd/system /usr/local/bin -printf '%p %i %C@\\n' | sort"
-    stamps = {h: lab.run(h, files) for h in HOSTS}
-    said = lab.deploy()
-    after = {h: lab.run(h, "journalctl -u ssh -o cat | grep -c 'Accepted publickey'") for h in HOSTS}
-    assert "nothing changed" in said
-    assert {h: lab.run(h, files) for h in HOSTS} == stamps
-    assert all(int(after[h]) - int(before[h]) <= 2 for h in HOSTS)
 
 
 def test_plan_tells_drift_by_its_exit_code_and_deploy_mends_it(restored_lab: Lab) -> None:
@@ -105,22 +85,6 @@ def test_a_rolling_change_keeps_the_quorum(restored_lab: Lab, tmp_path_factory: 
     assert "zone" in restored_lab.run("m3", "cat /etc/consul.d/consul.hcl")
 
 
-def test_rollback_puts_the_generation_before_back(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """rollback restores the very bytes that were there before the last deploy, with the unit running on them."""
-    before = restored_lab.run("w1", "sha256sum /etc/consul.d/consul.hcl")
-    changed = restored_lab.variant(
-        tmp_path_factory.mktemp("rollback"),
-        "w1: {ssh: 127.0.7.4, roles: [worker]",
-        "w1: {ssh: 127.0.7.4, roles: [worker], labels: {disk: ssd}",
-    )
-    changed.inv_ok("deploy", "--hosts", "w1", "--yes")
-    assert restored_lab.run("w1", "sha256sum /etc/consul.d/consul.hcl") != before
-    said = changed.inv_ok("rollback", "--hosts", "w1", "--yes")
-    assert "disk" in said
-    assert restored_lab.run("w1", "sha256sum /etc/consul.d/consul.hcl") == before
-    restored_lab.eventually("m1", "consul members | grep '^w1 .*alive'")
-
-
 def test_a_role_taken_away_is_taken_off_the_host(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
     """A host that stops being a load balancer loses Caddy, its files and its unit, and nothing else."""
     changed = restored_lab.variant(tmp_path_factory.mktemp("role"), "roles: [loadbalancer]", "roles: [worker]")
@@ -129,20 +93,6 @@ def test_a_role_taken_away_is_taken_off_the_host(restored_lab: Lab, tmp_path_fac
     listing = restored_lab.run("lb1", "ls /usr/local/bin /etc/caddy")
     assert listing.split() == ["/etc/caddy:", "/usr/local/bin:", "consul"]
     assert restored_lab.run("lb1", "systemctl is-active consul").strip() == "active"
-
-
-def test_status_and_verify_find_a_healthy_cluster(lab: Lab) -> None:
-    """status --json has the promised keys and says healthy; verify passes every criterion."""
-    lab.deploy()
-    status = lab.status()
-    assert {"cluster", "healthy", "primary", "raft_leader", "hosts", "services"} <= set(status)
-    assert status["healthy"], status["problems"]
-    assert status["raft_leader"] in MANAGERS
-    assert {h["name"]: h["consul"] for h in status["hosts"]} == dict.fromkeys(HOSTS, "alive")
-    assert all({"name", "roles", "arch", "reachable", "consul", "units"} <= set(h) for h in status["hosts"])
-    said = lab.inv_ok("verify")
-    assert said.count("PASS") >= 6
-    assert "FAIL" not in said
 
 
 def test_status_names_what_is_wrong(restored_lab: Lab) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import time
 
 import pytest
 
 from tests.e2e.support.lab import Lab
+from tests.e2e.support.security_checks import assert_no_secrets, deployed_files, secret_values
 
 
 def test_a_host_that_is_commented_out_for_a_plan_loses_nothing(
@@ -43,3 +45,33 @@ def test_a_growth_that_is_told_to_end_puts_hosts_yml_back(restored_lab: Lab) -> 
     assert running.wait(120) == 128 + signal.SIGTERM
     assert restored_lab.inventory.read_bytes() == before
     assert restored_lab.run("m1", "ls /var/lib/nexus/lock", check=False) == ""
+
+
+def test_lost_secrets_stop_everything_before_a_change(lab: Lab) -> None:
+    """Without secrets.json plan and deploy refuse, say the way out, make no new ones; put back, all is as before."""
+    file = lab.state / "secrets.json"
+    kept = file.with_name("kept")
+    before = deployed_files(lab)
+    file.rename(kept)
+    try:
+        looks = (("status",), ("verify",), ("doctor",), ("service.list",), ("events",))  # none may tell of a lost quorum
+        for words in (("plan",), ("deploy", "--yes"), ("deploy", "--yes", "--adopt"), ("rollback", "--yes"), *looks):
+            done = lab.inv(*words)
+            assert done.returncode == 1, done.stdout
+            assert "run with secrets that" in done.stderr
+            assert "secrets.import" in done.stderr
+            assert "Traceback" not in done.stderr
+            assert not file.exists()
+        text = kept.read_text()
+        file.write_text(text[: len(text) // 2])
+        for words in (("plan",), ("deploy", "--yes"), ("status",)):
+            done = lab.inv(*words)
+            assert done.returncode == 1
+            assert f"{file.name} cannot be read" in done.stderr.replace("\n", "")
+            assert "Traceback" not in done.stderr
+            assert_no_secrets(done.stdout + done.stderr, secret_values(json.loads(text)), "the error")
+            assert file.read_text() == text[: len(text) // 2]
+    finally:
+        kept.replace(file)
+    assert deployed_files(lab) == before
+    assert lab.inv("plan").returncode == 0

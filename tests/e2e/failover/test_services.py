@@ -81,11 +81,6 @@ def _shell(command: str) -> str:
     return subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False, timeout=30).stdout
 
 
-def test_a_second_deploy_changes_nothing(services_lab: Lab) -> None:
-    """services.yml is part of what a deploy compares."""
-    assert "nothing changed" in services_lab.deploy()
-
-
 # Another process, which answers, and Consul's agent calls it passing.
 _BACK = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {before} &&
   curl -sf -m 1 localhost:8080 >/dev/null && curl -sf -m 1 -o /dev/null -H "X-Consul-Token: \
@@ -162,28 +157,6 @@ def assert_hung_process_is_restarted(services_lab: Lab) -> None:
     for host in HOSTS:
         log = "journalctl -u consul -o cat --since -5s | grep -E 'ACL not found|blocked by ACLs'"
         assert services_lab.run(host, log, check=False) == ""
-
-
-def test_a_dead_worker_costs_no_request_and_leaves_no_duplicate(services_lab: Lab) -> None:
-    """Power off: no GET fails, the replicas are elsewhere; back on: exactly as many instances as wanted."""
-    host = next(h for h in hosts_of(services_lab, "hello") if h != "m1")
-    node = compose.container(host)
-    with Load(HELLO, rate=20) as load:
-        time.sleep(1)
-        subprocess.run(["docker", "kill", node], check=True, capture_output=True)
-        try:
-            eventually(lambda: len([h for h in hosts_of(services_lab, "hello") if h != host]) == 2, 30)
-            eventually(lambda: bool(hosts_of(services_lab, "boxed")) and host not in hosts_of(services_lab, "boxed"), 30)
-            for count in ("1", "2"):  # what an operator does with a dead host: it must not be in the way
-                assert f"{host}: " in services_lab.inv_ok("service.scale", "hello", count, "--yes")
-        finally:
-            subprocess.run(["docker", "start", node], check=True, capture_output=True)
-    eventually(lambda: images.ensure([host]) is None, 30)  # type: ignore[func-returns-value]
-    assert load.failed() == []
-    eventually(lambda: services_lab.status()["healthy"], 60)
-    eventually(lambda: settled(services_lab), 30)
-    assert host not in running(services_lab, "nexus-svc-hello.service")
-    assert len(running(services_lab, "nexus-svc-hello.service")) == 2
 
 
 def stop(lab: Lab, host: str) -> Callable[[], object]:

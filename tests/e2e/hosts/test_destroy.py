@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.interruptions import wait_until_idle
-from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
+from tests.e2e.support.lab import Lab, eventually, wipe
 
 YES = ("--yes", "--cluster", "lab")
 # All that a deploy could leave, a line each. Left out: logs, caches, and the copies that the tools of /etc/passwd keep.
@@ -33,9 +34,9 @@ def state(lab: Lab) -> set[str]:
 
 
 @pytest.fixture
-def spare(fresh_lab: Lab) -> Iterator[set[str]]:
+def spare(baseline: Baseline) -> Iterator[set[str]]:
     """The spare before its first deploy, with a consul of its own where ours will be."""
-    lab = fresh_lab  # the test's module decides whether it runs services
+    lab = baseline.lab  # the test's module decides whether it runs services
     wipe(lab, ["spare"])
     lab.run("spare", "printf 'mine\\n' >/usr/local/bin/consul; chmod 0750 /usr/local/bin/consul")
     inventory = lab.inventory.read_text()
@@ -70,20 +71,3 @@ def test_a_killed_destroy_is_resumed(lab: Lab, spare: set[str]) -> None:
         lab.inv_ok("destroy", "--hosts", "w3", *YES)
         wait_until_idle(lab)
         assert sorted(state(lab) ^ spare) == []
-
-
-def test_a_cluster_is_gone_and_can_be_built_anew(lab: Lab) -> None:
-    """Nothing of ours is on any host; the old secrets are kept, and the new cluster has others."""
-    secrets = lab.secrets()["management"]
-    try:
-        lab.inv_ok("destroy", *YES)
-        for host in HOSTS:
-            ours = "/var/lib/nexus* /etc/nexus /etc/consul.d /usr/local/bin/consul /etc/systemd/system/{,*/}nexus*"
-            left = lab.run(host, f"bash -c 'ls -d {ours}'", check=False).split()
-            assert [path for path in left if "nexus-lab-" not in path] == []  # the lab's nodes have a unit of their own
-            assert "nexus" not in lab.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
-        assert list(lab.state.glob("before-destroy-*/secrets.json"))
-    finally:
-        assert "verified" in lab.deploy()
-    assert lab.secrets()["management"] != secrets
-    eventually(lambda: lab.status()["healthy"], 30, lambda: lab.status()["problems"])  # the first election

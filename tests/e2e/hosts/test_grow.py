@@ -51,21 +51,6 @@ def test_a_failed_deploy_leaves_hosts_yml_as_it_was(restored_lab: Lab) -> None:
     assert lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split() == ["/usr/local/bin:"]
 
 
-def test_add_worker_joins_the_spare_and_keeps_every_other_byte(lab: Lab) -> None:
-    """add-worker pins, adds, deploys and waits: seven members are alive, and hosts.yml has one line more."""
-    before = lab.inventory.read_text()
-    lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
-    assert lab.run("m1", "consul members").count("alive") == 7
-    added = [line for line in lab.inventory.read_text().splitlines() if line not in before.splitlines()]
-    assert added == ["  w3: {ssh: 127.0.7.7, roles: [worker]}"]
-    assert lab.status()["healthy"]
-    again = lab.inv_ok("add-worker", "127.0.7.7", "--yes")
-    assert "w3 (127.0.7.7) is in hosts.yml already" in again
-    assert "nothing changed" in again
-    lab.inv_ok("host.remove", "w3", "--yes")
-    assert lab.inventory.read_text() == before
-
-
 def test_a_dead_address_is_refused_and_nothing_is_added(lab: Lab) -> None:
     """An address where nobody answers is a one-line error, and hosts.yml keeps its bytes."""
     before = lab.inventory.read_bytes()

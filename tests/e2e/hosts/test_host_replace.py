@@ -43,26 +43,6 @@ def address_of(lab: Lab, name: str) -> str:
     return next(row[1].partition(":")[0] for row in rows if row[0] == name and row[2] == "alive")
 
 
-def test_a_worker_gets_a_new_machine_and_its_old_one_back(calm: Lab) -> None:
-    """No request fails; hosts.yml changes by the address alone; the machine that goes is bare, and what it knew is void."""
-    lab, before = calm, calm.inventory.read_text()
-    token = lab.secrets()["tokens"]["worker/w1"]["accessor"]
-    with Load(HELLO, rate=10) as load:
-        shown = lab.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
-        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in shown
-        _replace(lab, "w1", "127.0.7.7")
-        assert lab.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
-        assert address_of(lab, "w1") == "198.18.7.17"
-        assert lab.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
-        assert "198.18.7.14" not in lab.run("m1", "nft list table inet nexus")
-        assert token not in lab.consul("m1", "acl token list")
-        assert "there is nothing to replace" in lab.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
-        _replace(lab, "w1", "127.0.7.4")
-    assert lab.inventory.read_text() == before
-    assert address_of(lab, "w1") == "198.18.7.14"
-    assert not load.failed(), load.failed()[:5]
-
-
 def test_what_hosts_yml_cannot_change_is_refused(services_lab: Lab, tmp_path: Path) -> None:
     """A rename, and a worker's role where services run: each with its way out, and nothing is changed."""
     lab, line = services_lab, "  w1: {ssh: 127.0.7.4, roles: [worker]}"

@@ -1,10 +1,8 @@
-"""Where a secret might be seen: on a host, in what is said, on the operator's side; and what is done when all are lost."""
+"""Where a secret might be seen: on a host, in what is said, on the operator's side."""
 
 from __future__ import annotations
 
-import json
 import os
-import shutil
 import subprocess
 import threading
 import time
@@ -14,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.lab import compose
-from tests.e2e.support.lab import HOSTS, Lab, wipe
-from tests.e2e.support.security_checks import assert_no_secrets, deployed_files, secret_values
+from tests.e2e.support.lab import HOSTS, Lab
+from tests.e2e.support.security_checks import assert_no_secrets, secret_values
 
 _WATCH = """
 import os, subprocess, sys, time
@@ -65,9 +63,6 @@ class Watched:
 def watched(fresh_lab: Lab) -> Watched:
     """A fresh deploy with a watcher on w1, on m1 and on the operator's side; then an error with --debug."""
     lab = fresh_lab
-    wipe(lab)
-    shutil.rmtree(lab.state.parent, ignore_errors=True)  # the parent too: the watcher checks the modes of all files in it
-    lab.inventory.with_name("services.yml").unlink(missing_ok=True)
     for host in ("w1", "m1"):
         lab.run(host, "rm -f /run/watch.*; cat >/run/watch.py", stdin=_WATCH)
         subprocess.run(["docker", "exec", "--detach", compose.container(host), "python3", "/run/watch.py",
@@ -112,6 +107,7 @@ def watched(fresh_lab: Lab) -> Watched:
         assert done.returncode != 0
         assert "w1" in done.stderr
         said["deploy again"] = lab.deploy()
+        lab.wait_healthy()
     finally:
         stop.set()
         watcher.join()
@@ -171,33 +167,3 @@ def test_nobody_reads_nothing(watched: Watched) -> None:
         assert lab.run(host, f"find {places} -type f -perm /o+rwx -size -1024k") == ""  # bigger ones are the programs
         environ = "runuser -u nobody -- cat /proc/$(pgrep -xo consul)/environ 2>/dev/null"
         assert lab.run(host, environ, check=False) == ""
-
-
-def test_lost_secrets_stop_everything_before_a_change(lab: Lab) -> None:
-    """Without secrets.json plan and deploy refuse, say the way out, make no new ones; put back, all is as before."""
-    file = lab.state / "secrets.json"
-    kept = file.with_name("kept")
-    before = deployed_files(lab)
-    file.rename(kept)
-    try:
-        looks = (("status",), ("verify",), ("doctor",), ("service.list",), ("events",))  # none may tell of a lost quorum
-        for words in (("plan",), ("deploy", "--yes"), ("deploy", "--yes", "--adopt"), ("rollback", "--yes"), *looks):
-            done = lab.inv(*words)
-            assert done.returncode == 1, done.stdout
-            assert "run with secrets that" in done.stderr
-            assert "secrets.import" in done.stderr
-            assert "Traceback" not in done.stderr
-            assert not file.exists()
-        text = kept.read_text()
-        file.write_text(text[: len(text) // 2])
-        for words in (("plan",), ("deploy", "--yes"), ("status",)):
-            done = lab.inv(*words)
-            assert done.returncode == 1
-            assert f"{file.name} cannot be read" in done.stderr.replace("\n", "")
-            assert "Traceback" not in done.stderr
-            assert_no_secrets(done.stdout + done.stderr, secret_values(json.loads(text)), "the error")
-            assert file.read_text() == text[: len(text) // 2]
-    finally:
-        kept.replace(file)
-    assert deployed_files(lab) == before
-    assert lab.inv("plan").returncode == 0
