@@ -264,7 +264,7 @@ def test_without_managers_a_worker_tells_and_the_heartbeat_stops(told: Told, pow
 
 def test_a_host_that_stays_off_after_a_power_cut_of_all_is_told(told: Told, power: LabPower) -> None:
     """No Consul remembers it then, so none calls it dead."""
-    eventually(lambda: '"w2"' in told.lab.consul("m1", f"kv get {kv_schema.TOLD}"), 60)
+    eventually(lambda: '"w2"' in told.lab.consul("m1", f"kv get {kv_schema.TOLD}"))
     try:
         for host in HOSTS:
             power.off(host)
@@ -284,7 +284,7 @@ def test_a_disk_over_its_limit_is_told_and_bars_drills(told: Told, tmp_path: Pat
     try:
         lab.deploy()
         told.await_all("the disk / of ")
-        eventually(lambda: "an alert is open: the disk" in drill_now(lab), 60, lambda: drill_now(lab))
+        eventually(lambda: "an alert is open: the disk" in drill_now(lab), describe=lambda: drill_now(lab))
     finally:
         told.lab.deploy()
 
@@ -302,11 +302,11 @@ def test_a_failed_drill_is_told(told: Told, tmp_path: Path) -> None:
     folder = "/run/systemd/system/nexus-orchestrator.service.d"
     try:
         lab.deploy()
-        eventually(lambda: lab.status()["healthy"], 60)
+        lab.wait_healthy()
         primary = str(lab.status()["primary"])
         slow = "[Service]\nExecStop=/bin/sleep 4\n"
         lab.run(primary, f"mkdir -p {folder}; cat >{folder}/slow.conf; systemctl daemon-reload", stdin=slow)
-        eventually(lambda: "FAIL" in drill_now(lab), 60, lambda: drill_now(lab))
+        eventually(lambda: "FAIL" in drill_now(lab), describe=lambda: drill_now(lab))
         told.await_all("the drill stop-primary has failed")
     finally:
         for host in MANAGERS:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.lab import Lab
 
 BALANCERS = {"lb1": "198.18.7.16", "w2": "198.18.7.15"}
 AUTHORITY, SPARE = "ca.lab.test", "198.18.7.17"
@@ -61,7 +61,7 @@ def root(services_lab: Lab) -> Iterator[str]:
             forget_names(lab, host)
         lab.deploy()
     lab.run("lb1", "systemctl restart caddy")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_two_balancers_get_certificates_from_one_authority(services_lab: Lab, root: str) -> None:

@@ -76,7 +76,7 @@ def site_lab(services_lab: Lab) -> Iterator[Lab]:
         services_lab.inv_ok("secrets.set", "ALICE", "--file", str(folder / "alice"))
         file.write_text(f"{before}  site: {json.dumps(SITE)}\n")
         services_lab.inv_ok("service.deploy", "--yes")
-        eventually(says("/x"), 30, lambda: site("/x"))
+        eventually(says("/x"), describe=lambda: site("/x"))
         yield services_lab
     finally:
         file.write_text(before)
@@ -111,7 +111,7 @@ def test_a_place_for_one_network_and_one_for_many_names(site_lab: Lab) -> None:
     near = site("/near/" + 2000 * "x", headers={"Accept-Encoding": "gzip"})
     assert near is not None
     assert (near.status, near.headers["Content-Encoding"], len(near.text)) == (200, "gzip", 2006)
-    eventually(lambda: (one := site("/x", "any.many.lab.test")) is not None and one.text == "/x", 30)
+    eventually(lambda: (one := site("/x", "any.many.lab.test")) is not None and one.text == "/x")
 
 
 def test_secrets_stay_where_they_belong(site_lab: Lab) -> None:
@@ -133,11 +133,11 @@ def test_maintenance_closes_a_service_whose_instances_go_on(site_lab: Lab) -> No
     pid = site_lab.run(host, "systemctl show -P MainPID nexus-svc-site")
     site_lab.inv_ok("service.maintenance", "site", "on", "--page", "soon.html", "--yes")
     try:
-        eventually(says("<p>{soon}</p>", 503), 10, lambda: site("/x"))
+        eventually(says("<p>{soon}</p>", 503), describe=lambda: site("/x"))
         assert '"maintenance": "soon.html"' in (folder / "services.yml").read_text()
     finally:
         site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
-    eventually(says("/x"), 10, lambda: site("/x"))
+    eventually(says("/x"), describe=lambda: site("/x"))
     assert site_lab.run(host, "systemctl show -P MainPID nexus-svc-site") == pid
 
 
@@ -150,7 +150,7 @@ def test_only_a_trusted_proxy_may_name_the_client(site_lab: Lab, tmp_path: Path)
     assert not believed()
     try:
         site_lab.variant(tmp_path, "\nhosts:", "\ntrusted_proxies: [198.18.0.0/15]\nhosts:").deploy()
-        eventually(believed, 20)
+        eventually(believed)
     finally:
         site_lab.deploy()
-    eventually(lambda: not believed(), 20)
+    eventually(lambda: not believed())

@@ -69,10 +69,10 @@ def caddy_reloads(lab: Lab) -> int:
 def change_instances(lab: Lab) -> None:
     """One more, a restart of each, one less."""
     lab.inv_ok("service.scale", "hello", "3", "--yes")
-    eventually(lambda: len(hosts_of(lab, "hello")) == 3, 30)
+    eventually(lambda: len(hosts_of(lab, "hello")) == 3)
     lab.inv_ok("service.restart", "hello", "--yes")
     lab.inv_ok("service.scale", "hello", "2", "--yes")
-    eventually(lambda: services(lab)["hello"]["passing"] == 2, 30)
+    eventually(lambda: services(lab)["hello"]["passing"] == 2)
 
 
 @pytest.mark.parametrize(("users", "pause"), [(16, 0.0), (64, 0.15)])
@@ -101,7 +101,7 @@ def echo_lab(services_lab: Lab) -> Iterator[Lab]:
     before = file.read_text()
     try:
         add_service(services_lab, "echo", 8094, ECHO)
-        eventually(lambda: answers(ECHO), 30)
+        eventually(lambda: answers(ECHO))
         yield services_lab
     finally:
         file.write_text(before)
@@ -143,13 +143,13 @@ def test_streams_and_downloads_outlive_changes(echo_lab: Lab) -> None:
 
         still_there("nothing")
         echo_lab.inv_ok("service.scale", "hello", "3", "--yes")
-        eventually(lambda: len(hosts_of(echo_lab, "hello")) == 3, 30)
+        eventually(lambda: len(hosts_of(echo_lab, "hello")) == 3)
         still_there("a scale up")
         echo_lab.inv_ok("service.restart", "hello", "--yes")
-        eventually(lambda: services(echo_lab)["hello"]["passing"] == 3, 30)
+        eventually(lambda: services(echo_lab)["hello"]["passing"] == 3)
         still_there("a restart")
         add_service(echo_lab, "late", 8095, LATE)
-        eventually(lambda: answers(LATE), 30)
+        eventually(lambda: answers(LATE))
         still_there("a new route")
         time.sleep(GRACE + 2)
         still_there("the end of the grace period")

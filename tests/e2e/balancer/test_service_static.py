@@ -38,8 +38,8 @@ def write(lab: Lab, version: str) -> None:
 def wait_until_served(lab: Lab) -> None:
     """Wait until both services serve the version that was written last, and the program answers other paths."""
     page = f"200 {(lab.inventory.parent / 'public/index.html').read_text()}"
-    eventually(lambda: text(PAGES) == text(APP) == page, 60, lambda: (text(PAGES), text(APP)))
-    eventually(lambda: text(APP, "/x") == "200 program /x", 60, lambda: text(APP, "/x"))
+    eventually(lambda: text(PAGES) == text(APP) == page, describe=lambda: (text(PAGES), text(APP)))
+    eventually(lambda: text(APP, "/x") == "200 program /x", describe=lambda: text(APP, "/x"))
 
 
 def text(domain: str, path: str = "/") -> str:
@@ -88,8 +88,8 @@ def test_new_files_cost_no_request_and_no_reload(static_lab: Lab) -> None:
     with BusyUsers(LoadTarget(BALANCER, PAGES), 4) as pages, BusyUsers(LoadTarget(BALANCER, APP, "/one.js"), 4) as old:
         write(static_lab, "two")
         static_lab.inv_ok("service.deploy", "--yes")
-        eventually(lambda: text(PAGES) == text(APP) == "200 two", 10, lambda: (text(PAGES), text(APP)))
-        eventually(lambda: pages.sent > 100, 60)
+        eventually(lambda: text(PAGES) == text(APP) == "200 two", describe=lambda: (text(PAGES), text(APP)))
+        eventually(lambda: pages.sent > 100)
     assert (pages.failures, old.failures) == ([], [])
     assert text(PAGES, "/one.js") == text(PAGES, "/two.js") == "200 x"
     assert {name: static_lab.run(name, command) for name, command in about.items()} == before
@@ -100,7 +100,7 @@ def test_a_balancer_that_lacks_files_is_named_and_gets_them(static_lab: Lab) -> 
     static_lab.run("lb1", "rm -rf /var/lib/nexus-static/pages")
     said = "cannot serve the files of pages"
     try:
-        eventually(lambda: said in static_lab.inv("status").stderr, 20, lambda: static_lab.inv("status").stderr)
+        eventually(lambda: said in static_lab.inv("status").stderr, describe=lambda: static_lab.inv("status").stderr)
     finally:
         static_lab.deploy()
     wait_until_served(static_lab)

@@ -54,7 +54,7 @@ def settled_state(lab: Lab, host: str) -> str:
         looks.append(state_of(lab, host))
         return looks[-3:] == [looks[-1]] * 3 and not re.search(r" (reloading|activating|deactivating)$", looks[-1], re.M)
 
-    eventually(settled, 60, lambda: looks[-1])
+    eventually(settled, describe=lambda: looks[-1])
     return looks[-1]
 
 
@@ -64,7 +64,7 @@ def wait_for_state(lab: Lab, host: str, wanted: str) -> None:
     def difference() -> str:
         return "\n".join(difflib.unified_diff(wanted.splitlines(), state_of(lab, host).splitlines(), n=0, lineterm=""))
 
-    eventually(lambda: not difference(), 40, difference)
+    eventually(lambda: not difference(), describe=difference)
 
 
 def left(lab: Lab) -> list[str]:
@@ -126,8 +126,10 @@ class Running:
 @pytest.fixture
 def steady(services_lab: Lab) -> Iterator[Lab]:
     """All services as wanted and nothing left of any drill, before and after."""
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.inv("status").stderr)
-    eventually(lambda: services_lab.inv("service.list").returncode == 0, 60, lambda: services_lab.inv("service.list").stdout)
+    eventually(lambda: services_lab.status()["healthy"], describe=lambda: services_lab.inv("status").stderr)
+    eventually(
+        lambda: services_lab.inv("service.list").returncode == 0, describe=lambda: services_lab.inv("service.list").stdout
+    )
     assert left(services_lab) == []
     yield services_lab
     if left(services_lab):
@@ -176,7 +178,7 @@ _IDS = ["-".join([s[0], *s[1].values()]) for s in SHAPES]
 def tried(services_lab: Lab) -> dict[str, BaseException | None]:
     """Shape -> what was wrong with it. One at a time on a host, and all hosts at once: each fault is one host's alone."""
     eventually(lambda: services_lab.status()["healthy"], 120, lambda: services_lab.inv("status").stderr)
-    eventually(lambda: services_lab.inv("service.list").returncode == 0, 60)
+    eventually(lambda: services_lab.inv("service.list").returncode == 0)
     there = hosts_of(services_lab, "hello")[0]
     lanes: dict[str, list[int]] = {}
     for number, (_, _, place, _) in enumerate(SHAPES):
@@ -190,7 +192,7 @@ def tried(services_lab: Lab) -> dict[str, BaseException | None]:
         with ThreadPoolExecutor(len(lanes)) as pool:
             return {name: error for found in pool.map(lane, lanes) for name, error in found}
     finally:
-        eventually(lambda: services_lab.inv("resume").returncode == 0, 60)
+        eventually(lambda: services_lab.inv("resume").returncode == 0)
 
 
 def _wrong(lab: Lab, host: str, name: str, given: dict[str, str], _: str, proof: str) -> BaseException | None:
@@ -219,9 +221,9 @@ def _try(lab: Lab, host: str, name: str, given: dict[str, str], proof: str) -> N
         try:
             driver.inject(fleet[host])
             if proof:
-                lab.eventually(host, proof, 10)
+                lab.eventually(host, proof)
             else:
-                eventually(lambda: main_pid(lab, host, unit) not in (pid, "0"), 20)
+                eventually(lambda: main_pid(lab, host, unit) not in (pid, "0"))
         finally:
             driver.revert(fleet[host])
     wait_for_state(lab, host, before)
@@ -294,11 +296,11 @@ def test_a_bad_version_whose_operator_is_killed_is_taken_back_by_a_manager(stead
     published = steady.consul("m1", "kv get nexus/wanted/services")
     running = Running(steady, tmp_path / "log", "bad-release", "--ttl", "50", "--no-load")
     running.await_line(r" fault  +bad-release on ")
-    eventually(lambda: steady.consul("m1", "kv get nexus/wanted/services") != published, 10)
+    eventually(lambda: steady.consul("m1", "kv get nexus/wanted/services") != published)
     running.send(signal.SIGKILL)
     running.process.wait()
     eventually(lambda: steady.consul("m1", "kv get nexus/wanted/services") == published, 180)
-    eventually(lambda: not left(steady), 10)
+    eventually(lambda: not left(steady))
 
 
 def test_nothing_is_injected_where_the_start_is_not_steady(steady: Lab) -> None:
@@ -306,7 +308,7 @@ def test_nothing_is_injected_where_the_start_is_not_steady(steady: Lab) -> None:
     lost = next(host for host in ("w2", "w1") if host not in hosts_of(steady, "boxed"))
     steady.run(lost, "systemctl stop consul")
     try:
-        eventually(lambda: lost in steady.consul("m1", "members | grep -E 'left|failed'", check=False), 30)
+        eventually(lambda: lost in steady.consul("m1", "members | grep -E 'left|failed'", check=False))
         done = steady.inv("chaos.kill-service", "--yes", "--target", "service:boxed")
         assert done.returncode == 1
         assert f"{lost} is not alive" in done.stderr
@@ -352,7 +354,7 @@ def test_a_drill_whose_operator_is_killed_ends_by_the_hosts_own_timer(steady: La
     running = Running(steady, tmp_path / "log", "freeze-primary", "--ttl", "40", "--no-load")
     running.await_line(r" fault  +freeze-primary on (m\d)")
     host = re.search(r"freeze-primary on (m\d)", running.said)[1]  # type: ignore[index]
-    eventually(lambda: is_stopped(steady, host, "nexus-orchestrator"), 5)
+    eventually(lambda: is_stopped(steady, host, "nexus-orchestrator"))
     running.send(signal.SIGKILL)
     running.process.wait()
     assert "OnActiveUSec=40s" in steady.run(host, "systemctl show -P TimersMonotonic 'nexus-fault-*.timer'")

@@ -84,12 +84,12 @@ def test_a_boot_undoes_what_a_drill_left_on_the_disk(lab: Lab, fault: str) -> No
     power = LabPower(docker)
     power.off(HOST)
     power.on(HOST)
-    eventually(lambda: not broken(lab), 30)
+    eventually(lambda: not broken(lab))
     lab.wait_active(HOST, "consul", "nexus-worker")
     assert lab.run(HOST, "ls /var/lib/nexus/faults 2>/dev/null", check=False) == ""
     assert "reverted" in lab.run(HOST, "journalctl -b -u nexus-recover --no-pager")
     assert "nothing was left" in lab.inv_ok("chaos.heal")
-    eventually(lambda: not problems(lab), 60, lambda: problems(lab))
+    eventually(lambda: not problems(lab), describe=lambda: problems(lab))
 
 
 def test_reloads_and_restarts_leave_the_timer_alone(lab: Lab, fault: str) -> None:
@@ -146,7 +146,7 @@ def test_a_worker_that_was_cut_off_makes_no_election(lab: Lab, way: str) -> None
     for _ in range(8):
         cut_off(lab, way, chance.uniform(9, 25))
         time.sleep(12)  # the gossip's rumour, the lock-delay, the election
-        eventually(lambda: bool(lab.status()["healthy"]), 60, lambda: problems(lab))
+        eventually(lambda: bool(lab.status()["healthy"]), describe=lambda: problems(lab))
         after = lab.status()
         elections += after["epoch"] - before["epoch"]
         before = after

@@ -12,7 +12,7 @@ from pyrage import decrypt, x25519
 
 from fabfile.core.state.consul_snapshot import read
 from fabfile.drills.course.load import LoadTarget
-from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
+from tests.e2e.support.lab import MANAGERS, Lab, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u; done"
@@ -85,7 +85,7 @@ def test_a_killed_restore_is_done_again(services_lab: Lab, tmp_path: Path, step:
         lab.eventually(host, "systemctl is-active nexus-orchestrator || systemctl is-active nexus-orchestrator-undo.timer")
     lab.inv_ok("snapshot.restore", str(file), "--yes")
     lab.inv_ok("verify", "--history")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
@@ -110,6 +110,6 @@ def test_all_managers_are_lost(services_lab: Lab, tmp_path: Path, has_snapshot: 
     assert epoch(lab) > before + 99
     assert lab.consul("m1", "kv get mine/setting", check=False) == ("kept\n" if has_snapshot else "")
     lab.deploy()
-    eventually(lambda: lab.status()["healthy"], 90, lambda: lab.status()["problems"])
+    lab.wait_healthy()
     lab.inv_ok("verify")
     lab.consul("m1", "kv delete -recurse mine")

@@ -36,7 +36,7 @@ def build(services_lab: Lab, tmp_path: Path) -> Iterator[Path]:
     yield made
     lab.inventory.write_text(before)
     lab.deploy()
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def assert_everywhere(lab: Lab, build: Path) -> None:
@@ -83,7 +83,7 @@ def test_consul_goes_from_version_to_version(services_lab: Lab) -> None:
         assert {lab.run(host, "consul version | head -n 1") for host in HOSTS} == {f"Consul {version}\n"}
         running = {line.split()[4] for line in lab.run("m1", "consul members").splitlines()[1:]}
         assert running == {version.removeprefix("v")}
-        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        lab.wait_healthy()
         assert "PASS" in lab.inv_ok("verify", "--history")
         assert lab.inv("plan").returncode == 0
     if len(STEPS) > 1:
@@ -116,7 +116,7 @@ def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) 
     try:
         with Load(HELLO, rate=10):
             lab.inv_ok("upgrade", "caddy", program, "--yes")
-            eventually(lambda: answers(HELLO), 60)  # Caddy starts without routes
+            eventually(lambda: answers(HELLO))  # Caddy starts without routes
         with Load(HELLO, rate=10) as after:
             assert newer in lab.run("lb1", "caddy version")
             assert state.versions()["caddy"] == newer
@@ -126,4 +126,4 @@ def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) 
         lab.inventory.write_text(before)
         state.keep_versions(versions)  # else the cluster keeps the newer one
         lab.deploy()
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()

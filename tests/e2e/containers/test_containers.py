@@ -72,7 +72,7 @@ def test_an_image_that_cannot_be_pulled_stops_nothing(services_lab: Lab) -> None
         try:
             done = services_lab.inv("service.deploy", "--yes")
             assert done.returncode == 1
-            eventually(error_is_listed, 60, lambda: services_lab.inv("service.list").stderr)
+            eventually(error_is_listed, describe=lambda: services_lab.inv("service.list").stderr)
             assert host in hosts_of(services_lab, "boxed")
         finally:
             file.write_text(before)
@@ -92,7 +92,7 @@ def test_an_image_with_data_and_no_volume_is_told_of(services_lab: Lab) -> None:
     try:
         services_lab.inv_ok("service.deploy", "--yes")
         told = "boxed: no volume holds /keeps: what its image keeps there goes with each restart"
-        eventually(lambda: told in services_lab.inv("events", "--lines", "20").stdout, 20)
+        eventually(lambda: told in services_lab.inv("events", "--lines", "20").stdout)
         warned = services_lab.inv("plan")
         assert "services.boxed.image: it keeps data in /keeps" in warned.stdout + warned.stderr
         assert "boxed keeps data in /keeps" in services_lab.inv("doctor").stdout
@@ -164,7 +164,7 @@ def test_a_pull_may_take_longer_than_a_start(services_lab: Lab) -> None:
         before = boxed_with(services_lab, "127.0.0.1:5000/boxed:1")
         try:
             deploy = pool.submit(services_lab.inv, "service.deploy", "--yes", timeout=400)
-            eventually(lambda: ":pulling" in services_lab.inv("service.list").stdout, 60)
+            eventually(lambda: ":pulling" in services_lab.inv("service.list").stdout)
             done = deploy.result()
             assert (done.returncode, "pulling its image on" in done.stdout + done.stderr) == (0, True)
             assert " of 2 layers)" in done.stdout + done.stderr
@@ -221,14 +221,14 @@ def test_a_check_asks_as_users_do(services_lab: Lab) -> None:
         assert deploy("a.lab.test") == 0
         ours = pids()
         assert deploy("b.lab.test") == 0
-        eventually(lambda: _answers(LoadTarget("127.0.7.6", "b.lab.test")), 20)
+        eventually(lambda: _answers(LoadTarget("127.0.7.6", "b.lab.test")))
         with Load(LoadTarget("127.0.7.6", "b.lab.test"), rate=10) as load:
-            eventually(lambda: len(hosts_of(services_lab, "picky")) == 2, 10)
+            eventually(lambda: len(hosts_of(services_lab, "picky")) == 2)
         assert (pids(), load.failed()) == (ours, [])
         file.write_text(before + f"  picky: {json.dumps({**picky, 'domain': 'c.lab.test'})}\n")
         waits = services_lab.start_inv("service.deploy", "--name", "picky", "--yes")
         try:
-            eventually(lambda: "400 Bad Request" in services_lab.inv("service.list").stderr, 30)
+            eventually(lambda: "400 Bad Request" in services_lab.inv("service.list").stderr)
         finally:
             os.killpg(waits.pid, signal.SIGINT)
             waits.wait()

@@ -72,8 +72,8 @@ def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, se
     for idle in set(WORKERS) - set(hosts_of(services_lab, "boxed")):
         services_lab.run(idle, "systemctl stop docker.socket docker")
     services_lab.deploy()
-    eventually(lambda: shown(services_lab, "mine") == {"one"}, 30)
-    eventually(lambda: _answers(MINE), 30)
+    eventually(lambda: shown(services_lab, "mine") == {"one"})
+    eventually(lambda: _answers(MINE))
     assert services_lab.inv("plan").returncode == 0
     with Load(MINE, rate=10) as load:
         for text in ("two", "three"):
@@ -81,7 +81,7 @@ def test_an_image_of_our_own_goes_to_the_workers_and_rolls(services_lab: Lab, se
             planned = services_lab.inv("plan")
             assert (planned.returncode, "mine of your own Docker is nexus.invalid/mine:" in planned.stdout) == (2, True)
             assert "layers are there" in services_lab.deploy()
-            eventually(lambda text=text: shown(services_lab, "mine") == {text}, 60)  # type: ignore[misc]
+            eventually(lambda text=text: shown(services_lab, "mine") == {text})  # type: ignore[misc]
     assert load.failed() == []
     for host in WORKERS:
         assert len(services_lab.run(host, "docker image ls -q nexus.invalid/mine").split()) == 2

@@ -60,7 +60,7 @@ def _put_back(lab: Lab, before: Mapping[Path, bytes]) -> None:
             file.write_bytes(old)
         nodes.up(print, wanted=RELEASES)
     lab.deploy()  # the others' firewalls forget it
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.inv("status").stderr)
+    eventually(lambda: lab.status()["healthy"], describe=lambda: lab.inv("status").stderr)
 
 
 def _join(lab: Lab) -> None:
@@ -89,7 +89,7 @@ def test_it_is_a_host_like_the_others(mixed_lab: Lab) -> None:
     assert seen[WORKER]["python"].startswith("3.13")
     assert (seen[WORKER]["systemd"], seen[WORKER]["docker"]) == (257, "ready")
     assert mixed_lab.run("spare", "systemctl list-units --failed --plain --no-legend") == ""
-    eventually(lambda: mixed_lab.status()["healthy"], 60, lambda: mixed_lab.inv("status").stderr)
+    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)
     assert mixed_lab.inv("plan").returncode == 0
     assert "nexus" in mixed_lab.run("spare", "nft list tables")
 
@@ -116,7 +116,7 @@ def test_its_journal_is_read_with_its_times(mixed_lab: Lab) -> None:
 
 def test_it_runs_a_command_and_an_image(mixed_lab: Lab) -> None:
     """Both by their label, both passing, both reached from another host of the cluster."""
-    eventually(lambda: mixed_lab.inv("service.list").returncode == 0, 60, lambda: mixed_lab.inv("service.list").stdout)
+    eventually(lambda: mixed_lab.inv("service.list").returncode == 0, describe=lambda: mixed_lab.inv("service.list").stdout)
     for name, port, answer in (("on13", 8090, "Directory listing"), ("boxed13", 8091, "hello from a container")):
         assert hosts_of(mixed_lab, name) == [WORKER]
         assert answer in mixed_lab.run("m1", f"curl -sf -m 5 http://{CLUSTER}:{port}/")
@@ -126,7 +126,7 @@ def test_it_runs_a_command_and_an_image(mixed_lab: Lab) -> None:
 def test_a_killed_instance_on_it_is_back_in_time(mixed_lab: Lab, service: str) -> None:
     """A drill as on any other host: PASS, and no fault is left there."""
     lab = mixed_lab
-    eventually(lambda: lab.inv("service.list").returncode == 0, 60, lambda: lab.inv("service.list").stdout)
+    eventually(lambda: lab.inv("service.list").returncode == 0, describe=lambda: lab.inv("service.list").stdout)
     done = lab.inv("chaos.kill-service", "--yes", "--json", "--no-load", "--target", f"service:{service}", timeout=400)
     assert done.returncode == 0, done.stdout + done.stderr
     record = json.loads(done.stdout)
@@ -138,8 +138,8 @@ def test_a_killed_instance_on_it_is_back_in_time(mixed_lab: Lab, service: str) -
 def test_it_comes_back_from_a_reboot(mixed_lab: Lab) -> None:
     """With nobody's help: its rules, its agents, and the command that it ran."""
     subprocess.run(["docker", "restart", compose.container(compose.SPARE)], check=True, capture_output=True)
-    eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 http://{CLUSTER}:8090/"), 60)
+    eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 http://{CLUSTER}:8090/"))
     images.ensure([compose.SPARE])  # starts Docker, which no boot of a lab's node does
-    eventually(lambda: mixed_lab.status()["healthy"], 60, lambda: mixed_lab.inv("status").stderr)
-    eventually(lambda: mixed_lab.inv("service.list").returncode == 0, 60)
+    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)
+    eventually(lambda: mixed_lab.inv("service.list").returncode == 0)
     assert mixed_lab.inv("plan").returncode == 0

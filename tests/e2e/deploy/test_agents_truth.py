@@ -19,7 +19,7 @@ def test_a_deleted_token_is_seen_and_put_back(lab: Lab) -> None:
     accessor = lab.secrets()["tokens"]["worker/w1"]["accessor"]
     lab.consul("m1", f"acl token delete -id {accessor}")
     assert "+ token worker/w1" in problems(lab)
-    eventually(lambda: "w1: nexus-worker cannot" in problems(lab), 60, lambda: lab.status()["problems"])
+    eventually(lambda: "w1: nexus-worker cannot" in problems(lab), describe=lambda: lab.status()["problems"])
     assert "ACL not found" in problems(lab)
     assert "FAIL  the agents read and write Consul" in lab.inv("verify").stdout
     planned = lab.inv("plan", "--json")
@@ -27,7 +27,7 @@ def test_a_deleted_token_is_seen_and_put_back(lab: Lab) -> None:
     assert json.loads(planned.stdout)["acl_drift"] == ["+ token worker/w1"]
     assert "nothing changed" not in lab.deploy()
     assert "ACL not found" not in problems(lab)
-    eventually(lambda: "w1" not in problems(lab), 60, lambda: lab.status()["problems"])
+    eventually(lambda: "w1" not in problems(lab), describe=lambda: lab.status()["problems"])
     assert "nothing changed" in lab.deploy()
     lab.eventually("w1", "systemctl show -P StatusText nexus-worker | grep 'reads and writes Consul'")
 
@@ -47,7 +47,7 @@ def test_a_host_without_its_data_folder_comes_back_as_itself(lab: Lab, host: str
     before = node_id(lab, host)
     cursor = lab.run(host, "journalctl -q -n 1 -o cat --show-cursor").rpartition("-- cursor: ")[2].strip()
     lab.run(host, _LOSE_FOLDER)
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
     assert node_id(lab, host) == before
     assert "reserved by node" not in lab.run(host, f"journalctl -u consul --after-cursor '{cursor}' -o cat")
     assert "nothing changed" in lab.deploy()
@@ -76,15 +76,15 @@ def test_an_older_hosts_id_is_kept_and_a_clash_is_told(restored_lab: Lab) -> Non
     lab = restored_lab
     lab.run("m2", "sed -i /node_id/d /etc/consul.d/consul.hcl")
     lose_data_unnoticed(lab, "m2")
-    eventually(lambda: "m2: Consul runs as node" in problems(lab), 60, lambda: problems(lab))
+    eventually(lambda: "m2: Consul runs as node" in problems(lab), describe=lambda: problems(lab))
     lab.run("m2", "systemctl stop consul")
-    eventually(lambda: re.search(r"^m2 .* (failed|left) ", lab.consul("m1", "members"), re.MULTILINE) is not None, 30)
+    eventually(lambda: re.search(r"^m2 .* (failed|left) ", lab.consul("m1", "members"), re.MULTILINE) is not None)
     lab.consul("m1", "force-leave m2")
     lab.run("m2", "systemctl start consul")
     edited = "m2: consul.service has started with an edit of /etc/consul.d/consul.hcl; inv deploy --hosts m2"
-    eventually(lambda: problems(lab) == edited, 60, lambda: lab.status()["problems"])
+    eventually(lambda: problems(lab) == edited, describe=lambda: lab.status()["problems"])
     own = lab.run("m2", "cat /var/lib/consul/node-id").strip()
     lab.deploy()
     assert own == node_id(lab, "m2")
     assert own in lab.run("m2", "cat /etc/consul.d/consul.hcl")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()

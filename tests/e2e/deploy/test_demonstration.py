@@ -29,7 +29,7 @@ def shipped_lab(services_lab: Lab) -> Iterator[Lab]:
         (folder / "services.yml").write_text(before)
         lab.deploy()
         lab.inv_ok("secrets.unset", "REDIS_PASSWORD")
-        eventually(lambda: lab.inv("volume.remove", "visits", "--yes").returncode == 0, 60)
+        eventually(lambda: lab.inv("volume.remove", "visits", "--yes").returncode == 0)
         shutil.rmtree(folder / "visits")
 
 
@@ -42,13 +42,13 @@ def visit() -> tuple[int, str]:
 def test_visits_are_counted_by_both_hosts_and_outlive_the_database(shipped_lab: Lab) -> None:
     """One count for all instances. Redis is killed: what it had counted is there again."""
     seen = set[str]()
-    eventually(lambda: seen.add(visit()[1]) or len(seen) == 2, 20, lambda: seen)  # type: ignore[func-returns-value]
+    eventually(lambda: seen.add(visit()[1]) or len(seen) == 2, describe=lambda: seen)  # type: ignore[func-returns-value]
     assert seen == set(hosts_of(shipped_lab, "visits"))
     counted, [home] = visit()[0], hosts_of(shipped_lab, "redis")
     assert "of-the-lab" not in shipped_lab.run(home, "ps -eo args")
     shipped_lab.run(home, "systemctl kill -s KILL nexus-svc-redis")
-    eventually(lambda: visit()[0] > counted, 20)
-    eventually(lambda: hosts_of(shipped_lab, "redis") == [home], 60)
+    eventually(lambda: visit()[0] > counted)
+    eventually(lambda: hosts_of(shipped_lab, "redis") == [home])
 
 
 def test_nobody_gets_in_without_the_password(shipped_lab: Lab) -> None:

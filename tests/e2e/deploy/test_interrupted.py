@@ -60,7 +60,7 @@ def test_a_connection_lost_in_the_upload_changes_nothing(restored_lab: Lab) -> N
     subprocess.run(["docker", "exec", "-d", "nexus-lab-w1", "sh", "-c", cut], check=True)
     running = restored_lab.start_inv("deploy", "--hosts", "w1", "--yes")
     assert running.wait(timeout=120) == 1
-    restored_lab.eventually("w1", "! ls -d /var/lib/nexus/in.* && test ! -e /usr/local/bin/consul", 15)
+    restored_lab.eventually("w1", "! ls -d /var/lib/nexus/in.* && test ! -e /usr/local/bin/consul")
     restored_lab.deploy()
     assert restored_lab.run("w1", "systemctl is-active consul").strip() == "active"
 

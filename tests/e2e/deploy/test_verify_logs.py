@@ -42,7 +42,7 @@ def test_verify_knows_harmless_lines_and_counts_the_others(restored_lab: Lab) ->
     before = counted(logs_line(restored_lab))
     for _ in range(2):
         write(restored_lab, "w1", "consul.service", "[ERROR] agent: made up")
-    eventually(lambda: counted(logs_line(restored_lab)) >= before + 2, 60, lambda: logs_line(restored_lab))
+    eventually(lambda: counted(logs_line(restored_lab)) >= before + 2, describe=lambda: logs_line(restored_lab))
     after = logs_line(restored_lab)
     assert after.startswith("FAIL")
     assert counted(after) == before + 2

@@ -30,11 +30,11 @@ def failover(lab: Lab, how: str) -> tuple[str, int]:
     """Hurts the primary's orchestrator; (that host, its epoch). Another epoch has begun, and all is well again."""
     host, epoch = primary(lab)
     lab.run(host, how)
-    eventually(lambda: primary(lab)[1] > epoch, 20)
+    eventually(lambda: primary(lab)[1] > epoch)
     lab.run(host, "systemctl kill -s CONT nexus-orchestrator; systemctl start nexus-orchestrator")
     for manager in MANAGERS:
         lab.wait_active(manager, "nexus-orchestrator")
-    eventually(lambda: lab.status()["healthy"], 60)
+    lab.wait_healthy()
     return host, epoch
 
 
@@ -52,7 +52,7 @@ def test_what_a_primary_believed_outlives_it(services_lab: Lab, how: str, ended:
     lab = services_lab
     host, epoch = failover(lab, how)
     # one that was frozen says when its lease ended, once it has woken
-    eventually(lambda: bool(next(b for b in beliefs(lab, host) if b["epoch"] == epoch)["ended"]), 20)
+    eventually(lambda: bool(next(b for b in beliefs(lab, host) if b["epoch"] == epoch)["ended"]))
     old = next(b for b in beliefs(lab, host) if b["epoch"] == epoch)
     assert old["ended"] == ended or not ended
     later = [b for m in MANAGERS for b in beliefs(lab, m) if b["epoch"] > epoch]

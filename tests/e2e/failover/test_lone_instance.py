@@ -11,7 +11,7 @@ from tests.e2e.support.lab import Lab, eventually, hosts_of
 def test_a_restarted_agent_costs_a_lone_instance_nothing(services_lab: Lab) -> None:
     """The agent calls every check critical until its next turn, without a word: that is no reason to send users away."""
     lab = services_lab
-    eventually(lambda: len(hosts_of(lab, "boxed")) == 1, 30)
+    eventually(lambda: len(hosts_of(lab, "boxed")) == 1)
     host = hosts_of(lab, "boxed")[0]
     since = lab.run("lb1", "date +%s").strip()
     with Load(LoadTarget("127.0.7.6", "boxed.lab.test"), rate=20) as load:
@@ -28,7 +28,7 @@ def test_a_change_that_was_lost_reaches_the_servers_soon(services_lab: Lab) -> N
     host = next(h for h in hosts_of(lab, "hello") if h != "m1")  # whose Consul is a server itself
     pid = lab.run(host, "systemctl show -P MainPID nexus-svc-hello").strip()
     lab.run(host, f"kill -STOP {pid}")
-    eventually(lambda: host not in hosts_of(lab, "hello"), 20)
+    eventually(lambda: host not in hosts_of(lab, "hello"))
     try:
         lab.run(host, "nft 'add table inet cut; add chain inet cut out { type filter hook output priority -10; }'")
         lab.run(host, f"nft add rule inet cut out tcp dport 8300 reject with tcp reset; kill -CONT {pid}")
@@ -36,4 +36,4 @@ def test_a_change_that_was_lost_reaches_the_servers_soon(services_lab: Lab) -> N
         assert host not in hosts_of(lab, "hello")
     finally:
         lab.run(host, "nft delete table inet cut")
-    eventually(lambda: host in hosts_of(lab, "hello"), 25)
+    eventually(lambda: host in hosts_of(lab, "hello"))

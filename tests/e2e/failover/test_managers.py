@@ -25,10 +25,10 @@ def voters(lab: Lab, host: str = "m1") -> set[str]:
 @pytest.fixture
 def without_m3(services_lab: Lab) -> Iterator[Lab]:
     services_lab.run("m3", "systemctl stop nexus-orchestrator consul")
-    eventually(lambda: "failed" in services_lab.run("m1", "consul members | grep '^m3 '"), 30)
+    eventually(lambda: "failed" in services_lab.run("m1", "consul members | grep '^m3 '"))
     yield services_lab
     services_lab.run("m3", "systemctl start consul nexus-orchestrator")
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
 
 
 def test_a_dead_manager_blocks_no_deploy(without_m3: Lab, tmp_path: Path) -> None:
@@ -48,11 +48,11 @@ def test_services_are_published_by_a_manager_that_answers(services_lab: Lab) -> 
     lab.run("m1", "systemctl stop consul")
     try:
         lab.inv_ok("service.scale", "hello", "1", "--yes")
-        eventually(lambda: services(lab)["hello"]["wanted"] == 1, 10)
+        eventually(lambda: services(lab)["hello"]["wanted"] == 1)
     finally:
         lab.run("m1", "systemctl start consul")
     lab.inv_ok("service.scale", "hello", "2", "--yes")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_three_managers_become_five_and_three_again(services_lab: Lab, tmp_path: Path) -> None:
@@ -64,13 +64,13 @@ def test_three_managers_become_five_and_three_again(services_lab: Lab, tmp_path:
         with Load(HELLO, rate=10) as load:
             lab.deploy()
             assert voters(lab) == {"m1", "m2", "m3", "w1", "w2"}
-            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-            eventually(lambda: len(load.samples) > 50, 60)
+            lab.wait_healthy()
+            eventually(lambda: len(load.samples) > 50)
     finally:
         lab.inventory.write_text(before)
     lab.deploy()
-    eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    eventually(lambda: voters(lab) == {"m1", "m2", "m3"})
+    lab.wait_healthy()
     assert not load.failed(), load.failed()[:5]
 
 
@@ -110,8 +110,8 @@ def test_one_host_grows_to_three_and_to_five(one_host: Lab) -> None:
             lab.inventory.write_text(head + _hosts(managers))
             lab.deploy()
             assert voters(lab) == set(managers)
-            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-        eventually(lambda: len(load.samples) > 50, 60)
+            lab.wait_healthy()
+        eventually(lambda: len(load.samples) > 50)
     assert not load.failed(), load.failed()[:5]
 
 
@@ -123,8 +123,8 @@ def test_growing_is_continued_where_it_was_cut_off(one_host: Lab) -> None:
     lab.inventory.write_text(head + _hosts(["m1", "m2", "m3"]))
     kill_at_each(lab, ("m2 +uploading", "m2 +placing files", "m3 +placing files"), "deploy", "--hosts", "all", "--yes")
     lab.deploy()
-    eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)  # the last one may have had nothing left to do
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    eventually(lambda: voters(lab) == {"m1", "m2", "m3"})  # the last one may have had nothing left to do
+    lab.wait_healthy()
 
 
 def test_a_first_deploy_of_one_manager_goes_on_with_the_others(one_host: Lab) -> None:
@@ -138,4 +138,4 @@ def test_a_first_deploy_of_one_manager_goes_on_with_the_others(one_host: Lab) ->
     said = lab.deploy()
     assert "2 of 3 managers: the cluster starts for the first time when all are deployed" in said
     assert voters(lab) == {"m1", "m2", "m3"}
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()

@@ -28,12 +28,12 @@ def test_what_cannot_live_on_its_worker_goes_to_another(services_lab: Lab) -> No
         services_lab.eventually(host, "ss -Hltn 'sport = :8080' | grep .")
         services_lab.run(host, "systemctl start nexus-worker")
         elsewhere = lambda: len(set(hosts_of(services_lab, "hello")) - {host}) == 2  # noqa: E731  a condition
-        eventually(elsewhere, 60, lambda: services(services_lab)["hello"])
+        eventually(elsewhere, describe=lambda: services(services_lab)["hello"])
         [kept_off] = services(services_lab)["hello"]["kept_off"]
         assert kept_off["host"] == host
         assert "in use" in kept_off["why"]
         assert f"hello is kept off {host} for now" in services_lab.inv("status").stderr
-        eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+        services_lab.wait_healthy()
         assert f"remove hello on {host}: the worker cannot run it" in services_lab.inv_ok("events")
     finally:
         services_lab.run(host, "systemctl stop nexus-test-thief; systemctl start nexus-worker")

@@ -66,7 +66,7 @@ def history(lab: Lab) -> tuple[str, ...]:
 def test_users_get_the_service_with_https_and_security_headers(services_lab: Lab) -> None:
     """By name, over TLS by the balancer's own CA; plain HTTP is sent there; headers are set; the rest is 404."""
     curl = "curl -s --max-time 10 --resolve hello.lab.test:443:127.0.7.6 --resolve hello.lab.test:80:127.0.7.6"
-    eventually(lambda: "hello from" in _shell(f"{curl} -k https://hello.lab.test/"), 30)
+    eventually(lambda: "hello from" in _shell(f"{curl} -k https://hello.lab.test/"))
     head = _shell(f"{curl} -k -D - -o /dev/null https://hello.lab.test/").lower()
     for name in ("strict-transport-security", "content-security-policy", "x-frame-options", "x-content-type-options"):
         assert f"\n{name}: " in head
@@ -91,17 +91,17 @@ def test_many_kills_in_a_row(services_lab: Lab) -> None:
     """An instance that is killed 50 times restarts each time and is not reported as a crash loop. The other one serves."""
     with Load(HELLO, rate=10) as load:
         kills(services_lab, hosts_of(services_lab, "hello")[0], 50)
-    eventually(lambda: settled(services_lab), 20)
+    eventually(lambda: settled(services_lab))
     assert "crashed" not in services_lab.inv_ok("service.list")
     assert len(load.failed()) <= len(load.samples) // 4  # a request under way may be lost
-    eventually(lambda: len(running(services_lab, "nexus-svc-hello.service")) == 2, 20)
+    eventually(lambda: len(running(services_lab, "nexus-svc-hello.service")) == 2)
 
 
 def kills(lab: Lab, host: str, times: int) -> None:
     unit = "nexus-svc-hello.service"
     for _ in range(times):
         before = lab.run(host, f"systemctl show -P MainPID {unit}; systemctl kill -s KILL {unit}").split()[0]
-        lab.eventually(host, _BACK.format(unit=unit, before=before), 10)
+        lab.eventually(host, _BACK.format(unit=unit, before=before))
         time.sleep(0.5)  # the worker looks twice a second; one that it never sees pass between five ends crashes in a loop
 
 
@@ -135,7 +135,7 @@ def test_a_token_rotation_voids_the_old_ones(services_lab: Lab) -> None:
     assert not refused(services_lab, str(new["management"]))
     assert consul_pids(services_lab) == pids
     assert running(services_lab, "nexus-svc-hello.service") == ours
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    services_lab.wait_healthy()
     assert_hung_process_is_restarted(services_lab)  # its check was registered with a token that is now revoked
 
 
@@ -149,11 +149,11 @@ def assert_hung_process_is_restarted(services_lab: Lab) -> None:
     """SIGSTOP: the check turns critical, for the servers as well, and the worker agent kills what does not answer."""
     host = hosts_of(services_lab, "hello")[0]
     before = running(services_lab, "nexus-svc-hello.service")[host]
-    eventually(lambda: f'"Node":"{host}"' in passing(services_lab, "hello"), 10)
+    eventually(lambda: f'"Node":"{host}"' in passing(services_lab, "hello"))
     services_lab.run(host, "systemctl kill -s STOP nexus-svc-hello.service")
-    eventually(lambda: f'"Node":"{host}"' not in passing(services_lab, "hello"), 10)
-    eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, before), 30)
-    eventually(lambda: settled(services_lab), 20)
+    eventually(lambda: f'"Node":"{host}"' not in passing(services_lab, "hello"))
+    eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, before))
+    eventually(lambda: settled(services_lab))
     for host in HOSTS:
         log = "journalctl -u consul -o cat --since -5s | grep -E 'ACL not found|blocked by ACLs'"
         assert services_lab.run(host, log, check=False) == ""
@@ -194,18 +194,18 @@ def cut_off(lab: Lab, host: str) -> Callable[[], object]:
 @pytest.mark.parametrize("fault", [stop, kill, freeze, power_off, cut_off])
 def test_a_standby_takes_over(services_lab: Lab, fault: Callable[[Lab, str], Callable[[], object]]) -> None:
     """Another manager is primary soon; the old one comes back as a standby; never two in the recorded history."""
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
     before, epoch = primary(services_lab)
     undo = fault(services_lab, before)
     try:
-        eventually(other_primary(services_lab, before), 60)  # bench.failover measures the times
+        eventually(other_primary(services_lab, before))  # bench.failover measures the times
         after, later = primary(services_lab, but=before)
     finally:
         undo()
     if fault is power_off:  # Docker does not start at boot on a lab node
-        eventually(lambda: images.ensure(["m1"]) is None, 60)  # type: ignore[func-returns-value]
+        eventually(lambda: images.ensure(["m1"]) is None)  # type: ignore[func-returns-value]
     assert later > epoch
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
     if fault is not cut_off:  # whose gossip may call the new one dead when it is heard again: see test_undo_timers
         assert primary(services_lab) == (after, later)  # the old one has woken up by now, and has not taken it back
     assert history(services_lab) == ()
@@ -232,7 +232,7 @@ def test_promote_hands_over_at_once(services_lab: Lab) -> None:
     """The named manager is primary, an epoch later; to the one that is already, nothing is done."""
     before, epoch = primary(services_lab)
     to = next(m for m in MANAGERS if m != before)
-    eventually(lambda: f'"Node":"{to}"' in passing(services_lab, "nexus-orchestrator"), 60)
+    eventually(lambda: f'"Node":"{to}"' in passing(services_lab, "nexus-orchestrator"))
     services_lab.inv_ok("promote", to, "--yes")
     assert primary(services_lab) == (to, epoch + 1)
     assert "already" in services_lab.inv_ok("promote", to, "--yes")
@@ -242,7 +242,7 @@ def test_promote_hands_over_at_once(services_lab: Lab) -> None:
 
 def test_promote_to_one_that_cannot_write_changes_nothing(services_lab: Lab) -> None:
     """Cut off from the other managers it cannot say that it is ready: declined, with the reason; the primary acts on."""
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
     before = primary(services_lab)
     to = next(m for m in MANAGERS if m not in (before[0], services_lab.status()["raft_leader"]))
     undo = cut_off(services_lab, to)
@@ -253,7 +253,7 @@ def test_promote_to_one_that_cannot_write_changes_nothing(services_lab: Lab) -> 
         assert primary(services_lab, but=to) == before
     finally:
         undo()
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
     assert primary(services_lab) == before
     services_lab.inv_ok("promote", to, "--yes")
     assert history(services_lab) == ()
@@ -266,18 +266,18 @@ def beat(lab: Lab, but: str) -> str:
 
 def test_a_lost_raft_leader_leaves_a_primary_that_acts(services_lab: Lab) -> None:
     """The leader's host, which is not the primary's, without power: writes go on as soon as there is another leader."""
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    services_lab.wait_healthy()
     leader = services_lab.status()["raft_leader"]
     if primary(services_lab)[0] == leader:
         services_lab.inv_ok("promote", next(m for m in MANAGERS if m != leader), "--yes")
     beats: set[str] = set()
     undo = power_off(services_lab, leader)
     try:
-        eventually(lambda: beats.add(beat(services_lab, leader)) or len(beats - {""}) >= 3, 25)  # type: ignore[func-returns-value]
+        eventually(lambda: beats.add(beat(services_lab, leader)) or len(beats - {""}) >= 3)  # type: ignore[func-returns-value]
     finally:
         undo()
-    eventually(lambda: images.ensure(["m1"]) is None, 30)  # type: ignore[func-returns-value]
-    eventually(lambda: services_lab.status()["healthy"], 60)
+    eventually(lambda: images.ensure(["m1"]) is None)  # type: ignore[func-returns-value]
+    services_lab.wait_healthy()
     assert history(services_lab) == ()
 
 
@@ -291,14 +291,14 @@ def test_without_managers_the_services_go_on(services_lab: Lab) -> None:
         assert running(services_lab, "nexus-svc-hello.service") == pids
         host = next(h for h in pids if h != "m1")
         services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")
-        eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]), 15)
+        eventually(lambda: running(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]))
         assert "name its worker by --host" in services_lab.inv("service.exec", "hello", "--", "true").stderr
         services_lab.inv_ok("service.exec", "hello", "--host", host, "--", "true")
     finally:
         for host in MANAGERS:
             services_lab.run(host, "systemctl start --no-block consul nexus-orchestrator")
-    eventually(lambda: services_lab.status()["healthy"], 60)
-    eventually(lambda: settled(services_lab), 30)
+    services_lab.wait_healthy()
+    eventually(lambda: settled(services_lab))
     assert history(services_lab) == ()
 
 
@@ -308,11 +308,11 @@ def test_a_dead_consul_agent_costs_its_services_nothing(services_lab: Lab) -> No
     pid = running(services_lab, "nexus-svc-hello.service")[host]
     agent = consul_pids(services_lab)[host]
     services_lab.run(host, "systemctl kill -s KILL consul")
-    eventually(lambda: consul_pids(services_lab)[host] not in ("0", agent), 60)
-    eventually(lambda: host in hosts_of(services_lab, "hello"), 20)
+    eventually(lambda: consul_pids(services_lab)[host] not in ("0", agent))
+    eventually(lambda: host in hosts_of(services_lab, "hello"))
     time.sleep(5)
     assert running(services_lab, "nexus-svc-hello.service")[host] == pid
-    eventually(lambda: settled(services_lab), 20)
+    eventually(lambda: settled(services_lab))
 
 
 def test_a_container_comes_back(services_lab: Lab) -> None:
@@ -321,11 +321,11 @@ def test_a_container_comes_back(services_lab: Lab) -> None:
     first = services_lab.run(host, "docker ps -q --filter name=nexus-svc-boxed").strip()
     services_lab.run(host, "docker kill nexus-svc-boxed")
     running_container = "docker ps -q --filter name=nexus-svc-boxed"
-    eventually(lambda: services_lab.run(host, running_container).strip() not in ("", first), 20)
+    eventually(lambda: services_lab.run(host, running_container).strip() not in ("", first))
     services_lab.run(host, "systemctl stop docker.socket docker")
     time.sleep(2)
     services_lab.run(host, "systemctl start docker")
-    eventually(lambda: hosts_of(services_lab, "boxed") != [] and settled(services_lab), 60)
+    eventually(lambda: hosts_of(services_lab, "boxed") != [] and settled(services_lab))
 
 
 def test_an_upgrade_of_the_agents_costs_nothing(services_lab: Lab, tmp_path: Path) -> None:
@@ -357,14 +357,12 @@ def test_the_agents_run_under_another_python(services_lab: Lab, tmp_path: Path) 
     try:
         for unit in units:
             other_pythons.run_unit_with(services_lab, "m1", unit, python)
-        eventually(lambda: primary(services_lab)[0] != "", 30)
+        eventually(lambda: primary(services_lab)[0] != "")
         services_lab.inv_ok("promote", "m1", "--yes")
         services_lab.inv_ok("service.scale", "hello", "3", "--yes")
         pid = running(services_lab, "nexus-svc-hello.service")["m1"]
         services_lab.run("m1", f"kill -9 {pid}")
-        eventually(
-            lambda: running(services_lab, "nexus-svc-hello.service").get("m1", pid) != pid and settled(services_lab), 60
-        )
+        eventually(lambda: running(services_lab, "nexus-svc-hello.service").get("m1", pid) != pid and settled(services_lab))
         services_lab.inv_ok("service.scale", "hello", "2", "--yes")
         assert primary(services_lab)[0] == "m1"
         for unit in units:
@@ -413,7 +411,7 @@ def test_busy_services_grow_and_idle_ones_shrink(services_lab: Lab) -> None:
     }
     with more_services(services_lab, lines_of(more)):
         for name in more:
-            eventually(lambda name=name: len(hosts_of(services_lab, name)) == 2, 60)  # type: ignore[misc]
+            eventually(lambda name=name: len(hosts_of(services_lab, name)) == 2)  # type: ignore[misc]
         for name in more:
             eventually(lambda name=name: len(hosts_of(services_lab, name)) == 1, 180)  # type: ignore[misc]
         said = services_lab.inv_ok("events", "--lines", "0")

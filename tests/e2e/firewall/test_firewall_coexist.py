@@ -42,7 +42,7 @@ def coexisting(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
     finally:
         services_lab.run(host, "iptables -F INPUT")
         services_lab.deploy()
-        eventually(lambda: services_lab.status()["problems"] == [], 60, lambda: services_lab.status()["problems"])
+        eventually(lambda: services_lab.status()["problems"] == [], describe=lambda: services_lab.status()["problems"])
 
 
 def test_without_the_key_plan_only_tells(services_lab: Lab, coexisting: tuple[Lab, str]) -> None:

@@ -42,7 +42,7 @@ def test_a_flush_by_hand_is_seen_and_mended(restored_lab: Lab) -> None:
     assert "FAIL  firewalls and units are in force as deployed: lb1: the firewall" in verified.stdout
     lab.inv_ok("deploy", "--hosts", "lb1", "--yes")
     assert lab.run("lb1", TABLE) == rules
-    eventually(lambda: lab.status()["problems"] == [], 60, lambda: lab.status()["problems"])
+    eventually(lambda: lab.status()["problems"] == [], describe=lambda: lab.status()["problems"])
 
 
 def test_a_rule_by_hand_is_seen_and_mended(restored_lab: Lab) -> None:
@@ -65,7 +65,7 @@ def test_with_nftables_service_enabled_our_rules_are_there_after_a_boot(restored
         lab.wait_active("lb1", "ssh", "consul", "nftables", "nexus-firewall")
         assert lab.run("lb1", TABLE) == rules
         assert scan(lab, "spare", (8301,), ("lb1",)) == set()
-        eventually(lambda: lab.status()["problems"] == [], 60, lambda: lab.status()["problems"])
+        eventually(lambda: lab.status()["problems"] == [], describe=lambda: lab.status()["problems"])
     finally:
         lab.run("lb1", "systemctl disable --now nftables", check=False)
 

@@ -16,7 +16,7 @@ def test_without_a_leader_the_services_ports_stay_open(services_lab: Lab) -> Non
     try:
         for host in ("m2", "m3"):
             lab.run(host, "systemctl stop consul")
-        eventually(lambda: lab.status()["raft_leader"] is None, 60)
+        eventually(lambda: lab.status()["raft_leader"] is None)
         assert "firewall.nft" not in lab.inv("plan", "--hosts", "w1", "--brief").stdout
         lab.inv("deploy", "--hosts", "w1", "--yes")
         assert lab.run("w1", TABLE) == rules
@@ -24,6 +24,6 @@ def test_without_a_leader_the_services_ports_stay_open(services_lab: Lab) -> Non
         offered.write_text(text)
         for host in ("m2", "m3"):
             lab.run(host, "systemctl start consul")
-        eventually(lambda: lab.status()["raft_leader"] is not None, 60)
+        eventually(lambda: lab.status()["raft_leader"] is not None)
         lab.deploy()
-        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        lab.wait_healthy()

@@ -27,7 +27,7 @@ def refusing(services_lab: Lab) -> Iterator[str]:
     finally:
         for rule in RULES:
             services_lab.run(host, f"iptables -D INPUT {rule}", check=False)
-        eventually(lambda: services_lab.status()["problems"] == [], 60, lambda: services_lab.status()["problems"])
+        eventually(lambda: services_lab.status()["problems"] == [], describe=lambda: services_lab.status()["problems"])
 
 
 def test_verify_names_the_host_that_refuses_and_whose_rules_they_are(services_lab: Lab, refusing: str) -> None:

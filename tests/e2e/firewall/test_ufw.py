@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.monitoring.test_daily_check import looked
-from tests.e2e.support.lab import Lab, eventually, home_of, lines_of, more_services
+from tests.e2e.support.lab import Lab, home_of, lines_of, more_services
 from tests.e2e.support.security_checks import ADDRESS, scan
 
 BOXED = 8081  # the port of that service
@@ -43,14 +43,14 @@ def guarded(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
     try:
         lab.run(host, _INSTALL)
         lab.deploy()
-        eventually(lambda: lab.status()["healthy"], 90, lambda: lab.status()["problems"])
+        lab.wait_healthy()
         lab.inv_ok("resume")
         yield lab, host
     finally:
         lab.inv("resume")
         lab.run(host, f"{_REMOVE}; systemctl restart docker", check=False)
         lab.deploy()
-        eventually(lambda: lab.status()["healthy"], 90, lambda: lab.status()["problems"])
+        lab.wait_healthy()
 
 
 def test_a_containers_port_is_open_to_the_cluster_alone(guarded: tuple[Lab, str]) -> None:

@@ -59,7 +59,7 @@ def test_a_host_is_as_before_its_first_deploy(lab: Lab, spare: set[str]) -> None
     lab.inv_ok("destroy", "--hosts", "w3", *YES)
     assert sorted(state(lab) ^ spare) == []
     assert "nothing of ours is there" in lab.inv_ok("destroy", "--hosts", "w3", *YES)
-    eventually(lambda: lab.consul("m1", "members").count("alive") == 6, 60)
+    eventually(lambda: lab.consul("m1", "members").count("alive") == 6)
 
 
 def test_a_killed_destroy_is_resumed(lab: Lab, spare: set[str]) -> None:

@@ -25,7 +25,7 @@ def grown(services_lab: Lab) -> Iterator[Lab]:
     if services_lab.inventory.read_text() != before:
         services_lab.inv("host.remove", "w3", "--yes", "--allow-downtime")
     assert services_lab.inventory.read_text() == before
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    services_lab.wait_healthy()
 
 
 def members(lab: Lab) -> set[str]:
@@ -34,7 +34,7 @@ def members(lab: Lab) -> set[str]:
 
 def assert_gone(lab: Lab) -> None:
     """Neither Consul, nor the vault, nor another host's firewall knows w3, and it has nothing of ours."""
-    eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, 60, lambda: members(lab))
+    eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, describe=lambda: members(lab))
     assert not [name for name in (*lab.secrets()["tokens"], *lab.secrets()["certs"]) if name.endswith("w3")]
     assert "worker/w3" not in lab.consul("m1", "acl token list")
     assert "198.18.7.17" not in lab.run("m1", "nft list table inet nexus")
@@ -48,7 +48,7 @@ def test_a_worker_leaves_and_no_request_fails(grown: Lab) -> None:
     lab = grown
     lab.inv_ok("host.drain", "w1", "--yes")  # so that w3 gets something
     lab.inv_ok("service.scale", "hello", "3", "--yes")
-    eventually(lambda: "nexus-svc-hello" in lab.run("spare", "systemctl list-units 'nexus-svc-*'"), 30)
+    eventually(lambda: "nexus-svc-hello" in lab.run("spare", "systemctl list-units 'nexus-svc-*'"))
     try:
         with Load(HELLO, rate=10) as load:
             shown = lab.inv_ok("host.remove", "w3", "--dry-run")
@@ -80,11 +80,11 @@ def test_a_dead_worker_is_taken_out(grown: Lab) -> None:
     assert (alive.returncode, "is not dead" in alive.stderr) == (1, True)
     lab.run("spare", "systemctl stop ssh; systemctl stop ssh.socket nexus-worker; systemctl stop consul", check=False)
     try:
-        eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^w3 '"), 30)
+        eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^w3 '"))
         plain = lab.inv("host.remove", "w3", "--yes")
         assert (plain.returncode, "--dead" in plain.stderr) == (1, True)
         lab.inv_ok("host.remove", "w3", "--dead", "--yes")
-        eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, 60, lambda: members(lab))
+        eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, describe=lambda: members(lab))
         lab.run("spare", "systemctl start consul")
         time.sleep(5)
         assert "w3" not in members(lab)
@@ -103,14 +103,14 @@ def test_a_manager_leaves_and_comes_back(services_lab: Lab) -> None:
             shown = lab.inv_ok("host.remove", "m3", "--yes")
             assert "2 are left: neither may fail" in shown
             assert voters(lab) == {"m1", "m2"}
-            eventually(lambda: lab.status()["healthy"], 30, lambda: lab.status()["problems"])
+            lab.wait_healthy()
         assert not load.failed(), load.failed()[:5]
         assert "PASS" in lab.inv_ok("verify", "--history")
     finally:
         lab.inventory.write_text(before)
         lab.deploy()
-    eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    eventually(lambda: voters(lab) == {"m1", "m2", "m3"})
+    lab.wait_healthy()
 
 
 def test_a_dead_manager_is_taken_out(services_lab: Lab) -> None:
@@ -120,16 +120,16 @@ def test_a_dead_manager_is_taken_out(services_lab: Lab) -> None:
     try:
         with Load(HELLO, rate=10) as load:
             lab.run("m3", "systemctl stop ssh.socket ssh; systemctl kill --signal=STOP consul 'nexus-*'", check=False)
-            eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
+            eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"))
             lab.inv_ok("host.remove", "m3", "--dead", "--yes", timeout=300)
             assert voters(lab) == {"m1", "m2"}
-            eventually(lambda: "m3" not in members(lab), 60)
-            eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+            eventually(lambda: "m3" not in members(lab))
+            lab.wait_healthy()
         assert not load.failed(), load.failed()[:5]
         assert "PASS" in lab.inv_ok("verify", "--history")
     finally:
         lab.run("m3", f"systemctl kill --signal=CONT consul 'nexus-*'; systemctl start ssh; {_WIPE}", check=False)
         lab.inventory.write_text(before)
         lab.deploy()
-    eventually(lambda: voters(lab) == {"m1", "m2", "m3"}, 60)
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    eventually(lambda: voters(lab) == {"m1", "m2", "m3"})
+    lab.wait_healthy()

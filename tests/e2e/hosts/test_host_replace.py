@@ -29,7 +29,7 @@ def calm(services_lab: Lab) -> Iterator[Lab]:
         _replace(lab, "w1", "127.0.7.4")
         assert lab.inventory.read_text() == before
     images.ensure(["w1"])
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def _replace(lab: Lab, name: str, address: str) -> str:
@@ -51,7 +51,7 @@ def test_what_hosts_yml_cannot_change_is_refused(services_lab: Lab, tmp_path: Pa
     assert "inv host.remove w1" in " ".join(renamed.stderr.split())
     lab.inv_ok("host.drain", "w2", "--yes")  # so that w1 has something
     try:
-        eventually(lambda: "nexus-svc-hello" in lab.run("w1", "systemctl list-units 'nexus-svc-*'"), 30)
+        eventually(lambda: "nexus-svc-hello" in lab.run("w1", "systemctl list-units 'nexus-svc-*'"))
         other = lab.variant(tmp_path, line, line.replace("worker", "loadbalancer")).inv("plan", "--brief")
         assert (other.returncode, "w1 is to be no worker any more, and runs" in other.stderr) == (1, True)
     finally:
@@ -65,7 +65,7 @@ def test_a_replacement_that_is_killed_goes_on(calm: Lab) -> None:
     kill_at_each(lab, steps, *words)
     lab.inv_ok(*words, timeout=300)
     assert address_of(lab, "w1") == "198.18.7.17"
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 @pytest.fixture
@@ -76,12 +76,12 @@ def reinstalled(services_lab: Lab) -> Iterator[Lab]:
     lab.run("m3", "mkdir -p /root/keys; cp -p /etc/ssh/ssh_host_* /root/keys/")
     lab.run("m3", _WIPE, check=False)
     lab.run("m3", _NEW_KEYS)
-    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
+    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"))
     yield lab
     lab.run("m3", "rm /etc/ssh/ssh_host_*; cp -p /root/keys/* /etc/ssh/; rm -r /root/keys; systemctl restart ssh")
     known.write_bytes(before)
     lab.deploy()
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_a_manager_that_was_installed_anew_votes_again(reinstalled: Lab) -> None:
@@ -111,7 +111,7 @@ def test_a_new_manager_votes_before_the_two_others_restart(services_lab: Lab) ->
         if lab.inventory.read_text() != before:
             _replace(lab, "m3", "127.0.7.3")
     assert lab.inventory.read_text() == before
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_a_manager_is_added_and_taken_out(services_lab: Lab) -> None:

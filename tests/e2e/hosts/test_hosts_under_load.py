@@ -15,7 +15,7 @@ HELLO, SPARE = (LoadTarget(address, "hello.lab.test") for address in ("127.0.7.6
 
 
 def wait_until_well(lab: Lab) -> None:
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def answers(target: LoadTarget) -> bool:
@@ -33,7 +33,7 @@ def test_a_balancer_joins_takes_another_role_and_leaves(services_lab: Lab) -> No
         with Load(HELLO, rate=10) as load:
             wanted = ("--roles", "loadbalancer", "--fingerprint", fingerprint(lab, "spare"))
             lab.inv_ok("host.add", "127.0.7.7", *wanted, "--yes")
-            eventually(lambda: answers(SPARE), 30)
+            eventually(lambda: answers(SPARE))
             grown = lab.inventory.read_text()
             assert f"lb2: {new % 'loadbalancer'}" in grown
             lab.inventory.write_text(grown.replace(new % "loadbalancer", new % "loadbalancer, worker"))

@@ -35,10 +35,10 @@ def test_ctrl_c_ends_it_on_all_hosts(services_lab: Lab) -> None:
         return [host for host in ("w1", "w2") if lab.run(host, "pgrep -f '[s]leep 4322'", check=False)]
 
     started = lab.start_inv("host.exec", "workers", "--", "sleep", "4322")
-    eventually(lambda: running() == ["w1", "w2"], 20)
+    eventually(lambda: running() == ["w1", "w2"])
     started.send_signal(signal.SIGINT)
     assert started.wait(120) == 130
-    eventually(lambda: running() == [], 60, running)
+    eventually(lambda: running() == [], describe=running)
 
 
 def in_a_terminal(lab: Lab, *words: str) -> tuple[int, str]:
@@ -95,14 +95,14 @@ def test_consul_restarts_on_all_managers_under_load(services_lab: Lab) -> None:
     after = consul_pids(lab)
     assert {host for host in HOSTS if before[host] != after[host]} == set(MANAGERS)
     assert not load.failed(), load.failed()[:5]
-    eventually(lambda: lab.status()["healthy"], 30, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_caddy_is_restarted_when_its_routes_are_back(services_lab: Lab) -> None:
     """The first request after the command finds its service."""
     services_lab.inv_ok("host.restart", "lb1", "--unit", "caddy", "--yes")
     with Load(HELLO, rate=10) as load:
-        eventually(lambda: len(load.samples) > 10, 10)
+        eventually(lambda: len(load.samples) > 10)
     assert not load.failed(), load.failed()[:5]
 
 
@@ -110,10 +110,10 @@ def test_caddy_is_restarted_when_its_routes_are_back(services_lab: Lab) -> None:
 def without_m3(services_lab: Lab) -> Iterator[Lab]:
     lab = services_lab
     lab.run("m3", "systemctl stop consul")
-    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"), 30)
+    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"))
     yield lab
     lab.run("m3", "systemctl start consul")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+    lab.wait_healthy()
 
 
 def test_a_quorum_keeps_the_servers_that_it_needs(without_m3: Lab) -> None:

@@ -20,7 +20,7 @@ def drains(services_lab: Lab) -> Iterator[Lab]:
     yield services_lab
     for host in sorted(WORKERS):
         services_lab.inv("host.undrain", host)
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    services_lab.wait_healthy()
 
 
 def units(lab: Lab, host: str) -> list[str]:
@@ -46,7 +46,7 @@ def test_a_drained_worker_is_empty_and_no_request_fails(drains: Lab) -> None:
     assert (status["healthy"], [d["host"] for d in status["drained"]]) == (True, [host])
     assert f"{host} is drained: a new disk" in lab.inv_ok("events")
     lab.inv_ok("host.undrain", host)
-    eventually(lambda: lab.status()["drained"] == [], 10)
+    eventually(lambda: lab.status()["drained"] == [])
     assert "PASS" in lab.inv_ok("verify", "--history")
 
 
@@ -85,7 +85,7 @@ def test_in_a_pause_nothing_moves(drains: Lab) -> None:
         assert "a switch" in lab.status()["paused"]["all"]
     finally:
         lab.inv_ok("resume")
-    eventually(lambda: len(hosts_of(lab, "hello")) == 3, 30)
+    eventually(lambda: len(hosts_of(lab, "hello")) == 3)
     lab.inv_ok("service.scale", "hello", "2", "--yes")
 
 
@@ -98,7 +98,7 @@ def test_a_drained_primary_hands_over_and_takes_nothing_back(drains: Lab) -> Non
     second = lab.status()["primary"]
     assert second in ("m2", "m3")
     lab.run(second, "systemctl restart nexus-orchestrator")
-    eventually(lambda: lab.status()["primary"] in ("m2", "m3"), 20)
+    eventually(lambda: lab.status()["primary"] in ("m2", "m3"))
     assert [d["host"] for d in lab.status()["drained"]] == ["m1"]
     assert units(lab, "m1") == []
     assert "PASS" in lab.inv_ok("verify", "--history")

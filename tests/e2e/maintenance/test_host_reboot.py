@@ -19,7 +19,7 @@ def reboots(services_lab: Lab) -> Iterator[Lab]:
     yield services_lab
     for host in HOSTS:
         services_lab.inv("host.undrain", host)
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    services_lab.wait_healthy()
 
 
 def boot(lab: Lab, host: str) -> str:
@@ -39,8 +39,8 @@ def test_a_worker_and_the_primary_reboot_and_no_request_fails(reboots: Lab) -> N
         lab.inv_ok("host.reboot", "m1", "--reason", "a test", "--yes", timeout=400)
     assert not load.failed(), load.failed()[:5]
     assert [host for host in HOSTS if boot(lab, host) != before[host]] == ["m1", "w1"]
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
-    eventually(lambda: lab.status()["drained"] == [], 60)
+    lab.wait_healthy()
+    eventually(lambda: lab.status()["drained"] == [])
     assert lab.status()["primary"] in ("m2", "m3")
     assert voters(lab) == {"m1", "m2", "m3"}
     assert "PASS" in lab.inv_ok("verify", "--history")
@@ -55,4 +55,4 @@ def test_a_reboot_that_is_killed_goes_on(reboots: Lab) -> None:
         lab.kill_at(step, "host.reboot", ",".join(hosts), "--yes", timeout=400)
     lab.inv_ok("host.reboot", ",".join(hosts), "--yes", timeout=400)
     assert all(boot(lab, host) != before[host] for host in hosts)
-    eventually(lambda: lab.status()["drained"] == [], 60)
+    eventually(lambda: lab.status()["drained"] == [])

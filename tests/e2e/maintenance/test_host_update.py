@@ -52,7 +52,7 @@ def outdated(services_lab: Lab) -> Iterator[Lab]:
     services_lab.run("w1", _AWAY, check=False)
     services_lab.run("w1", "rm -f /run/reboot-required")
     services_lab.inv("host.undrain", "w1")
-    eventually(lambda: services_lab.status()["healthy"], 60, lambda: services_lab.status()["problems"])
+    services_lab.wait_healthy()
 
 
 def test_packages_are_upgraded_and_no_request_fails(outdated: Lab) -> None:
@@ -63,7 +63,7 @@ def test_packages_are_upgraded_and_no_request_fails(outdated: Lab) -> None:
     assert not load.failed(), load.failed()[:5]
     assert lab.run("w1", "dpkg-query -W -f '${Version}' nexus-test; cat /etc/nexus-test.conf") == "2mine\n"
     assert "nothing to do" in lab.inv_ok("host.update", "w1", "--yes")
-    eventually(lambda: lab.status()["drained"] == [], 60)
+    eventually(lambda: lab.status()["drained"] == [])
 
 
 def test_a_host_reboots_for_its_update_only_when_it_is_told_to(outdated: Lab) -> None:
@@ -75,4 +75,4 @@ def test_a_host_reboots_for_its_update_only_when_it_is_told_to(outdated: Lab) ->
         lab.inv_ok("host.update", "w1", "--reboot", "--yes", timeout=400)
     assert boot(lab, "w1") != before
     assert not load.failed(), load.failed()[:5]
-    eventually(lambda: lab.status()["drained"] == [], 60)
+    eventually(lambda: lab.status()["drained"] == [])

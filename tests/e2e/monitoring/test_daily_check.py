@@ -45,7 +45,7 @@ def test_what_was_changed_by_hand_is_told(restored_lab: Lab) -> None:
     ]  # fmt: skip
     assert "w1 was not as deployed at " in lab.inv("status").stderr
     lab.deploy()
-    eventually(lambda: last_look(lab, "w1")["differs"] == [], 60)  # sooner than any timer, and nobody has asked
+    eventually(lambda: last_look(lab, "w1")["differs"] == [])  # sooner than any timer, and nobody has asked
 
 
 def test_a_deploy_under_way_is_no_difference(restored_lab: Lab) -> None:

@@ -38,7 +38,7 @@ def visitor(link: str) -> Visitor:
     """Who has opened the page, and waited until the first whole look was over."""
     found = Visitor(link)
     found.enter()
-    eventually(lambda: "All is well" in found.page(), 60, found.page)
+    eventually(lambda: "All is well" in found.page(), describe=found.page)
     return found
 
 
@@ -61,11 +61,11 @@ def test_a_failover_is_on_the_page(visitor: Visitor, services_lab: Lab) -> None:
     """The live stream reports the election. All six hosts show metrics, without opening a port for them."""
     lab = services_lab
     listening = lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort")
-    eventually(lambda: visitor.page().count('<dl class="meters">') == 6, 60, visitor.page)
+    eventually(lambda: visitor.page().count('<dl class="meters">') == 6, describe=visitor.page)
     primary, epoch = lab.status()["primary"], lab.status()["epoch"]
     lab.run(primary, "systemctl kill --signal KILL nexus-orchestrator")
     part_with(visitor, "history", "is primary", after=epoch)
-    eventually(lambda: "All is well" in visitor.page(), 60, visitor.page)
+    eventually(lambda: "All is well" in visitor.page(), describe=visitor.page)
     assert lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort") == listening
 
 
@@ -132,7 +132,7 @@ def test_a_gameday_can_be_followed(visitor: Visitor, services_lab: Lab) -> None:
     finally:
         gameday.kill()
         gameday.wait()
-    eventually(lambda: "All is well" in visitor.page(), 60, visitor.page)
+    eventually(lambda: "All is well" in visitor.page(), describe=visitor.page)
     assert newest_epoch(visitor.page()) >= before + 2
 
 

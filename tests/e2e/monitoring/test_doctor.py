@@ -100,7 +100,7 @@ def test_a_gossip_without_udp_is_told(lab: Lab) -> None:
     rules = "add table inet doctor-test; add chain inet doctor-test in { type filter hook input priority -50; }; "
     lab.run("w1", "nft -f -", stdin=f"{rules} add rule inet doctor-test in udp dport 8301 drop\n")
     try:
-        eventually(lambda: found(look(lab), "no UDP", "w1").get("harm") == "soon", 60, lambda: look(lab))
+        eventually(lambda: found(look(lab), "no UDP", "w1").get("harm") == "soon", describe=lambda: look(lab))
     finally:
         lab.run("w1", "nft delete table inet doctor-test")
     eventually(lambda: look(lab)["well"], 180, lambda: look(lab))
@@ -112,10 +112,10 @@ def test_it_tells_and_mends_a_lost_quorum(restored_lab: Lab) -> None:
     for host in ("m2", "m3"):
         lab.run(host, "systemctl stop consul")
     try:
-        eventually(lambda: "DOWN: the cluster has no raft leader" in look(lab)["headline"], 30, lambda: look(lab))
+        eventually(lambda: "DOWN: the cluster has no raft leader" in look(lab)["headline"], describe=lambda: look(lab))
         assert found(look(lab), "unit", "m2")["hosts"] == ["m2", "m3"]
         lab.inv("doctor", "--fix", "--yes")
-        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        lab.wait_healthy()
     finally:
         for host in ("m2", "m3"):
             lab.run(host, "systemctl start --no-block consul")

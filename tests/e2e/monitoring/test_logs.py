@@ -33,12 +33,12 @@ def test_following_outlives_a_lost_connection_and_sees_new_units(services_lab: L
                                     env=lab.env(), stdout=out, stderr=subprocess.STDOUT, start_new_session=True,
                                     preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))  # fmt: skip
         try:
-            eventually(lambda: lab.run("w1", "pgrep -f 'journalctl.*[n]exus-logtest.*--follow'", check=False), 30)
+            eventually(lambda: lab.run("w1", "pgrep -f 'journalctl.*[n]exus-logtest.*--follow'", check=False))
             write("two")
-            eventually(lambda: "  two" in shown.read_text(), 10, shown.read_text)
+            eventually(lambda: "  two" in shown.read_text(), describe=shown.read_text)
             lab.run("w1", "pkill -9 -f '[s]shd.*: root@notty'")
             write("three")
-            eventually(lambda: "  three" in shown.read_text(), 30, shown.read_text)
+            eventually(lambda: "  three" in shown.read_text(), describe=shown.read_text)
         finally:
             follower.send_signal(signal.SIGINT)
             follower.wait(20)

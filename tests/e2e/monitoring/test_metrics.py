@@ -36,7 +36,7 @@ def test_every_host_tells_its_numbers(services_lab: Lab) -> None:
         hello = [up for one in found if (up := by(one.get("nexus_service_up", []), "service").get("hello")) is not None]
         return {1} == set(hello) == {up for one in found for up in by(one["nexus_agent_up"], "agent").values()}
 
-    eventually(whole, 60, lambda: metrics(lab))
+    eventually(whole, describe=lambda: metrics(lab))
     found = metrics(lab)
     assert found.keys() == set(HOSTS)
     for one in found.values():
@@ -44,7 +44,7 @@ def test_every_host_tells_its_numbers(services_lab: Lab) -> None:
     [running, *_] = [one for one in found.values() if "hello" in by(one.get("nexus_service_up", []), "service")]
     for name in ("nexus_service_up", "nexus_service_cpu_seconds_total", "nexus_service_memory_bytes"):
         assert by(running[name], "service")["hello"] > 0, name
-    eventually(lambda: "caddy_reverse_proxy_upstreams_healthy" in metrics(lab)["lb1"], 60)
+    eventually(lambda: "caddy_reverse_proxy_upstreams_healthy" in metrics(lab)["lb1"])
     for host in HOSTS:
         resident = lab.run(host, "grep VmRSS /proc/$(systemctl show -P MainPID nexus-metrics)/status").split()[1]
         assert int(resident) < 30_000, host
@@ -84,6 +84,6 @@ def test_a_prometheus_is_let_in_and_nobody_else(scraped: Lab, tmp_path: Path) ->
         scraped.run(host, "cat >/tmp/ca.pem", stdin=(folder / "ca.pem").read_text())
     ask = f"curl -s -m 5 --cacert /tmp/ca.pem --resolve nexus-metrics:8303:{target} -H @- https://nexus-metrics:8303/metrics"
     token = f"Authorization: Bearer {(folder / 'token').read_text().strip()}"
-    eventually(lambda: "nexus_host_info" in scraped.run("w2", ask, stdin=token), 30)
+    eventually(lambda: "nexus_host_info" in scraped.run("w2", ask, stdin=token))
     assert "a token is needed" in scraped.run("w2", ask, stdin="X: y")
     assert scraped.run("m1", ask, check=False, stdin=token) == ""

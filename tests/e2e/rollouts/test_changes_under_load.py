@@ -83,8 +83,8 @@ def shop(services_lab: Lab) -> Iterator[Shop]:
             check={"http": "/", "interval": "1s"}, env={"MOOD": "calm"}, secrets=["SHOP_KEY"],
             files=["shop.conf:/etc/shop.conf"],
         )  # fmt: skip
-        eventually(lambda: _answers(SHOP), 60)  # TLS handshakes fail until Caddy has issued the certificate
-        eventually(made.is_changed, 30)
+        eventually(lambda: _answers(SHOP))  # TLS handshakes fail until Caddy has issued the certificate
+        eventually(made.is_changed)
         yield made
     finally:
         file.write_text(made.before)
@@ -112,7 +112,7 @@ def other_worker(shop: Shop) -> None:
     """One of its workers may not run it any more."""
     [_, second] = hosts_of(shop.lab, "shop")
     shop.deploy(labels={"host": second}, replicas=1)
-    eventually(lambda: hosts_of(shop.lab, "shop") == [second], 30)
+    eventually(lambda: hosts_of(shop.lab, "shop") == [second])
     shop.deploy(labels=None, replicas=2)
 
 
@@ -158,8 +158,8 @@ def failed_requests(shop: Shop, what: str) -> list[RequestSample]:
     """Apply one change under load and return the requests that failed."""
     with Load(SHOP, rate=RATE) as load:
         _CHANGES[what](shop)
-        eventually(shop.is_changed, 60, lambda: (what, services(shop.lab)["shop"]))
-        eventually(lambda: len(load.samples) > RATE, 60)
+        eventually(shop.is_changed, describe=lambda: (what, services(shop.lab)["shop"]))
+        eventually(lambda: len(load.samples) > RATE)
     return load.failed()
 
 

@@ -79,14 +79,14 @@ def test_no_script_is_missing_while_a_version_rolls(services_lab: Lab, services_
         for file in (folder / "www/index.html", assets / f"app-{version}.js", assets / "manifest"):
             file.write_text(f"{version}\n")
         services_lab.deploy()
-        eventually(lambda: shown(services_lab, "pages") == {version}, 60)
+        eventually(lambda: shown(services_lab, "pages") == {version})
 
     deploy("one")
-    eventually(lambda: _answers(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.js")), 30)
+    eventually(lambda: _answers(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.js")))
     with Browsers("one") as browsers:
-        eventually(lambda: "one" in browsers.pages, 60, lambda: browsers.missing)
+        eventually(lambda: "one" in browsers.pages, describe=lambda: browsers.missing)
         deploy("two")
-        eventually(lambda: "two" in browsers.pages, 60, lambda: browsers.missing)
-        eventually(lambda: get("/assets/manifest")[1] == b"two\n", 10)
+        eventually(lambda: "two" in browsers.pages, describe=lambda: browsers.missing)
+        eventually(lambda: get("/assets/manifest")[1] == b"two\n")
     assert browsers.missing == []
     assert {*browsers.pages} == {"one", "two"}

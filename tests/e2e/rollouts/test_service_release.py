@@ -67,7 +67,7 @@ def test_a_release_runs_once_before_its_version(services_lab: Lab, shipped: str)
     assert lab.run(home, f"cat {LOG}") == f"{log}released 2\nruns 2\nruns 2\n"
     assert lab.run(pages, f"cat {FOLDER}/pages/versions") == f"{versions}2\n"
     assert "nexus-svc-ledger" in lab.inv_ok("service.logs", "ledger", "--grep", "^nexus-svc-ledger$")
-    eventually(lambda: "release" not in lab.run(home, "ls /run/systemd/system /run/nexus-worker"), 60)
+    eventually(lambda: "release" not in lab.run(home, "ls /run/systemd/system /run/nexus-worker"))
 
 
 def test_a_release_that_fails_leaves_the_old_version_serving(services_lab: Lab, shipped: str) -> None:
@@ -117,7 +117,7 @@ def test_run_has_an_instance_of_its_own_that_goes_away(services_lab: Lab, shippe
     assert (done.returncode, done.stdout) == (0, "ok\n"), done.stderr
     assert lab.run(home, "systemctl show -P MainPID nexus-svc-ledger") == pid
     for host in (home, pages):
-        eventually(lambda h=host: "run-" not in lab.run(h, "ls /run/systemd/system /run/nexus-worker; docker ps -a"), 10)  # type: ignore[misc]
+        eventually(lambda h=host: "run-" not in lab.run(h, "ls /run/systemd/system /run/nexus-worker; docker ps -a"))  # type: ignore[misc]
 
 
 def test_logs_can_be_narrowed(services_lab: Lab, shipped: str) -> None:

@@ -68,8 +68,10 @@ class Programs:
         return {self.lab.run(host, f"curl -sf -m 5 http://{ADDRESS[host]}:{PORTS[service]}/") for host in hosts}
 
     def wait_until_static(self, text: str) -> None:
-        eventually(lambda: self.asked("static") == {text} and len(hosts_of(self.lab, "static")) == 2, 30,
-                   lambda: self.asked("static"))  # fmt: skip
+        eventually(
+            lambda: self.asked("static") == {text} and len(hosts_of(self.lab, "static")) == 2,
+            describe=lambda: self.asked("static"),
+        )
 
     def releases(self, host: str) -> list[str]:
         return self.lab.run(host, f"ls {RELEASES}/static").split()
@@ -104,8 +106,10 @@ def programs(services_lab: Lab) -> Iterator[Programs]:
 
 def test_both_programs_run_where_they_were_brought(programs: Programs) -> None:
     """Read-only, at one place, closed to other users of the host; and nothing is left to do."""
-    eventually(lambda: programs.asked("pythonic") == {"grüß dich, /run/source, Read-only file system"}, 30,
-               lambda: programs.asked("pythonic"))  # fmt: skip
+    eventually(
+        lambda: programs.asked("pythonic") == {"grüß dich, /run/source, Read-only file system"},
+        describe=lambda: programs.asked("pythonic"),
+    )
     programs.wait_until_static("one")
     for host in WORKERS:
         assert len(programs.releases(host)) == 1
@@ -139,7 +143,7 @@ def test_what_is_gone_from_a_host_is_brought_again(programs: Programs) -> None:
     programs.lab.run(host, f"rm -rf {RELEASES}/static")
     programs.say("unfinished")
     programs.lab.inv_ok("service.scale", "static", "3", "--yes")
-    eventually(lambda: len(hosts_of(programs.lab, "static")) == 3, 30)
+    eventually(lambda: len(hosts_of(programs.lab, "static")) == 3)
     assert programs.asked("static") == {"one"}
 
 

@@ -45,7 +45,7 @@ def test_a_gossip_rotation_restarts_nobody(restored_lab: Lab) -> None:
     assert consul_pids(restored_lab) == before
     for host in HOSTS:  # from disk: `consul keyring -list` queries by gossip and fails when a packet is lost
         assert json.loads(restored_lab.run(host, "cat /var/lib/consul/serf/local.keyring")) == [new], host
-    eventually(lambda: restored_lab.inv_ok("consul", "--", "members").count("alive") == 6, 60)
+    eventually(lambda: restored_lab.inv_ok("consul", "--", "members").count("alive") == 6)
     restored_lab.run("w1", "systemctl restart consul")
     restored_lab.eventually("m1", "consul members | grep '^w1 .*alive'")
 
@@ -72,7 +72,7 @@ def test_a_certificate_rotation_ends_with_the_new_ca_alone(restored_lab: Lab) ->
         assert now.count("BEGIN CERTIFICATE") == 1
         assert now != before
         restored_lab.run(host, "openssl verify -CAfile /etc/consul.d/tls/ca.pem /etc/consul.d/tls/cert.pem")
-    eventually(lambda: restored_lab.status()["healthy"], 60, lambda: restored_lab.status()["problems"])
+    restored_lab.wait_healthy()
 
 
 def test_a_second_operator_takes_part(restored_lab: Lab, tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_ui_opens_the_api_on_a_local_port(restored_lab: Lab) -> None:
 
     running = restored_lab.start_inv("ui", "--port", "18500")
     try:
-        eventually(lambda: ":8300" in leader(), 60, leader)
+        eventually(lambda: ":8300" in leader(), describe=leader)
     finally:
         os.killpg(running.pid, signal.SIGINT)
         running.wait(timeout=60)

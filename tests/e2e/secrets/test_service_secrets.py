@@ -80,7 +80,7 @@ class Keepers:
     def wait_until_shown(self) -> None:
         sums = tuple(hashlib.sha256(value.encode()).hexdigest() for value in (self.password, self.key, self.greeting))
         wanted = {service: {sums} for service in PORTS}
-        eventually(lambda: self.all_shown() == wanted, 60, self.all_shown)
+        eventually(lambda: self.all_shown() == wanted, describe=self.all_shown)
 
     def all_shown(self) -> dict[str, set[tuple[str, ...]]]:
         return {service: self.shown(service) for service in PORTS}
@@ -197,7 +197,7 @@ def test_a_changed_secret_replaces_the_instances(keepers: Keepers) -> None:
         look = "cat /proc/[0-9]*/environ 2>/dev/null | tr '\\0' ' '; find /run/nexus-worker -type f -exec cat {} +"
         return [host for host in WORKERS if any(value in keepers.lab.run(host, look, check=False) for value in old)]
 
-    eventually(lambda: left() == [], 30, left)  # the last old instance may just be stopping
+    eventually(lambda: left() == [], describe=left)  # the last old instance may just be stopping
 
 
 def test_a_changed_file_replaces_the_instances(keepers: Keepers) -> None:

@@ -66,7 +66,7 @@ class Open:
             keyring = lab.consul("m1", "keyring -list", check=False)
             return everywhere in keyring and lab.secrets()["gossip"] in keyring
 
-        eventually(key_is_everywhere, 60)  # gossip queries can be lost
+        eventually(key_is_everywhere)  # gossip queries can be lost
         lab.eventually("m1", f"test $(consul members | grep -c alive) = {len(HOSTS)}")
         voters = lab.consul("m1", "operator raft list-peers").splitlines()[1:]
         assert sorted(line.split()[0] for line in voters) == sorted(MANAGERS)
@@ -74,7 +74,7 @@ class Open:
             assert json.loads(lab.run(host, "cat /etc/nexus/host.json"))["security"] == 3
             assert "198.18.7" in lab.run(host, "nft list table inet nexus")
         assert lab.inv("plan").returncode == 0
-        eventually(lambda: lab.status()["healthy"], 60, lambda: lab.status()["problems"])
+        lab.wait_healthy()
 
 
 @pytest.fixture
@@ -105,7 +105,7 @@ def test_an_open_cluster_becomes_secure_and_loses_nothing(opened: Open) -> None:
     lab = opened.lab
     assert "security level 3 of 3" in lab.deploy()
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
-    eventually(opened.passing, 60)
+    eventually(opened.passing)
     opened.assert_secure()
 
 
@@ -117,8 +117,8 @@ def test_securing_that_is_killed_half_way_is_finished_by_the_next_deploy(opened:
     levels = {h: json.loads(lab.run(h, "cat /etc/nexus/host.json"))["security"] for h in HOSTS}
     print(f"killed at {levels}")
     assert min(levels.values()) < 3
-    eventually(opened.passing, 60)
+    eventually(opened.passing)
     lab.deploy()
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
-    eventually(opened.passing, 60)
+    eventually(opened.passing)
     opened.assert_secure()

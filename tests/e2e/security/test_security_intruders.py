@@ -65,7 +65,7 @@ def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_
     try:
         with ThreadPoolExecutor(1) as pool:
             deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
-            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'", 60)
+            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
             assert not ssh_answers("w1")
             assert not deploy.done()
             assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
@@ -73,7 +73,7 @@ def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_
         assert done.returncode == 1, done.stderr
         assert "lets no new SSH connection in" in done.stderr
         eventually(lambda: ssh_answers("w1"), 120)
-        eventually(lambda: lab.run("w1", _RULES) == before, 60, lambda: lab.run("w1", _RULES))
+        eventually(lambda: lab.run("w1", _RULES) == before, describe=lambda: lab.run("w1", _RULES))
     finally:
         lab.run("w1", "mv /usr/sbin/nft.real /usr/sbin/nft")
     assert lab.run("m1", "consul members").count("alive") == len(HOSTS)

@@ -48,8 +48,8 @@ def test_names_lead_to_services_from_both_kinds(services_lab: Lab) -> None:
         [home], everywhere = hosts_of(lab, "boxed"), set(hosts_of(lab, "hello"))
         assert len(everywhere) == 3
         for name in ("hello", "hello.service.consul"):
-            eventually(lambda name=name: all(led_to(lab, h, name) == everywhere for h in everywhere), 60)  # type: ignore[misc]
-            eventually(lambda name=name: "hello from" in asked_by_container(lab, home, name), 60)  # type: ignore[misc]
+            eventually(lambda name=name: all(led_to(lab, h, name) == everywhere for h in everywhere))  # type: ignore[misc]
+            eventually(lambda name=name: "hello from" in asked_by_container(lab, home, name))  # type: ignore[misc]
         for host in everywhere:  # one of them is the container's own
             for name in ("boxed", "boxed.service.consul"):
                 assert led_to(lab, host, name) == {home}
@@ -64,20 +64,20 @@ def test_names_lead_to_services_from_both_kinds(services_lab: Lab) -> None:
 
 def test_a_host_learns_the_port_by_srv(services_lab: Lab) -> None:
     """A record for each instance, from Consul's DNS on its loopback."""
-    eventually(lambda: services_lab.run("w1", "python3 -", stdin=_ASK_SRV).split() == ["8080", "8080"], 30)
+    eventually(lambda: services_lab.run("w1", "python3 -", stdin=_ASK_SRV).split() == ["8080", "8080"])
 
 
 def test_a_change_is_followed_without_a_restart(services_lab: Lab) -> None:
     """An instance more, an instance less: the others know it soon, in the process that they were."""
     lab, pid = services_lab, "systemctl show -P MainPID nexus-svc-hello"
-    eventually(lambda: len(hosts_of(lab, "hello")) == 2, 20)
+    eventually(lambda: len(hosts_of(lab, "hello")) == 2)
     before = {host: lab.run(host, pid) for host in hosts_of(lab, "hello")}
 
     def scale(count: int) -> None:
         lab.inv_ok("service.scale", "hello", str(count), "--yes")
-        eventually(lambda: len(hosts_of(lab, "hello")) == count, 20)
+        eventually(lambda: len(hosts_of(lab, "hello")) == count)
         now = set(hosts_of(lab, "hello"))
-        eventually(lambda: all(led_to(lab, host, "hello") == now for host in now), 60)
+        eventually(lambda: all(led_to(lab, host, "hello") == now for host in now))
         assert all(lab.run(host, pid) == before[host] for host in now & before.keys())
 
     try:
@@ -92,7 +92,7 @@ def test_without_consul_names_still_lead_there(services_lab: Lab) -> None:
     [home] = hosts_of(lab, "boxed")
     host = next(h for h in hosts_of(lab, "hello") if h != home)
     for name, count in (("hello", 2), ("boxed", 1)):  # the names may still reflect an earlier placement
-        eventually(lambda n=name, c=count: len(found := led_to(lab, host, n)) == c and found == {*hosts_of(lab, n)}, 60)  # type: ignore[misc]
+        eventually(lambda n=name, c=count: len(found := led_to(lab, host, n)) == c and found == {*hosts_of(lab, n)})  # type: ignore[misc]
     before = led_to(lab, host, "hello")
     assert host in before
     lab.run(host, "systemctl stop consul && systemctl restart nexus-worker")
@@ -102,8 +102,8 @@ def test_without_consul_names_still_lead_there(services_lab: Lab) -> None:
         assert "hello from a container" in lab.run(host, f"{_IN_COMMAND} curl -sf -m 5 http://boxed:8081/")
     finally:
         lab.run(host, "systemctl start consul")
-    eventually(lambda: lab.status()["healthy"], 60, lambda: lab.inv("status").stderr)
-    eventually(lambda: lab.inv("service.list").returncode == 0, 30)
+    eventually(lambda: lab.status()["healthy"], describe=lambda: lab.inv("status").stderr)
+    eventually(lambda: lab.inv("service.list").returncode == 0)
 
 
 def test_a_name_follows_a_service_from_a_dead_host(services_lab: Lab) -> None:
@@ -116,11 +116,11 @@ def test_a_name_follows_a_service_from_a_dead_host(services_lab: Lab) -> None:
     node = compose.container(home)
     subprocess.run(["docker", "kill", node], check=True, capture_output=True)
     try:
-        eventually(lambda: hosts_of(lab, "boxed") not in ([], [home]), 40)
+        eventually(lambda: hosts_of(lab, "boxed") not in ([], [home]))
         asking = [host for host in hosts_of(lab, "hello") if host != home]
-        eventually(lambda: all(led_to(lab, host, "boxed") == {*hosts_of(lab, "boxed")} != set() for host in asking), 60)
+        eventually(lambda: all(led_to(lab, host, "boxed") == {*hosts_of(lab, "boxed")} != set() for host in asking))
     finally:
         subprocess.run(["docker", "start", node], check=True, capture_output=True)
-    eventually(lambda: images.ensure([home]) is None, 30)  # type: ignore[func-returns-value]
-    eventually(lambda: lab.status()["healthy"], 60)
-    eventually(lambda: lab.inv("service.list").returncode == 0, 30)
+    eventually(lambda: images.ensure([home]) is None)  # type: ignore[func-returns-value]
+    lab.wait_healthy()
+    eventually(lambda: lab.inv("service.list").returncode == 0)

@@ -63,7 +63,7 @@ def published(services_lab: Lab) -> Any:
         """The host that runs it."""
         file.write_text(before + f"  {name}: {json.dumps(own)}\n")
         services_lab.inv_ok("service.deploy", "--name", name, "--yes")
-        eventually(lambda: len(hosts_of(services_lab, name)) == 1, 30)
+        eventually(lambda: len(hosts_of(services_lab, name)) == 1)
         return hosts_of(services_lab, name)[0]
 
     yield publish
@@ -167,4 +167,4 @@ def test_a_container_has_a_folder_of_ours_and_names_of_its_own(services_lab: Lab
     assert served() == {"one\n"}
     (folder / "index.html").write_text("two\n")
     services_lab.inv_ok("service.deploy", "--name", "paged", "--yes")
-    eventually(lambda: served() == {"two\n"}, 30, served)
+    eventually(lambda: served() == {"two\n"}, describe=served)

@@ -102,7 +102,7 @@ def test_a_second_domain_is_answered_from_the_second_port(doors_lab: Lab) -> Non
             return repr(error).encode()
 
     for domain, text in (("first.lab.test", b"first"), ("second.lab.test", b"second")):
-        eventually(lambda d=domain, t=text: answer(d) == t, 20, lambda d=domain: answer(d))  # type: ignore[misc]
+        eventually(lambda d=domain, t=text: answer(d) == t, describe=lambda d=domain: answer(d))  # type: ignore[misc]
 
 
 def test_a_range_of_ports_is_open_from_its_first_to_its_last(services_lab: Lab) -> None:

@@ -54,7 +54,7 @@ def test_a_job_by_hand_ends_as_its_run_does(timed: Lab) -> None:
         [run] = last(timed, "failing")
         assert (run["result"], run["code"]) == ("failed", 3)
         assert "no room" in timed.inv_ok("service.logs", "failing")
-        eventually(lambda: "failing failed on" in timed.inv_ok("events"), 60)
+        eventually(lambda: "failing failed on" in timed.inv_ok("events"))
         assert "failing" in timed.inv("status").stderr
 
 

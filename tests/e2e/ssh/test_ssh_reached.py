@@ -32,7 +32,7 @@ def seven_keys(lab: Lab, tmp_path: Path) -> Iterator[dict[str, str]]:
     """The environment of an agent with six strange keys and, last, the lab's."""
     sock = tmp_path / "agent"
     with subprocess.Popen(["ssh-agent", "-D", "-a", str(sock)], stdout=subprocess.DEVNULL) as agent:
-        eventually(sock.exists, 10)
+        eventually(sock.exists)
         env = {"SSH_AUTH_SOCK": str(sock)}
         for n in range(6):
             subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(tmp_path / f"k{n}")], check=True)

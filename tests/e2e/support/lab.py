@@ -221,7 +221,7 @@ def more_services(lab: Lab, lines: str) -> Iterator[str]:
 def remove_volumes(lab: Lab, *names: str) -> None:
     """Whose service is gone, or on its way out. After `rm` alone, a worker would wait for the data that it has had."""
     for volume in names:
-        eventually(lambda name=volume: lab.inv("volume.remove", name, "--yes").returncode == 0, 60)  # type: ignore[misc]
+        eventually(lambda name=volume: lab.inv("volume.remove", name, "--yes").returncode == 0)  # type: ignore[misc]
 
 
 def plain_services() -> str:

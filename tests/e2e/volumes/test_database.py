@@ -91,7 +91,7 @@ def ledger(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Itera
         lab.deploy()
         for name, host in volumes(lab):
             if name.startswith(VOLUME):  # its service may still be on the way out
-                eventually(lambda name=name, host=host: removed(lab, name, host), 30)  # type: ignore[misc]
+                eventually(lambda name=name, host=host: removed(lab, name, host))  # type: ignore[misc]
 
 
 def test_a_killed_database_keeps_what_it_has_acknowledged(ledger: Ledger) -> None:
@@ -102,7 +102,7 @@ def test_a_killed_database_keeps_what_it_has_acknowledged(ledger: Ledger) -> Non
         ledger.lab.run(home, "docker kill nexus-svc-db")
         writers.await_more(100, 120)
     assert ledger.lost(writers) == set()
-    eventually(lambda: ledger.home == home, 60)
+    eventually(lambda: ledger.home == home)
 
 
 def kill_container(ledger: Ledger, home: str) -> None:
@@ -119,7 +119,7 @@ def cut_power(ledger: Ledger, home: str) -> None:
     """Until the cluster says that the service waits."""
     words, restore = f"db waits for {home}, which has its data", power_off(ledger.lab, home)
     try:
-        eventually(lambda: words in ledger.lab.inv("service.list").stderr, 60)
+        eventually(lambda: words in ledger.lab.inv("service.list").stderr)
     finally:
         restore()
 
@@ -131,14 +131,14 @@ def test_twenty_kills_lose_nothing(ledger: Ledger) -> None:
     with Writers(COUNTER) as writers:
         for kill in itertools.islice(itertools.cycle((kill_container, kill_process, kill_container, cut_power)), KILLS):
             writers.await_more(50, 120)
-            eventually(lambda: ledger.home == home, 60)  # one that is never seen to pass between its ends is a crash loop
+            eventually(lambda: ledger.home == home)  # one that is never seen to pass between its ends is a crash loop
             kill(ledger, home)
         writers.await_more(50, 120)
     assert ledger.lost(writers) == set()
     assert lab.inv_ok("events", "--lines", "0").count(f"db waits for {home}, which has its data") >= KILLS // 4
     assert [host for name, host in volumes(lab) if name == VOLUME] == [home]
-    eventually(lambda: images.ensure([home]) is None, 30)  # type: ignore[func-returns-value]
-    eventually(lambda: lab.status()["healthy"], 90, lambda: lab.status()["problems"])
+    eventually(lambda: images.ensure([home]) is None)  # type: ignore[func-returns-value]
+    lab.wait_healthy()
 
 
 def test_a_move_under_load_loses_nothing(ledger: Ledger) -> None:
@@ -176,7 +176,7 @@ def test_a_dump_brings_back_what_was_there_when_it_began(ledger: Ledger, tmp_pat
 def test_the_drill_of_a_lost_host_with_data(ledger: Ledger, way: str) -> None:
     """The plan names who stands still; the service waits, and is back with its data in the promised time."""
     home = ledger.leave_managers()
-    eventually(lambda: ledger.lab.inv("service.list").returncode == 0, 60)
+    eventually(lambda: ledger.lab.inv("service.list").returncode == 0)
     # what runs once may be on the same host, and needs a reason
     options = ("--target", "service:db", "--way", way, "--force", "its neighbours may go")
     plan = json.loads(ledger.lab.inv_ok("chaos.lose-volume-host", *options, "--dry-run", "--json"))

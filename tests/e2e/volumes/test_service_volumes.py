@@ -62,7 +62,7 @@ def test_data_outlive_restarts_versions_and_the_agent(services_lab: Lab, shipped
     assert set(log.splitlines()) == {"version 1"}  # one line for each start so far
     killed = lab.run(home, pid)
     lab.run(home, "systemctl kill -s KILL nexus-worker")
-    eventually(lambda: lab.run(home, pid) not in (killed, "0\n"), 60)
+    eventually(lambda: lab.run(home, pid) not in (killed, "0\n"))
     lab.wait_active(home, "nexus-worker")
     assert lab.run(home, f"cat {LOG}") == log  # it was not started again
     for name in ("diary", "shelf"):
@@ -85,7 +85,7 @@ def test_a_service_waits_for_the_host_that_has_its_data(services_lab: Lab, shipp
     earlier = lab.inv_ok("events", "--lines", "0").count(words)
     restore = power_off(lab, home)
     try:
-        eventually(lambda: words in lab.inv("service.list").stderr, 60, lambda: lab.inv("service.list").stderr)
+        eventually(lambda: words in lab.inv("service.list").stderr, describe=lambda: lab.inv("service.list").stderr)
         assert services(lab)["diary"]["waits"] == f"waits for {home}, which has its data"
         assert f"service {words}" in lab.status()["problems"]
         time.sleep(10)
@@ -108,7 +108,7 @@ def test_no_empty_folder_takes_the_place_of_data(services_lab: Lab, shipped: str
     lab.run(home, f"mv {FOLDER}/diary {FOLDER}/.away; systemctl restart nexus-svc-diary", check=False)
     words = f"{FOLDER}/diary is not on this host, which has had data there"
     try:
-        eventually(lambda: words in lab.inv("service.list").stderr, 60, lambda: lab.inv("service.list").stderr)
+        eventually(lambda: words in lab.inv("service.list").stderr, describe=lambda: lab.inv("service.list").stderr)
         assert with_folder(lab, "diary") == []
     finally:
         lab.run(home, f"mv -T {FOLDER}/.away {FOLDER}/diary")
@@ -123,7 +123,7 @@ def test_a_host_that_returns_leaves_old_data_alone(services_lab: Lab, shipped: s
     before, target = lab.run(home, f"cat {LOG}"), "w2" if home != "w2" else "w1"
     restore = power_off(lab, home)
     try:
-        eventually(lambda: f"diary waits for {home}" in lab.inv("service.list").stderr, 60)
+        eventually(lambda: f"diary waits for {home}" in lab.inv("service.list").stderr)
         lab.inv_ok("volume.restore", "diary", saved, "--host", target, "--yes")
     finally:
         restore()
@@ -142,7 +142,7 @@ def test_a_folder_that_the_host_lacks_is_named(services_lab: Lab, shipped: str) 
     try:
         deploy = services_lab.start_inv("service.deploy", "--name", "lost", "--yes")
         try:
-            eventually(lambda: "/srv/nowhere is not on this host" in services_lab.inv("service.list").stderr, 60)
+            eventually(lambda: "/srv/nowhere is not on this host" in services_lab.inv("service.list").stderr)
         finally:
             deploy.send_signal(signal.SIGINT)  # it would wait for the service
             deploy.wait(30)
@@ -167,7 +167,7 @@ def test_a_shared_volume_has_several_instances(services_lab: Lab, shipped: str) 
     try:
         file.write_text(with_them + f"  pool: {json.dumps(own)}\n")
         lab.inv_ok("service.deploy", "--yes")
-        eventually(lambda: len(hosts_of(lab, "pool")) == 2, 30)
+        eventually(lambda: len(hosts_of(lab, "pool")) == 2)
         for host in hosts_of(lab, "pool"):
             name, refused = lab.run(host, f"cat {pool}/log").splitlines()
             assert name == host

@@ -77,7 +77,7 @@ def data_lab(services_lab: Lab) -> Iterator[Lab]:
         services_lab.deploy()
         for name, at in volumes(services_lab):
             if name.startswith(NAME):  # its service may still be on the way out
-                eventually(lambda at=at, name=name: removed(services_lab, name, at), 30)  # type: ignore[misc]
+                eventually(lambda at=at, name=name: removed(services_lab, name, at))  # type: ignore[misc]
 
 
 def test_a_volume_moves_with_its_service(data_lab: Lab) -> None:
@@ -103,7 +103,7 @@ def test_a_killed_move_loses_nothing(data_lab: Lab, back: bool) -> None:
     running = data_lab.start_inv("volume.move", NAME, target, "--yes")
     half = f"test $(du -sm /var/lib/nexus-volumes/.incoming-{NAME}-* | cut -f 1) -gt 20"
     try:
-        data_lab.eventually(target, half, 60)
+        data_lab.eventually(target, half)
     finally:
         os.killpg(running.pid, signal.SIGKILL)
         running.wait()
@@ -112,7 +112,7 @@ def test_a_killed_move_loses_nothing(data_lab: Lab, back: bool) -> None:
     assert hosts_of(data_lab, "keeper") == []
     wanted = host if back else target
     data_lab.inv_ok("volume.move", NAME, wanted, "--yes")
-    eventually(lambda: hosts_of(data_lab, "keeper") == [wanted], 30)
+    eventually(lambda: hosts_of(data_lab, "keeper") == [wanted])
     assert tree(data_lab, wanted) == before
     tidy(data_lab)
     assert data_lab.run(target, f"ls -d /var/lib/nexus-volumes/.incoming-{NAME}-*", check=False) == ""
@@ -129,7 +129,7 @@ def test_saved_removed_and_restored(data_lab: Lab, tmp_path: Path) -> None:
     with_service = file.read_text()
     file.write_text(with_service.replace(SERVICE, ""))
     data_lab.deploy()
-    eventually(lambda: data_lab.inv("volume.remove", NAME, "--yes").returncode == 0, 30)
+    eventually(lambda: data_lab.inv("volume.remove", NAME, "--yes").returncode == 0)
     assert not [name for name, _ in volumes(data_lab) if name.startswith(NAME)]
     target = "w2" if host != "w2" else "w1"
     data_lab.inv_ok("volume.restore", NAME, saved, "--host", target, "--yes")
