@@ -27,6 +27,10 @@ def _starting_points(item: pytest.Item) -> frozenset[str]:
     return _STARTING_POINTS.intersection(getattr(item, "fixturenames", ()))
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.import_plugin("tests.e2e.support.timings")  # only a top-level conftest may set pytest_plugins
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Reject modules that mix starting points, and order the others so that a feature needs one first deploy."""
     by_module: dict[object, set[str]] = {}

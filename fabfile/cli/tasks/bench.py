@@ -12,6 +12,7 @@ from ...core.model.cluster import Cluster
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, say
+from .testing import Step, run_steps
 
 _HELP = {
     "runs": "how often each tool runs, or each fault is done (default: 5; scale, balancer, upkeep: 3)",
@@ -110,6 +111,16 @@ def failover(
     for fault in failing:
         say(f"FAIL: {fault}")
     if failing:
+        raise Exit(code=1)
+
+
+@command(checkout_only=True)
+def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
+    """Run the lab tests that record timings. Exit code 1 if a target is missed. Replaces the lab, then removes it."""
+    confirm("Replace the lab and run the tests that record timings?", yes)
+    step = Step("timings", ("pytest", "tests/e2e", "-p", "tests.e2e.support.timings", "--timings", "--verbose"))
+    [result] = run_steps([step], keep_going=False)
+    if result.code:
         raise Exit(code=1)
 
 
