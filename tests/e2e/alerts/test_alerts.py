@@ -18,6 +18,7 @@ from fabfile.lab.power import LabPower, power_of
 from remote_agents.nexus_agents.shared import kv_schema
 from tests.e2e.support.footprint import AGENTS, footprints
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, lines_of
+from tests.e2e.support.timings import Timings
 from tests.support.receivers import Posted, http_receiver, mail_receiver
 
 OPERATOR = "198.18.7.1"  # this machine, as the hosts reach it
@@ -153,12 +154,15 @@ def kill_while_sending(told: Told, power: LabPower, host: str) -> str:
     return words
 
 
-def test_all_agents_stay_small_at_rest(told: Told) -> None:
+def test_all_agents_stay_small_at_rest(told: Told, timings: Timings) -> None:
     """Only with alerts do all of them run. The aim is 1 % of a core; a busy machine counts more for the same work."""
     found = footprints(told.lab, 30)
     print(*sorted(found.items()), sep="\n")
     assert {agent for agent, _ in found} == set(AGENTS)
-    assert {where: own for where, own in found.items() if own.megabytes >= 30 or own.percent_of_core >= 3} == {}
+    assert {where: own for where, own in found.items() if own.megabytes >= 30} == {}
+    for agent in AGENTS:
+        highest = max(own.percent_of_core for (name, _), own in found.items() if name == agent)
+        timings.record(f"CPU use of the idle {agent} agent (one core)", highest, target=3, unit="%")
 
 
 def test_the_death_of_the_primary_is_one_message(told: Told, power: LabPower) -> None:

@@ -10,6 +10,7 @@ import re
 import secrets
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -27,6 +28,7 @@ from fabfile.edge.disk.inventory import load
 from fabfile.edge.ssh.fleet import Fleet
 from fabfile.lab.compose import NODES
 from tests.e2e.support.lab import HOSTS, Lab, eventually, hosts_of
+from tests.e2e.support.timings import Timings
 
 WHERE = {node.name: Address(node.cluster, node.cluster) for node in NODES if node.name in HOSTS}
 
@@ -349,10 +351,11 @@ def test_a_second_drill_and_a_deploy_are_refused_and_ctrl_c_heals(steady: Lab, t
     assert "nexus_fault" not in steady.run("w1", "nft list ruleset")
 
 
-def test_a_drill_whose_operator_is_killed_ends_by_the_hosts_own_timer(steady: Lab, tmp_path: Path) -> None:
+def test_a_drill_whose_operator_is_killed_ends_by_the_hosts_own_timer(steady: Lab, tmp_path: Path, timings: Timings) -> None:
     """kill -9 right after the injection: the host's timer, set to the TTL, resumes the frozen primary."""
     running = Running(steady, tmp_path / "log", "freeze-primary", "--ttl", "40", "--no-load")
     running.await_line(r" fault  +freeze-primary on (m\d)")
+    injected = time.monotonic()
     host = re.search(r"freeze-primary on (m\d)", running.said)[1]  # type: ignore[index]
     eventually(lambda: is_stopped(steady, host, "nexus-orchestrator"))
     running.send(signal.SIGKILL)
@@ -360,6 +363,7 @@ def test_a_drill_whose_operator_is_killed_ends_by_the_hosts_own_timer(steady: La
     assert "OnActiveUSec=40s" in steady.run(host, "systemctl show -P TimersMonotonic 'nexus-fault-*.timer'")
     assert left(steady)
     eventually(lambda: not left(steady), 180)
+    timings.record("undo timer reverts a fault with a TTL of 40 s", time.monotonic() - injected, target=40 + 2)
     assert not is_stopped(steady, host, "nexus-orchestrator")
     assert "nothing was left" in steady.inv_ok("chaos.heal")
 

@@ -18,6 +18,7 @@ from fabfile.lab.compose import container
 from tests.e2e.hosts.test_hosts_under_load import answers
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
+from tests.e2e.support.timings import Timings
 from tests.support.real_caddy import caddy_of
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -106,7 +107,7 @@ def test_what_is_behind_is_told(services_lab: Lab) -> None:
         assert "consul:" not in lab.inventory.read_text()
 
 
-def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) -> None:
+def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path, timings: Timings) -> None:
     """The only load balancer restarts: requests fail for a moment, and none afterwards."""
     lab, newer, state = services_lab, "2.11.2", State(services_lab.state)
     before, versions = lab.inventory.read_text(), state.versions()
@@ -114,9 +115,10 @@ def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path) 
         pytest.skip(f"the lab has Caddy {newer} already")
     program = caddy_of(newer, tmp_path)
     try:
-        with Load(HELLO, rate=10):
+        with Load(HELLO, rate=10) as during:
             lab.inv_ok("upgrade", "caddy", program, "--yes")
             eventually(lambda: answers(HELLO))  # Caddy starts without routes
+        timings.record("failed requests during a Caddy upgrade (10 per second)", len(during.failed()), target=50, unit="")
         with Load(HELLO, rate=10) as after:
             assert newer in lab.run("lb1", "caddy version")
             assert state.versions()["caddy"] == newer

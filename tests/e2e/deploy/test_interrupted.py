@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import time
 
 import pytest
 
 from tests.e2e.support.interruptions import APPLY_RUNS, apply_blocked, wait_until_idle
 from tests.e2e.support.lab import HOSTS, Lab
+from tests.e2e.support.timings import Timings
 
 FILES = "/etc/consul.d/consul.hcl /etc/nexus/host.json /usr/local/bin/consul /etc/systemd/system/consul.service"
 
@@ -39,7 +41,9 @@ def test_a_killed_deploy_leaves_no_mix_and_the_next_one_finishes(
     assert changed.inv("plan").returncode == 0
 
 
-def test_ctrl_c_ends_a_deploy_and_gives_the_lock_back(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_ctrl_c_ends_a_deploy_and_gives_the_lock_back(
+    restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, timings: Timings
+) -> None:
     """Ctrl-C stops a deploy that is in progress, and the next deploy is not refused."""
     folder = tmp_path_factory.mktemp("ctrlc")
     changed = restored_lab.variant(folder, "roles: [worker]", "roles: [worker], labels: {ctrl: c}")
@@ -47,7 +51,9 @@ def test_ctrl_c_ends_a_deploy_and_gives_the_lock_back(restored_lab: Lab, tmp_pat
         running = changed.start_inv("deploy", "--yes")
         restored_lab.eventually("w1", APPLY_RUNS)
         os.killpg(running.pid, signal.SIGINT)
+        interrupted = time.monotonic()
     assert running.wait(timeout=120) == 130
+    timings.record("Ctrl-C ends a deploy", time.monotonic() - interrupted, target=30)
     wait_until_idle(restored_lab)
     changed.deploy()
     assert changed.inv("plan").returncode == 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -12,6 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.support.lab import ROOT, Lab, eventually
+from tests.e2e.support.timings import Timings
 from tests.support import browser
 from tests.support.visitor import Visitor
 
@@ -57,7 +59,13 @@ def part_with(visitor: Visitor, part: str, text: str, after: int = 0) -> None:
     raise AssertionError("the stream has ended")
 
 
-def test_a_failover_is_on_the_page(visitor: Visitor, services_lab: Lab) -> None:
+def election_time(lab: Lab, after: int) -> float:
+    """Return the Unix time of the first election with an epoch later than `after`. The hosts use this machine's clock."""
+    events = [json.loads(line) for line in lab.inv_ok("events", "--json").splitlines() if line.startswith("{")]
+    return min(float(event["at"]) for event in events if event["kind"] == "elected" and int(event["epoch"]) > after)
+
+
+def test_a_failover_is_on_the_page(visitor: Visitor, services_lab: Lab, timings: Timings) -> None:
     """The live stream reports the election. All six hosts show metrics, without opening a port for them."""
     lab = services_lab
     listening = lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort")
@@ -65,6 +73,8 @@ def test_a_failover_is_on_the_page(visitor: Visitor, services_lab: Lab) -> None:
     primary, epoch = lab.status()["primary"], lab.status()["epoch"]
     lab.run(primary, "systemctl kill --signal KILL nexus-orchestrator")
     part_with(visitor, "history", "is primary", after=epoch)
+    seen = time.time()
+    timings.record("failover appears on the dashboard", lambda: seen - election_time(lab, epoch), target=1.5)
     eventually(lambda: "All is well" in visitor.page(), describe=visitor.page)
     assert lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort") == listening
 

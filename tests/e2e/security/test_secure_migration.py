@@ -7,16 +7,33 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, eventually, wipe
+from tests.e2e.support.timings import Timings
 
 FIRST_SECURE = "fabfile/core/consul_files.py"  # the commit that brought this file is the first that secures
 API = "http://127.0.0.1:8500/v1"
+_WATCHED_HOSTS = ("m1", "w1")
+# Logs the time and the Raft leader that the local Consul agent reports, or "-".
+_WATCH_LEADER = """
+import http.client, json, time, urllib.request
+with open("/run/leader.log", "w", buffering=1) as log:
+    while True:
+        try:
+            with urllib.request.urlopen("http://127.0.0.1:8500/v1/status/leader", timeout=2) as answer:
+                leader = json.load(answer)
+        except (OSError, ValueError, http.client.HTTPException):
+            leader = ""
+        print(time.monotonic(), leader or "-", file=log)
+        time.sleep(0.2)
+"""
 
 
 def git(*words: str) -> str:
@@ -100,25 +117,49 @@ def opened(lab: Lab, toolkit_before: Path) -> Iterator[Open]:
     lab.run("w1", "systemctl stop legacy")
 
 
-def test_an_open_cluster_becomes_secure_and_loses_nothing(opened: Open) -> None:
+def longest_leaderless_gap(lab: Lab, host: str) -> float:
+    """Return the longest time in seconds for which the host's Consul agent reported no leader."""
+    log = lab.run(host, "systemctl is-active --quiet leader-watch && cat /run/leader.log")
+    rows = [line.split() for line in log.splitlines()]
+    times = [rows[0][0], *(at for at, leader in rows if leader != "-"), rows[-1][0]]
+    return max(later - earlier for earlier, later in pairwise(map(float, times)))
+
+
+@contextmanager
+def leader_watched(lab: Lab, timings: Timings, name: str) -> Iterator[None]:
+    """Record the longest leaderless gap during the block. The target allows for an election or an agent's restart."""
+    start = "cat >/run/leader.py && systemd-run --quiet --collect --unit=leader-watch python3 /run/leader.py"
+    for host in _WATCHED_HOSTS:
+        lab.run(host, start, check=False, stdin=_WATCH_LEADER)
+    try:
+        yield
+        timings.record(name, lambda: max(longest_leaderless_gap(lab, host) for host in _WATCHED_HOSTS), target=10)
+    finally:
+        for host in _WATCHED_HOSTS:
+            lab.run(host, "systemctl stop leader-watch; rm -f /run/leader.py /run/leader.log", check=False)
+
+
+def test_an_open_cluster_becomes_secure_and_loses_nothing(opened: Open, timings: Timings) -> None:
     """One deploy, three passes: the cluster is secure, and the service never stops."""
     lab = opened.lab
-    assert "security level 3 of 3" in lab.deploy()
+    with leader_watched(lab, timings, "longest leaderless gap while securing a cluster"):
+        assert "security level 3 of 3" in lab.deploy()
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
     eventually(opened.passing)
     opened.assert_secure()
 
 
-def test_securing_that_is_killed_half_way_is_finished_by_the_next_deploy(opened: Open) -> None:
+def test_securing_that_is_killed_half_way_is_finished_by_the_next_deploy(opened: Open, timings: Timings) -> None:
     """kill -9 of the operator's process in the second pass: the cluster works on, and a second deploy secures it."""
     lab = opened.lab
-    # The second run resumes at level 2, and is killed when the first manager has reached it.
-    kill_at_each(lab, ("security level 2 of 3", r"m\d +done: "), "deploy", "--yes")
-    levels = {h: json.loads(lab.run(h, "cat /etc/nexus/host.json"))["security"] for h in HOSTS}
-    print(f"killed at {levels}")
-    assert min(levels.values()) < 3
-    eventually(opened.passing)
-    lab.deploy()
+    with leader_watched(lab, timings, "longest leaderless gap while securing is interrupted and resumed"):
+        # The second run resumes at level 2, and is killed when the first manager has reached it.
+        kill_at_each(lab, ("security level 2 of 3", r"m\d +done: "), "deploy", "--yes")
+        levels = {h: json.loads(lab.run(h, "cat /etc/nexus/host.json"))["security"] for h in HOSTS}
+        print(f"killed at {levels}")
+        assert min(levels.values()) < 3
+        eventually(opened.passing)
+        lab.deploy()
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == opened.pid
     eventually(opened.passing)
     opened.assert_secure()

@@ -26,6 +26,7 @@ from tests.e2e.support.security_checks import (
     ssh_answers,
     with_admin_from,
 )
+from tests.e2e.support.timings import Timings
 
 
 def test_a_stranger_finds_ssh_and_the_balancers_doors_and_nothing_else(lab: Lab) -> None:
@@ -55,7 +56,7 @@ _WRAPPER = """#!/bin/sh
 _RULES = "nft list table inet nexus; sha256sum /etc/nexus/firewall.nft"
 
 
-def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_path: Path) -> None:
+def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_path: Path, timings: Timings) -> None:
     """A rule change that blocks new SSH connections fails, and the host reverts it. The next deploy succeeds, and the rest
     of the cluster is not affected."""
     lab = restored_lab
@@ -63,13 +64,15 @@ def test_rules_that_shut_the_operator_out_are_taken_back(restored_lab: Lab, tmp_
     before = lab.run("w1", _RULES)
     lab.run("w1", "mv /usr/sbin/nft /usr/sbin/nft.real; cat >/usr/sbin/nft; chmod 0755 /usr/sbin/nft", stdin=_WRAPPER)
     try:
-        with ThreadPoolExecutor(1) as pool:
+        with ThreadPoolExecutor(2) as pool:
             deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
             lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
             assert not ssh_answers("w1")
+            restored = pool.submit(eventually, lambda: ssh_answers("w1"), 120)
             assert not deploy.done()
             assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
             done = deploy.result()
+        timings.record("firewall undo restores SSH", restored.result, target=50)
         assert done.returncode == 1, done.stderr
         assert "lets no new SSH connection in" in done.stderr
         eventually(lambda: ssh_answers("w1"), 120)

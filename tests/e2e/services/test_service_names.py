@@ -8,6 +8,7 @@ import time
 from fabfile.lab import compose
 from fabfile.lab import service_image as images
 from tests.e2e.support.lab import Lab, eventually, hosts_of
+from tests.e2e.support.timings import Timings
 
 ADDRESSES = {node.cluster: node.name for node in compose.NODES}
 # Within what the process of the instance sees: its /etc/hosts, and the host's own resolver settings
@@ -67,7 +68,7 @@ def test_a_host_learns_the_port_by_srv(services_lab: Lab) -> None:
     eventually(lambda: services_lab.run("w1", "python3 -", stdin=_ASK_SRV).split() == ["8080", "8080"])
 
 
-def test_a_change_is_followed_without_a_restart(services_lab: Lab) -> None:
+def test_a_change_is_followed_without_a_restart(services_lab: Lab, timings: Timings) -> None:
     """An instance more, an instance less: the others know it soon, in the process that they were."""
     lab, pid = services_lab, "systemctl show -P MainPID nexus-svc-hello"
     eventually(lambda: len(hosts_of(lab, "hello")) == 2)
@@ -77,7 +78,8 @@ def test_a_change_is_followed_without_a_restart(services_lab: Lab) -> None:
         lab.inv_ok("service.scale", "hello", str(count), "--yes")
         eventually(lambda: len(hosts_of(lab, "hello")) == count)
         now = set(hosts_of(lab, "hello"))
-        eventually(lambda: all(led_to(lab, host, "hello") == now for host in now))
+        seconds = eventually(lambda: all(led_to(lab, host, "hello") == now for host in now))
+        timings.record(f"service name follows scaling to {count} instances", seconds, target=2)
         assert all(lab.run(host, pid) == before[host] for host in now & before.keys())
 
     try:
@@ -106,7 +108,7 @@ def test_without_consul_names_still_lead_there(services_lab: Lab) -> None:
     eventually(lambda: lab.inv("service.list").returncode == 0)
 
 
-def test_a_name_follows_a_service_from_a_dead_host(services_lab: Lab) -> None:
+def test_a_name_follows_a_service_from_a_dead_host(services_lab: Lab, timings: Timings) -> None:
     """The host of the container loses power: once Consul calls the new instance well, its name leads there."""
     lab = services_lab
     if hosts_of(lab, "boxed") == ["m1"]:  # a manager, whose power other tests take
@@ -118,7 +120,10 @@ def test_a_name_follows_a_service_from_a_dead_host(services_lab: Lab) -> None:
     try:
         eventually(lambda: hosts_of(lab, "boxed") not in ([], [home]))
         asking = [host for host in hosts_of(lab, "hello") if host != home]
-        eventually(lambda: all(led_to(lab, host, "boxed") == {*hosts_of(lab, "boxed")} != set() for host in asking))
+        seconds = eventually(
+            lambda: all(led_to(lab, host, "boxed") == {*hosts_of(lab, "boxed")} != set() for host in asking)
+        )
+        timings.record("service name follows a move from a dead host", seconds, target=2)
     finally:
         subprocess.run(["docker", "start", node], check=True, capture_output=True)
     eventually(lambda: images.ensure([home]) is None)  # type: ignore[func-returns-value]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.lab import Lab
+from tests.e2e.support.timings import Timings
 
 
 @pytest.fixture(scope="module")
@@ -35,6 +37,7 @@ def silent() -> Iterator[int]:
 class Told:
     """What detect said when five of six hosts were broken, each in its own way."""
 
+    seconds: float
     code: int
     table: str
     faults: str
@@ -63,14 +66,16 @@ def told(lab: Lab, silent: int, tmp_path_factory: pytest.TempPathFactory) -> Tol
         broken = broken.variant(folder / host, old, new)
     lab.run("lb1", _ASKED)
     try:
+        began = time.monotonic()
         done = broken.inv("detect")
-        return Told(done.returncode, done.stdout, done.stderr)
+        return Told(time.monotonic() - began, done.returncode, done.stdout, done.stderr)
     finally:
         lab.run("lb1", "userdel -r asked; rm /etc/sudoers.d/asked", check=False)
 
 
-def test_broken_hosts_do_not_keep_the_others_from_being_shown(told: Told) -> None:
+def test_broken_hosts_do_not_keep_the_others_from_being_shown(told: Told, timings: Timings) -> None:
     """Exit 1, the good host in the table, a line for each broken one, and no traceback."""
+    timings.record("detect reports broken hosts", told.seconds, target=18)  # 15 s for any SSH failure, plus startup
     assert told.code == 1
     assert "w2" in told.table
     assert told.faults.count("error: ") == 5

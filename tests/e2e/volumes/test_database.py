@@ -20,6 +20,7 @@ from fabfile.lab import service_image as images
 from tests.e2e.chaos.test_services_drills import drill
 from tests.e2e.failover.test_services import power_off
 from tests.e2e.support.lab import Lab, eventually, hosts_of, lines_of
+from tests.e2e.support.timings import Timings
 from tests.e2e.volumes.test_volume_commands import removed, volumes
 from tests.support import counter
 from tests.support.counting import Writers, kept_numbers
@@ -141,7 +142,7 @@ def test_twenty_kills_lose_nothing(ledger: Ledger) -> None:
     lab.wait_healthy()
 
 
-def test_a_move_under_load_loses_nothing(ledger: Ledger) -> None:
+def test_a_move_under_load_loses_nothing(ledger: Ledger, timings: Timings) -> None:
     """Writes resume on the new host, and the command reports how long the service was stopped."""
     target = "w2" if ledger.home != "w2" else "w1"
     with Writers(COUNTER) as writers:
@@ -151,6 +152,8 @@ def test_a_move_under_load_loses_nothing(ledger: Ledger) -> None:
     stated = re.search(r"db stood still for ([0-9.]+) s", said)
     assert stated is not None, said
     assert float(stated[1]) > 0
+    # The 5 s allow for name resolution and new connections.
+    timings.record("longest write pause during volume.move", writers.longest_pause, target=float(stated[1]) + 5)
     assert ledger.lost(writers) == set()
     assert ledger.home == target
 
