@@ -8,7 +8,8 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from datetime import datetime
 
 import pytest
 
@@ -49,11 +50,20 @@ def newest_epoch(history: str) -> int:
     return max(map(int, re.findall(r"is primary, epoch (\d+)", history)), default=0)
 
 
-def part_with(visitor: Visitor, part: str, text: str, after: int = 0) -> None:
-    """Wait until this part of the page contains `text` and, if `after` is set, an election with a later epoch."""
+def drills_since(history: str, since: int) -> str:
+    """Return the history's entries for drills that began at or after the Unix time `since`."""
+    entries = re.findall(r'<li class="drills">.*?datetime="([^"]+)"(.*?)</li>', history, re.S)
+    return "\n".join(text for began, text in entries if datetime.fromisoformat(began).timestamp() >= since)
+
+
+def part_with(visitor: Visitor, part: str, text: str, after: int = 0, select: Callable[[str], str] = str) -> None:
+    """Wait until this part of the page contains `text` and, if `after` is set, an election with a later epoch.
+
+    `select` narrows the part's HTML to the portion that must contain `text`.
+    """
     until = time.monotonic() + LIMIT
     for name, value in visitor.events():
-        if name == "parts" and text in value.get(part, "") and (not after or newest_epoch(value[part]) > after):
+        if name == "parts" and text in select(value.get(part, "")) and (not after or newest_epoch(value[part]) > after):
             return
         assert time.monotonic() < until, f"{part} does not say: {text}"
     raise AssertionError("the stream has ended")
@@ -133,10 +143,11 @@ def test_a_gameday_can_be_followed(visitor: Visitor, services_lab: Lab) -> None:
     """Each drill is on the page while the gameday goes on, with the failovers; at the end all is well."""
     drills = ("kill-service", "kill-primary", "stop-primary")
     before = services_lab.status()["epoch"]
+    started = int(time.time())  # the page also lists earlier drills, with times in whole seconds
     gameday = services_lab.start_inv("chaos.gameday", "--only", ",".join(drills), "--yes")
     try:
         for drill in drills:
-            part_with(visitor, "history", drill)
+            part_with(visitor, "history", drill, select=lambda history: drills_since(history, started))
             assert gameday.poll() is None or drill == drills[-1]
         assert gameday.wait(600) == 0
     finally:
