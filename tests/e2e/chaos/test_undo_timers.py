@@ -1,9 +1,8 @@
 """A drill's undo is a timer of the host's: what a boot, a reload of systemd or a hand that stops it make of it. And what
-the lab's repair keeps, and what the gossip of a host says that was cut off."""
+the lab's repair keeps."""
 
 from __future__ import annotations
 
-import random
 import secrets
 import time
 from collections.abc import Iterator
@@ -131,24 +130,3 @@ def test_lab_up_knows_the_spare_that_was_pinned(lab: Lab) -> None:
         assert file.read_text() == f"{before}127.0.7.7 {key}\n"
     finally:
         file.write_text(before)
-
-
-@pytest.mark.parametrize("way", ["in", "out", "both"])
-def test_a_worker_that_was_cut_off_makes_no_election(lab: Lab, way: str) -> None:
-    """The primary is well, whatever the gossip of the worker says once it is heard again.
-
-    A node that got no answer for 9 s declares the others dead, one after the other, and a declaration that is sent after
-    the undo is believed at once: the undo comes at any moment of that. One that hits the primary is told, with its number.
-    """
-    chance = random.Random(way)  # noqa: S311  moments, not secrets
-    before = lab.status()
-    elections = 0
-    for _ in range(8):
-        cut_off(lab, way, chance.uniform(9, 25))
-        time.sleep(12)  # the gossip's rumour, the lock-delay, the election
-        eventually(lambda: bool(lab.status()["healthy"]), describe=lambda: problems(lab))
-        after = lab.status()
-        elections += after["epoch"] - before["epoch"]
-        before = after
-    if elections:
-        pytest.xfail(f"{elections} elections for nothing in 8 cuts ({way}): Consul ended the session by a false alarm")

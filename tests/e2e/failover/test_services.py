@@ -206,7 +206,7 @@ def test_a_standby_takes_over(services_lab: Lab, fault: Callable[[Lab, str], Cal
         eventually(lambda: images.ensure(["m1"]) is None)  # type: ignore[func-returns-value]
     assert later > epoch
     services_lab.wait_healthy()
-    if fault is not cut_off:  # whose gossip may call the new one dead when it is heard again: see test_undo_timers
+    if fault is not cut_off:  # a partitioned host's gossip can cause another election: see tests/e2e/elections
         assert primary(services_lab) == (after, later)  # the old one has woken up by now, and has not taken it back
     assert history(services_lab) == ()
 
