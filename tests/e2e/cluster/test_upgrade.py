@@ -111,10 +111,12 @@ def test_a_newer_caddy_is_brought_under_load(services_lab: Lab, tmp_path: Path, 
     """The only load balancer restarts: requests fail for a moment, and none afterwards."""
     lab, newer, state = services_lab, "2.11.2", State(services_lab.state)
     before, versions = lab.inventory.read_text(), state.versions()
-    if versions["caddy"] == newer:
-        pytest.skip(f"the lab has Caddy {newer} already")
     program = caddy_of(newer, tmp_path)
     try:
+        if versions["caddy"] == newer:
+            (tmp_path / "older").mkdir()
+            lab.inv_ok("upgrade", "caddy", caddy_of("2.6.2", tmp_path / "older"), "--yes")
+            eventually(lambda: answers(HELLO))
         with Load(HELLO, rate=10) as during:
             lab.inv_ok("upgrade", "caddy", program, "--yes")
             eventually(lambda: answers(HELLO))  # Caddy starts without routes
