@@ -8,7 +8,6 @@ import os
 import platform
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from pathlib import Path
@@ -19,6 +18,7 @@ import pytest
 from fabfile.core.errors import ArtifactError
 from fabfile.core.model.cluster import Arch, Binary
 from fabfile.edge.artifacts import resolve
+from tests.support.local_servers import free_ports, unpacked, wait
 
 from .hub import Process
 from .worlds import Cluster
@@ -30,7 +30,7 @@ ARCHES: dict[str, Arch] = {"x86_64": "amd64", "aarch64": "arm64"}
 class Api(Protocol):
     """Consul's API at one server, which leads."""
 
-    def call(self, method: str, path: str, body: Any = None, limit: float = 10.0) -> tuple[int, int, Any]:
+    def call(self, method: str, path: str, body: Any = None, limit: float = 30.0) -> tuple[int, int, Any]:
         """(HTTP status, X-Consul-Index, decoded body); status 0: no answer within `limit` seconds."""
         ...
 
@@ -53,39 +53,52 @@ def binary(folder: Path) -> Path:
         found = resolve.fetch("consul", Binary(version=VERSION), arch, resolve.cache_dir(os.environ), lambda text: None)
     except (ArtifactError, KeyError) as error:
         pytest.skip(f"no Consul {VERSION} to be had: {error}")
-    path = folder / "consul"
-    with path.open("wb") as out:
-        subprocess.run(["gzip", "-dc", str(found.packed)], stdout=out, check=True)
-    path.chmod(0o755)
-    return path
+    return unpacked(found, folder)
 
 
 class RealConsul:
-    """One server. `expect`: how many it waits for before there is a leader; `more`: settings."""
+    """A single Consul server. `more`: additional settings.
 
-    def __init__(self, program: Path, folder: Path, **more: Any) -> None:
+    By default it runs in development mode, which holds the Raft log in memory and elects a leader in milliseconds.
+    Pass `durable=True` for a server that will be restarted.
+    """
+
+    def __init__(self, program: Path, folder: Path, durable: bool = False, **more: Any) -> None:
         self._program, self._folder, self._snapshot, self._more = program, folder, b"", more
-        self._ports = {name: _free_port() for name in ("http", "server", "serf_lan", "serf_wan")}
+        self._durable = durable
+        self._ports = dict(zip(("http", "server", "serf_lan", "serf_wan"), free_ports(4), strict=True))
         self._expect, self._process = 1, None
         self._start()
 
     def _start(self) -> None:
         settings = {
-            "node_name": "m1", "server": True, "bootstrap_expect": self._expect, "bind_addr": "127.0.0.1",
+            "node_name": "m1", "server": True, "bind_addr": "127.0.0.1", "disable_update_check": True,
             "data_dir": str(self._folder / "data"), "ports": {**self._ports, "dns": -1, "grpc": -1},
             "session_ttl_min": "1s", "performance": {"raft_multiplier": 1}, "log_level": "warn",
+            **({"bootstrap_expect": self._expect} if self._durable else {"connect": {"enabled": False}}),
             **self._more,
         }  # fmt: skip
         (self._folder / "consul.json").write_text(json.dumps(settings))
         argv = [str(self._program), "agent", "-config-file", str(self._folder / "consul.json")]
-        log = (self._folder / "log").open("ab")
-        self._process = subprocess.Popen(argv, stdout=log, stderr=log)  # type: ignore[assignment]
-        until = time.monotonic() + 60
-        while self._expect == 1 and self.call("PUT", "/v1/kv/ready", 1, limit=10.0)[0] != 200:
-            assert time.monotonic() < until, (self._folder / "log").read_text()[-2000:]
-            time.sleep(0.1)
+        if not self._durable:
+            argv.append("-dev")
+        with (self._folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(argv, stdout=log, stderr=log)  # type: ignore[assignment]
+        try:
+            wait(self._is_ready)
+        except AssertionError as error:
+            self.stop()
+            raise AssertionError((self._folder / "log").read_text()[-2000:]) from error
 
-    def call(self, method: str, path: str, body: Any = None, limit: float = 10.0) -> tuple[int, int, Any]:
+    def _is_ready(self) -> bool:
+        if self._expect > 1:
+            return self.call("GET", "/v1/status/leader")[0] == 200
+        # Consul holds other requests while there is no leader, and retries them only after a random delay.
+        if not self.call("GET", "/v1/status/leader")[2] or self.call("PUT", "/v1/kv/ready", 1)[0] != 200:
+            return False
+        return bool(self.call("GET", "/v1/health/state/passing")[2])  # sessions require the node's health check
+
+    def call(self, method: str, path: str, body: Any = None, limit: float = 30.0) -> tuple[int, int, Any]:
         code, index, raw = self._raw(method, path, json.dumps(body).encode() if body is not None else b"", limit)
         try:
             return code, index, json.loads(raw)
@@ -117,6 +130,7 @@ class RealConsul:
             self._process.wait()
 
     def restart(self) -> None:
+        assert self._durable, "a server in development mode loses its state"
         self.stop()
         self._start()
 
@@ -129,15 +143,9 @@ class RealConsul:
     def lose_quorum(self) -> None:
         """A new server that waits for two more."""
         self.stop()
-        shutil.rmtree(self._folder / "data")
-        self._expect = 3
+        shutil.rmtree(self._folder / "data", ignore_errors=True)
+        self._expect, self._durable = 3, True
         self._start()
-        time.sleep(3.0)
-
-
-def _free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 class ModelConsul:
@@ -148,7 +156,7 @@ class ModelConsul:
         self._client = Process(self._cluster.hosts["m1"], "client")
         self.sleep(1.0)
 
-    def call(self, method: str, path: str, body: Any = None, limit: float = 10.0) -> tuple[int, int, Any]:
+    def call(self, method: str, path: str, body: Any = None, limit: float = 30.0) -> tuple[int, int, Any]:
         hub, answers = self._cluster.hub, list[Any]()
 
         def ask() -> None:

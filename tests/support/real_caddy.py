@@ -3,45 +3,57 @@
 from __future__ import annotations
 
 import fcntl
-import gzip
+import functools
 import os
 import platform
 import shutil
-import socket
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from fabfile.core.errors import Unreachable
 from fabfile.core.model.cluster import Arch, Binary
-from fabfile.core.state.artifacts import common_candidates
+from fabfile.core.state.artifacts import Artifact, common_candidates
 from fabfile.edge.artifacts.cache import Job, find_cached
 from fabfile.edge.artifacts.resolve import cache_dir, fetch, load_pins
+from tests.support.local_servers import free_ports, unpacked
+
+__all__ = ["ARCH", "caddy_of", "free_ports", "listeners", "newest_in_cache"]
 
 _ARCHES: dict[str, Arch] = {"x86_64": "amd64", "aarch64": "arm64"}
 ARCH: Arch = _ARCHES.get(platform.machine(), "armv7")
 
 
 def newest_in_cache(folder: Path) -> str:
-    """The program, unpacked into the folder. The test is skipped where the cache has none."""
+    """Return the newest Caddy in the cache. If the cache is empty, download the one that a deploy would install."""
     cache = cache_dir(os.environ)
     for by_arch in common_candidates("caddy", Binary(), (ARCH,), load_pins("caddy")):
         for source in by_arch[ARCH]:
             if found := find_cached(Job("caddy", ARCH, source, cache, print)):
-                return _unpacked(found.packed, folder)
-    pytest.skip("no Caddy is in the cache; a deploy or the lab's tests fetch it")
+                return str(unpacked(found, folder))
+    return caddy_of(None, folder)
 
 
-def caddy_of(version: str, folder: Path) -> str:
-    """The program of this version, unpacked into the folder. The test is skipped where no source can be reached."""
+def caddy_of(version: str | None, folder: Path) -> str:
+    """Return the path of this Caddy version (None: the default). Skip the test if no source is reachable."""
+    found = _download(version)
+    if isinstance(found, Unreachable):
+        return _of_conda(version or load_pins("caddy").default) or pytest.skip(found.message)
+    return str(unpacked(found, folder))
+
+
+@functools.cache
+def _download(version: str | None) -> Artifact | Unreachable:
+    """Failures are cached too, so that each process waits for an unreachable source only once."""
     try:
-        return _unpacked(fetch("caddy", Binary(version), ARCH, cache_dir(os.environ), print).packed, folder)
-    except Unreachable as fault:
-        return _of_conda(version) or pytest.skip(fault.message)
+        return fetch("caddy", Binary(version), ARCH, cache_dir(os.environ), print)
+    except Unreachable as error:
+        return error
 
 
+@functools.cache
 def _of_conda(version: str) -> str | None:
     """conda-forge has it where the makers' own releases cannot be reached. None without micromamba, or without an answer."""
     installer, folder = shutil.which("micromamba"), cache_dir(os.environ) / f"conda-caddy-{version}"
@@ -54,17 +66,8 @@ def _of_conda(version: str) -> str | None:
         if not program.exists():
             argv = [installer, "create", "-y", "-q", "-p", str(folder), "-c", "conda-forge", f"caddy={version}"]
             with suppress(subprocess.TimeoutExpired):
-                subprocess.run(argv, capture_output=True, timeout=120, check=False)
+                subprocess.run(argv, capture_output=True, timeout=300, check=False)
         return str(program) if program.exists() else None
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that nobody listens on."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
 
 
 def listeners(port: int, address: str = "127.0.0.1") -> int:
@@ -74,10 +77,3 @@ def listeners(port: int, address: str = "127.0.0.1") -> int:
     listening, local = "0A", f"{bytes(map(int, reversed(address.split('.')))).hex().upper()}:{port:04X}"
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
     return sum(row[1] == local and row[3] == listening for row in rows)
-
-
-def _unpacked(packed: Path, folder: Path) -> str:
-    path = folder / "caddy"
-    path.write_bytes(gzip.decompress(packed.read_bytes()))
-    path.chmod(0o700)
-    return str(path)

@@ -1,0 +1,74 @@
+"""Ports, binaries and polling for tests that start real servers. Safe to use from parallel test processes."""
+
+from __future__ import annotations
+
+import fcntl
+import gzip
+import os
+import random
+import shutil
+import socket
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+from fabfile.core.state.artifacts import Artifact
+from fabfile.edge.artifacts.resolve import cache_dir
+
+TIMEOUT = 60.0  # seconds; only a failing test waits this long
+# Below Linux's ephemeral range, so the kernel never assigns one of these to another socket before the server binds it.
+_PORTS = range(20000, 32768)
+_MAX_RESERVED = 128  # limits open descriptors; older ports have been bound or are no longer in use
+_reserved: deque[socket.socket] = deque()
+_random = random.SystemRandom()  # hypothesis seeds the global generator identically in every process
+
+
+def wait(condition: Callable[[], object], seconds: float = TIMEOUT) -> None:
+    """Poll until `condition` is true. Fail the test after `seconds`."""
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline, f"condition not met within {seconds:g} s"
+        time.sleep(0.02)
+
+
+def free_ports(count: int) -> list[int]:
+    """Return unused TCP ports, reserved against other callers in this and other processes."""
+    ports: list[int] = []
+    while len(ports) < count:
+        if _reserve(port := _random.choice(_PORTS)):
+            ports.append(port)
+    return ports
+
+
+def _reserve(port: int) -> bool:
+    lock = socket.socket(socket.AF_UNIX)
+    try:
+        lock.bind(f"\0nexus-test-port-{port}")  # an abstract name is exclusive and disappears with its process
+        with socket.socket() as probe:
+            probe.bind(("", port))
+    except OSError:
+        lock.close()
+        return False
+    _reserved.append(lock)
+    if len(_reserved) > _MAX_RESERVED:
+        _reserved.popleft().close()
+    return True
+
+
+def unpacked(artifact: Artifact, folder: Path) -> Path:
+    """Return a symlink in `folder` to the executable, which is decompressed once into the download cache."""
+    shared = cache_dir(os.environ) / "test-binaries" / artifact.sha256 / artifact.program
+    shared.parent.mkdir(parents=True, exist_ok=True)
+    with shared.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not shared.exists():
+            partial = shared.with_suffix(".partial")
+            with gzip.open(artifact.packed) as source, partial.open("wb") as target:
+                shutil.copyfileobj(source, target)
+            partial.chmod(0o755)
+            partial.replace(shared)
+    link = folder / artifact.program
+    link.unlink(missing_ok=True)
+    link.symlink_to(shared)
+    return link
