@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from aiosmtpd.controller import Controller
+
+from tests.support.local_servers import TIMEOUT, free_ports
 
 
 @dataclass
@@ -54,7 +55,7 @@ def http_receiver(host: str = "127.0.0.1", port: int = 0) -> Iterator[Posted]:
 
     server = ThreadingHTTPServer((host, port), Handler)
     posted.address = f"http://{host}:{server.server_port}"
-    thread = threading.Thread(target=server.serve_forever, daemon=True)
+    thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
     try:
         yield posted
@@ -64,8 +65,10 @@ def http_receiver(host: str = "127.0.0.1", port: int = 0) -> Iterator[Posted]:
 
 
 @contextmanager
-def mail_receiver(host: str = "127.0.0.1", port: int = 0, looks: float = 0.0) -> Iterator[tuple[str, list[EmailMessage]]]:
-    """HOST:PORT, and the mails that have come. looks: seconds for which it looks through a mail before it says yes"""
+def mail_receiver(
+    host: str = "127.0.0.1", port: int = 0, hangs: bool = False
+) -> Iterator[tuple[str, list[EmailMessage]]]:
+    """Yield HOST:PORT and the list of received messages. With `hangs`, store each message but never acknowledge it."""
     mails: list[EmailMessage] = []
 
     class Handler:
@@ -77,17 +80,13 @@ def mail_receiver(host: str = "127.0.0.1", port: int = 0, looks: float = 0.0) ->
 
         async def handle_DATA(self, _: Any, __: Any, envelope: Any) -> str:  # noqa: N802
             mails.append(message_from_bytes(envelope.content, policy=policy.default))  # type: ignore[arg-type]
-            await asyncio.sleep(looks)
+            if hangs:
+                await asyncio.Event().wait()
             return "250 OK"
 
-    controller = Controller(Handler(), hostname=host, port=port or _free_port(host))
+    controller = Controller(Handler(), hostname=host, port=port or free_ports(1)[0], ready_timeout=TIMEOUT)
     controller.start()
     try:
         yield f"{host}:{controller.port}", mails
     finally:
         controller.stop()
-
-
-def _free_port(host: str) -> int:
-    with socket.create_server((host, 0)) as listener:
-        return int(listener.getsockname()[1])

@@ -62,15 +62,19 @@ class Alerts:
             self._certificates.start()
         notify("READY=1")
         while not self._stopped.is_set():
-            alive(self._consul.liveness.sentence())
-            if is_led := self._is_led():
-                self._led_at, self._led_until = now(), wall_time()
-                with suppress(ConsulError):  # the unit's status tells what fails
-                    self._with_cluster()
-            self._without_cluster(is_led)
-            self._retry(is_led)
+            self.turn()
             self._stopped.wait(TURN)
         log("stopped")
+
+    def turn(self) -> None:
+        """Run one iteration of the main loop."""
+        alive(self._consul.liveness.sentence())
+        if is_led := self._is_led():
+            self._led_at, self._led_until = now(), wall_time()
+            with suppress(ConsulError):  # the unit's status tells what fails
+                self._with_cluster()
+        self._without_cluster(is_led)
+        self._retry(is_led)
 
     def _is_led(self) -> bool:
         try:

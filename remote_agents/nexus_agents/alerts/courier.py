@@ -50,16 +50,20 @@ class Courier(Thread):
         while True:
             self._news.wait()
             self._news.clear()
-            entries, at = self._entries, now()
-            known = {str(e["Key"]): int(e["ModifyIndex"]) for e in entries}
-            self._since = {k: s if (s := self._since.get(k, (0, at)))[0] == i else (i, at) for k, i in known.items()}
-            found = [(str(e["Key"]), int(e["ModifyIndex"]), decode_entry(e)) for e in entries]
-            found = [one for one in found if outbox.valid(one[2]) and outbox.is_open(one[2], wall_time())]
-            held = {key: outbox.held_channels(message, (one[2] for one in found)) for key, _, message in found}
-            due = [one for one in found if self._is_due(one[0], one[2], held[one[0]])]
-            if due:  # one at a time: the others may have changed meanwhile
-                key, index, message = min(due, key=lambda one: (one[0] not in self._outcomes, *outbox.rank(one[2])))
-                self._send(key, index, message, held[key])
+            self.turn()
+
+    def turn(self) -> None:
+        """Send at most one message from the last `update`, if it is this host's turn."""
+        entries, at = self._entries, now()
+        known = {str(e["Key"]): int(e["ModifyIndex"]) for e in entries}
+        self._since = {k: s if (s := self._since.get(k, (0, at)))[0] == i else (i, at) for k, i in known.items()}
+        found = [(str(e["Key"]), int(e["ModifyIndex"]), decode_entry(e)) for e in entries]
+        found = [one for one in found if outbox.valid(one[2]) and outbox.is_open(one[2], wall_time())]
+        held = {key: outbox.held_channels(message, (one[2] for one in found)) for key, _, message in found}
+        due = [one for one in found if self._is_due(one[0], one[2], held[one[0]])]
+        if due:  # one at a time: the others may have changed meanwhile
+            key, index, message = min(due, key=lambda one: (one[0] not in self._outcomes, *outbox.rank(one[2])))
+            self._send(key, index, message, held[key])
 
     def _is_due(self, key: str, message: Mapping[str, Any], held: set[str]) -> bool:
         if held.issuperset(message["left"]) and key not in self._outcomes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,23 +16,28 @@ from remote_agents.nexus_agents.alerts import agent, host_facts, incidents, outb
 from remote_agents.nexus_agents.shared import kv_schema
 from remote_agents.nexus_agents.shared.consul_api import Consul, ConsulError
 from tests.sim.real_consul import RealConsul
+from tests.support.local_servers import TIMEOUT, wait
 from tests.support.real_api import real_consul
 from tests.support.receivers import Posted, http_receiver
 
+from .conftest import Clock
 from .test_channels import PROGRAM
-from .test_watcher import HOSTS, RULES, until
+from .test_watcher import HOSTS, RULES
 
 ROOT_TOKEN = "aaaaaaaa-0000-0000-0000-000000000001"
 TOKENS = {name: f"bbbbbbbb-0000-0000-0000-00000000000{n}" for n, name in enumerate(("m1", "w1"))}
 
 
+restarts_consul = pytest.mark.parametrize("server", [{"durable": True}], indirect=True, ids=["durable"])
+
+
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[RealConsul]:
+def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealConsul]:
     settings = {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT_TOKEN, "default": ROOT_TOKEN}}
-    with real_consul(tmp_path, acl=settings) as found:
+    with real_consul(tmp_path, acl=settings, **getattr(request, "param", {})) as found:
         for host, token in TOKENS.items():
             policy = {"Name": host, "Rules": json.dumps(acl.rules(f"alerts/{host}", ["m1"]))}
-            until(lambda policy=policy: found.call("PUT", "/v1/acl/policy", policy)[0] == 200)
+            wait(lambda policy=policy: found.call("PUT", "/v1/acl/policy", policy)[0] == 200)
             new = {"SecretID": token, "Policies": [{"Name": host}]}
             assert found.call("PUT", "/v1/acl/token", new)[0] == 200
         yield found
@@ -53,66 +57,79 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Iterator[Posted]:
         yield found
 
 
-def start(host: str, server: RealConsul, posted: Posted, folder: Path, **channels: Any) -> agent.Alerts:
+def create(host: str, server: RealConsul, posted: Posted, folder: Path, **channels: Any) -> agent.Alerts:
     settings: dict[str, Any] = {
         "host": host, "cluster": "prod", "hosts": {name: HOSTS[name] for name in TOKENS}, "order": list(TOKENS),
         "rules": RULES, "repeat": 14400.0, "channels": {"webhook": {"url": posted.address}, **channels}, "heartbeat": None,
         "balancers": {}, "units": [], "snapshots": False, "certificate": "", "state": str(folder),
     }  # fmt: skip
-    found = agent.Alerts(Consul(TOKENS[host], f"127.0.0.1:{server.port}"), settings, PROGRAM)
-    threading.Thread(target=found.run, daemon=True).start()
-    return found
+    return agent.Alerts(Consul(TOKENS[host], f"127.0.0.1:{server.port}", TIMEOUT), settings, PROGRAM)
+
+
+def root_client(server: RealConsul) -> Consul:
+    return Consul(None, f"127.0.0.1:{server.port}", TIMEOUT)
 
 
 def test_its_token_is_enough_and_no_more(server: RealConsul, posted: Posted, tmp_path: Path) -> None:
     """A manager's agent decides, both write what they see; a worker's reads no orders of others, and lifts no silence."""
     (tmp_path / "w1").mkdir()
-    agents = [start("m1", server, posted, tmp_path), start("w1", server, posted, tmp_path / "w1")]
-    root = Consul(None, f"127.0.0.1:{server.port}")
-    until(lambda: root.read(kv_schema.TOLD)[1]["by"] == "m1" if root.read(kv_schema.TOLD)[1] else False)
-    until(lambda: all(root.read(kv_schema.FACTS + host)[1] for host in TOKENS))
+    agents = [create("m1", server, posted, tmp_path), create("w1", server, posted, tmp_path / "w1")]
+    root = root_client(server)
+    root.put(f"/v1/kv/{kv_schema.PRIMARY}?acquire={root.put('/v1/session/create', {})['ID']}", {"host": "m1", "epoch": 1})
+    threads = [threading.Thread(target=one.run, daemon=True) for one in agents]
+    for thread in threads:
+        thread.start()
+    try:
+        wait(lambda: (root.read(kv_schema.TOLD)[1] or {}).get("by") == "m1")
+        wait(lambda: all(root.read(kv_schema.FACTS + host)[1] for host in TOKENS))
+    finally:
+        for one, thread in zip(agents, threads, strict=True):
+            one._stopped.set()
+            thread.join(TIMEOUT)
     assert root.read(f"{kv_schema.FACTS}w1")[1]["disks"]["/"] <= 100
-    worker, manager = (Consul(TOKENS[host], f"127.0.0.1:{server.port}") for host in ("w1", "m1"))
+    worker, manager = (Consul(TOKENS[host], f"127.0.0.1:{server.port}", TIMEOUT) for host in ("w1", "m1"))
     for consul, key in ((worker, kv_schema.TOLD), (worker, f"{kv_schema.FACTS}w10"), (worker, kv_schema.PRIMARY),
                         (manager, f"{kv_schema.SILENCES}all"), (manager, kv_schema.WANTED)):  # fmt: skip
         with pytest.raises(ConsulError, match="403"):
             consul.put(f"/v1/kv/{key}", 1)
     for one in agents:
         assert one._consul.liveness.sentence() == "reads and writes Consul"
-        one._stopped.set()
 
 
-def test_who_loses_the_cluster_says_so_once_and_when_it_is_back(server: RealConsul, posted: Posted, tmp_path: Path) -> None:
+@restarts_consul
+def test_who_loses_the_cluster_says_so_once_and_when_it_is_back(
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path
+) -> None:
     """Also when the agent itself was started anew in between."""
-    found = start("m1", server, posted, tmp_path)
-    until(lambda: found._alone["joined"])
+    found = create("m1", server, posted, tmp_path)
+    clock.until(lambda: found._alone["joined"], found.turn)
     server.stop()
-    until(lambda: posted.requests)
-    found._stopped.set()
-    time.sleep(1.0)
-    again = start("m1", server, posted, tmp_path)
-    time.sleep(3.0)
+    clock.until(lambda: posted.requests, found.turn)
+    clock.advance(1.0)
+    again = create("m1", server, posted, tmp_path)
+    clock.run(3.0, again.turn)
     assert [m["title"] for m in posted.json()] == ["prod: m1 hears nothing of the cluster: its Consul does not answer"]
-    server._start()
-    until(lambda: len(posted.requests) == 2)
+    server.restart()
+    clock.until(lambda: len(posted.requests) == 2, again.turn)
     assert posted.json()[1]["state"] == "resolved"
-    again._stopped.set()
 
 
+@restarts_consul
 def test_without_the_cluster_only_the_channel_that_failed_is_tried_again(
-    server: RealConsul, posted: Posted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outbox, "NEW_ROUND", 0.5)
     monkeypatch.setattr(outbox, "SILENT_AFTER", 0.5)
     with http_receiver() as slack:
         slack.answer = 503
-        found = start("m1", server, posted, tmp_path, slack={"url": slack.address})
-        until(lambda: found._alone["joined"])
+        found = create("m1", server, posted, tmp_path, slack={"url": slack.address})
+        clock.until(lambda: found._alone["joined"], found.turn)
         server.stop()
-        until(lambda: len(slack.requests) >= 2)
-        server._start()
-        until(lambda: [entry for entry in found._courier._entries if "/m1-" in entry["Key"]])  # "resolved", for the others
-        found._stopped.set()
+        clock.until(lambda: len(slack.requests) >= 2, found.turn)
+        server.restart()
+        # The "resolved" message goes into the outbox, where other hosts can retry it.
+        clock.until(lambda: [entry for entry in found._courier._entries if "/m1-" in entry["Key"]], found.turn)
+        found._courier.turn()
     assert [m["state"] for m in posted.json()] == ["firing", "resolved"]
 
 
@@ -120,17 +137,16 @@ def test_without_the_cluster_only_the_channel_that_failed_is_tried_again(
     ("key", "value"), [("nexus/hosts/all/paused", {}), (f"{kv_schema.SILENCES}all.all", {"rule": "", "host": ""})]
 )
 def test_who_loses_the_cluster_keeps_to_what_operators_said(
-    server: RealConsul, posted: Posted, tmp_path: Path, key: str, value: dict[str, str]
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path, key: str, value: dict[str, str]
 ) -> None:
     """Until that ends, and then it is told: by a worker, too."""
-    assert server.call("PUT", f"/v1/kv/{key}", {**value, "until": time.time() + 8})[0] == 200
-    found = start("w1", server, posted, tmp_path)
-    until(lambda: found._alone["joined"] and found._asked.values)
+    assert server.call("PUT", f"/v1/kv/{key}", {**value, "until": clock.now() + 8})[0] == 200
+    found = create("w1", server, posted, tmp_path)
+    clock.until(lambda: found._alone["joined"] and found._asked.values, found.turn)
     server.stop()
-    time.sleep(4.0)
+    clock.run(7.0, found.turn)
     assert posted.requests == []
-    until(lambda: posted.requests)
-    found._stopped.set()
+    clock.until(lambda: posted.requests, found.turn)
 
 
 @pytest.mark.parametrize(
@@ -149,11 +165,11 @@ def test_managers_that_start_again_are_waited_for(dead: str, resting: str, waits
     assert without_cluster.allowance(["m1"], {"m1": False, "w1": True}, {"m1"})  # the reboot of the only manager
 
 
-def test_a_cluster_that_is_only_being_made_is_not_lost(server: RealConsul, posted: Posted, tmp_path: Path) -> None:
+def test_a_cluster_that_is_only_being_made_is_not_lost(
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path
+) -> None:
     server.stop()
-    found = start("m1", server, posted, tmp_path)
-    time.sleep(3.0)
-    found._stopped.set()
+    clock.run(10.0, create("m1", server, posted, tmp_path).turn)
     assert posted.requests == []
 
 
@@ -197,26 +213,24 @@ def test_units_that_are_not_well() -> None:
 
 
 def test_a_host_too_busy_to_answer_has_mended_nothing(
-    server: RealConsul, posted: Posted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else people would be told that its units are well again."""
     answers = iter(["Id=nexus-worker.service\nActiveState=failed\n"])
     monkeypatch.setattr(host_facts, "said", lambda _: next(answers, ""))
     monkeypatch.setattr(agent, "FACTS_AT_LEAST", 0.0)
-    found, root = start("w1", server, posted, tmp_path), Consul(None, f"127.0.0.1:{server.port}")
-    until(lambda: root.read(f"{kv_schema.FACTS}w1")[1])
+    found, root = create("w1", server, posted, tmp_path), root_client(server)
+    clock.until(lambda: root.read(f"{kv_schema.FACTS}w1")[1], found.turn)
     first = root.read(f"{kv_schema.FACTS}w1")[1]
-    until(lambda: root.read(f"{kv_schema.FACTS}w1")[1]["at"] > first["at"] + 1)
-    found._stopped.set()
+    clock.until(lambda: root.read(f"{kv_schema.FACTS}w1")[1]["at"] > first["at"] + 1, found.turn)
     assert root.read(f"{kv_schema.FACTS}w1")[1]["silent"] == first["silent"] == {"nexus-worker": "is failed"}
 
 
 def test_a_systemd_that_never_answers_is_told(
-    server: RealConsul, posted: Posted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: RealConsul, posted: Posted, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without dbus it answers root alone, and a unit that ends would go unseen."""
     monkeypatch.setattr(host_facts, "said", lambda _: "")
     monkeypatch.setattr(agent, "MUTE_AFTER", 0.2)
-    found, root = start("w1", server, posted, tmp_path), Consul(None, f"127.0.0.1:{server.port}")
-    until(lambda: "does dbus run?" in str(root.read(f"{kv_schema.FACTS}w1")[1]))
-    found._stopped.set()
+    found, root = create("w1", server, posted, tmp_path), root_client(server)
+    clock.until(lambda: "does dbus run?" in str(root.read(f"{kv_schema.FACTS}w1")[1]), found.turn)

@@ -119,8 +119,8 @@ def test_mail_arrives() -> None:
 
 def test_a_mail_server_that_takes_its_time_gets_a_mail_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many look for viruses before they say yes. Each host would send it again, every five minutes, for a day."""
-    monkeypatch.setattr(channels, "TIMEOUT", 1.0)
-    with mail_receiver(looks=3.0) as (server, mails):
+    monkeypatch.setattr(channels, "LAST_ANSWER", 2.0)
+    with mail_receiver(hangs=True) as (server, mails):
         to = {"server": server, "from": "nexus@example.org", "to": ["a@example.org"], "tls": False}
         assert "without an answer" in channels.send({"kind": "email", "to": to, "message": MESSAGE})
         assert len(mails) == 1

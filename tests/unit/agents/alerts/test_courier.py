@@ -9,21 +9,22 @@ from typing import Any
 
 import pytest
 
-from remote_agents.nexus_agents.alerts import courier, errand, outbox
+from remote_agents.nexus_agents.alerts import courier, outbox
 from remote_agents.nexus_agents.alerts.courier import HEARTBEAT, Courier
 from remote_agents.nexus_agents.shared.consul_api import Consul, decode_entry
 from remote_agents.nexus_agents.shared.kv_schema import OUTBOX
+from tests.support.local_servers import TIMEOUT, wait
 from tests.support.real_api import real_consul
 from tests.support.receivers import Posted, http_receiver
 
+from .conftest import Clock
 from .test_channels import PROGRAM
-from .test_watcher import until
 
 
 @pytest.fixture(scope="module")
 def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
     with real_consul(tmp_path_factory.mktemp("consul")) as found:
-        yield Consul(None, f"127.0.0.1:{found.port}")
+        yield Consul(None, f"127.0.0.1:{found.port}", TIMEOUT)
 
 
 @pytest.fixture
@@ -55,18 +56,30 @@ def put(consul: Consul, name: str, at: float, channels: list[str], **more: Any) 
 
 
 def sender(consul: Consul, channels: Mapping[str, Any], host: str = "m1", **more: Any) -> Callable[[], None]:
-    """A courier that runs; what is returned has it look at the outbox."""
+    """Return a function that has a courier read the outbox and send at most one message."""
     settings = {"host": host, "order": ["m1", "m2"], "channels": channels, **more}
     found = Courier(consul, settings, PROGRAM)
+
+    def turn() -> None:
+        found.update(entries(consul))
+        found.turn()
+
+    return turn
+
+
+def test_the_thread_sends_after_an_update(consul: Consul, posted: Posted) -> None:
+    put(consul, "1", time.time(), ["webhook"])
+    found = Courier(consul, {"host": "m1", "order": ["m1"], "channels": {"webhook": {"url": posted.address}}}, PROGRAM)
     found.start()
-    return lambda: found.update(entries(consul))
+    found.update(entries(consul))
+    wait(lambda: message(consul, "1")["done"])
+    assert [one["id"] for one in posted.json()] == ["1"]
 
 
 def test_a_dead_receiver_keeps_no_new_message_waiting(
     consul: Consul, posted: Posted, nobody: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each try at it takes as long as one may: old messages would hold up what has just happened, and the heartbeat."""
-    monkeypatch.setattr(errand, "LIMIT", 2.0)
     monkeypatch.setattr(outbox, "NEW_ROUND", 0.0)
     at = time.time()
     for number in range(8):
@@ -75,13 +88,14 @@ def test_a_dead_receiver_keeps_no_new_message_waiting(
     put(consul, "9-new", at, ["webhook"])
     put(consul, HEARTBEAT, at, [HEARTBEAT])
     channels = {"slack": {"url": nobody}, "webhook": {"url": f"{posted.address}/hook"}}
-    began, update = time.monotonic(), sender(consul, channels, heartbeat=f"{posted.address}/ping")
-    until(lambda: len(posted.requests) == 2, update)
-    assert time.monotonic() - began < 8
+    update = sender(consul, channels, heartbeat=f"{posted.address}/ping")
+    update()
+    update()
+    assert sorted(path for path, _, _ in posted.requests) == ["/hook", "/ping"]
 
 
 def test_who_was_without_the_cluster_gives_the_other_time_to_say_what_it_has_sent(
-    consul: Consul, posted: Posted, monkeypatch: pytest.MonkeyPatch
+    consul: Consul, posted: Posted, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While nobody leads, the one that has sent it cannot write so. That is no silence, and it would arrive twice."""
     monkeypatch.setattr(outbox, "SILENT_AFTER", 3.0)
@@ -89,31 +103,32 @@ def test_who_was_without_the_cluster_gives_the_other_time_to_say_what_it_has_sen
     put(consul, "1", time.time(), ["webhook"], trying="m1")
     update = sender(consul, {"webhook": {"url": posted.address}}, "m2")
     update()
-    time.sleep(4.0)  # no leader, so no look at the outbox
-    update()
-    time.sleep(1.0)
+    clock.advance(4.0)  # no leader, so no look at the outbox
+    clock.run(2.5, update)
     assert posted.requests == []
-    until(lambda: posted.requests, update)  # it is silent with a cluster, too
+    clock.until(lambda: posted.requests, update)  # it is silent with a cluster, too
 
 
-def test_a_message_for_a_receiver_that_is_gone_goes_to_the_new_one(consul: Consul, posted: Posted) -> None:
+def test_a_message_for_a_receiver_that_is_gone_goes_to_the_new_one(consul: Consul, posted: Posted, clock: Clock) -> None:
     """Whoever mends the way that alerts take is to get those that are stuck."""
     put(consul, "1", time.time(), ["slack"])
     put(consul, "2", time.time(), ["slack"], sent={"ntfy": "m1"})
     update = sender(consul, {"webhook": {"url": posted.address}})
-    until(lambda: all(decode_entry(entry)["done"] for entry in entries(consul)), update)
+    clock.until(lambda: all(decode_entry(entry)["done"] for entry in entries(consul)), update)
     assert [one["id"] for one in posted.json()] == ["1"]  # people know the other one
     assert message(consul, "1")["sent"] == {"webhook": "m1"}
 
 
-def test_resolved_follows_its_alert_on_each_channel(consul: Consul, posted: Posted, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resolved_follows_its_alert_on_each_channel(
+    consul: Consul, posted: Posted, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The webhook was out when the alert went; Slack has it, and does not wait."""
     monkeypatch.setattr(outbox, "SILENT_AFTER", 0.0)
     at, failed = time.time(), {"m1": {"webhook": "503"}}
     put(consul, "alert", at - 90, ["webhook"], about=["quorum"], failed=failed, sent={"slack": "m1"})
     put(consul, "over", at, ["slack", "webhook"], about=["quorum"], state="resolved", urgent=False)
     channels = {name: {"url": f"{posted.address}/{name}"} for name in ("slack", "webhook")}
-    until(lambda: message(consul, "over")["sent"], sender(consul, channels))
+    clock.until(lambda: message(consul, "over")["sent"], sender(consul, channels))
     assert [path for path, _, _ in posted.requests] == ["/slack"]
-    until(lambda: message(consul, "over")["done"], sender(consul, channels, "m2"))
+    clock.until(lambda: message(consul, "over")["done"], sender(consul, channels, "m2"))
     assert [one["id"] for one in posted.json("/webhook")] == ["alert", "over"]

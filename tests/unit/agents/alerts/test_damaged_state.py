@@ -12,7 +12,8 @@ from remote_agents.nexus_agents.shared import kv_schema
 from tests.support.real_api import real_consul
 from tests.support.receivers import http_receiver
 
-from .test_watcher import Cluster, until
+from .conftest import Clock
+from .test_watcher import Cluster
 
 SOUND = dump({"a": Incident(Condition("a", "disk", "it is full", host="w1"), 5.0, told=6.0)})
 ODD = (None, [], {}, "x", float("nan"), float("inf"), 10**400)
@@ -29,10 +30,10 @@ def test_a_damaged_incident_is_forgotten(odd: object) -> None:
     assert load({"a": {**SOUND["a"], "since": odd}}) == {}
 
 
-def test_a_dead_host_is_told_whatever_is_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dead_host_is_told_whatever_is_damaged(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incidents, "GROUP_WAIT", 0.0)
     with real_consul(tmp_path, node_name="m1") as consul, http_receiver() as receiver:
-        cluster = Cluster(consul, receiver)
+        cluster = Cluster(consul, receiver, clock)
         spec = {"command": ["x"], "replicas": {"all": False, "min": 1, "max": 1}}
         cluster.put(kv_schema.WANTED, {"services": {"web": spec}})
         cluster.put(kv_schema.HEEDED, {"short": {"web": "x"}})
@@ -41,4 +42,4 @@ def test_a_dead_host_is_told_whatever_is_damaged(tmp_path: Path, monkeypatch: py
         damages = ({"sent": 1}, {"primary": {"epoch": "x"}}, {"primary": {}}, {"incidents": {"a": 1}})
         for number, damage in enumerate(damages, 1):
             cluster.put(kv_schema.TOLD, damage)
-            until(lambda number=number: len(cluster.messages()) == number, lambda: cluster.turn("m1"))
+            clock.until(lambda number=number: len(cluster.messages()) == number, lambda: cluster.turn("m1"))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import socket
-import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,30 +16,32 @@ from remote_agents.nexus_agents.shared.consul_api import Consul
 from tests.support.real_api import real_consul
 from tests.support.receivers import http_receiver
 
+from .conftest import Clock
 from .test_channels import PROGRAM
-from .test_watcher import Cluster, until
+from .test_watcher import Cluster
 
 
-def test_an_agent_that_has_just_started_tells_nobody_of_a_renewal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_agent_that_has_just_started_tells_nobody_of_a_renewal(
+    tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It has not looked yet; or a balancer does not answer, of which it knows nothing from before."""
     for name in ("GROUP_WAIT", "OVER_AFTER", "PAUSE"):
         monkeypatch.setattr(incidents, name, 0.3)
     with real_consul(tmp_path, node_name="m1") as consul, http_receiver() as receiver:
-        cluster = Cluster(consul, receiver)
+        cluster = Cluster(consul, receiver, clock)
         cluster.elect("m1", 1)
 
         def turn(served: Served) -> None:
             cluster.watchers["m1"].turn({}, served)
 
         place, day = "m1 shop.example.org", 86400.0
-        until(cluster.messages, lambda: turn({place: Certificate(int(time.time() - 80 * day), int(time.time() + 3600))}))
+        expiring = Certificate(int(clock.now() - 80 * day), int(clock.now() + 3600))
+        clock.until(cluster.messages, lambda: turn({place: expiring}))
         cluster.watchers["m1"] = Watcher(cluster.api.clone(), cluster.settings("m1"), ["m1", "m2", "m3"])
         for served in (None, {place: None}):
-            for _ in range(10):
-                turn(served)
-                time.sleep(0.1)
+            clock.run(1.0, partial(turn, served))
             assert [message["state"] for message in cluster.messages()] == ["firing"]
-        until(lambda: len(cluster.messages()) == 2, lambda: turn({}))  # nobody is to serve it any more
+        clock.until(lambda: len(cluster.messages()) == 2, lambda: turn({}))  # nobody is to serve it any more
         assert cluster.messages()[1]["state"] == "resolved"
 
 
@@ -60,7 +62,7 @@ def test_wildcards_and_own_certificates_are_looked_at() -> None:
 def test_a_balancer_that_refuses_a_name_has_no_certificate_for_it(domain: str, found: Certificate | None) -> None:
     look = CertificateLook(Consul(None), {"balancers": {}}, PROGRAM)
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
-        server.settimeout(20)
+        server.settimeout(60)
         pool.submit(look.look, {"place": {"address": "127.0.0.1", "port": server.getsockname()[1], "domain": domain}})
         with server.accept()[0] as client:
             assert b"*.a.org" not in client.recv(65536)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,9 +13,11 @@ from remote_agents.nexus_agents.alerts.watcher import Watcher
 from remote_agents.nexus_agents.shared import kv_schema
 from remote_agents.nexus_agents.shared.consul_api import Consul, decode_entry
 from tests.sim.real_consul import RealConsul
+from tests.support.local_servers import TIMEOUT
 from tests.support.real_api import real_consul
 from tests.support.receivers import Posted, http_receiver, mail_receiver
 
+from .conftest import Clock
 from .test_channels import PROGRAM
 
 HOSTS = {"m1": ["manager"], "m2": ["manager"], "m3": ["manager"], "w1": ["worker"]}
@@ -25,9 +26,9 @@ RULES = {"no_primary": 1, "failover": 0, "host_dead": 1, "quorum": 1, "service_s
 
 
 class Cluster:
-    def __init__(self, consul: RealConsul, receiver: Posted) -> None:
-        self.consul, self.receiver = consul, receiver
-        self.api = Consul(None, f"127.0.0.1:{consul.port}")
+    def __init__(self, consul: RealConsul, receiver: Posted, clock: Clock) -> None:
+        self.consul, self.receiver, self.clock = consul, receiver, clock
+        self.api = Consul(None, f"127.0.0.1:{consul.port}", TIMEOUT)
         self.watchers = {name: Watcher(self.api.clone(), self.settings(name), ["m1", "m2", "m3"]) for name in ("m1", "m2")}
 
     def settings(self, host: str) -> dict[str, Any]:
@@ -68,7 +69,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
 
 
 @pytest.fixture
-def cluster(server: RealConsul, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def cluster(server: RealConsul, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Fast clocks; m1 is primary, and all is well."""
     for module, name, value in (
         (incidents, "GROUP_WAIT", 0.5), (incidents, "OVER_AFTER", 0.5), (incidents, "PAUSE", 0.5), (watcher, "BEAT", 0.2),
@@ -77,7 +78,7 @@ def cluster(server: RealConsul, monkeypatch: pytest.MonkeyPatch) -> Iterator[Clu
         monkeypatch.setattr(module, name, value)
     server.call("DELETE", "/v1/kv/nexus/?recurse")
     with http_receiver() as receiver:
-        found = Cluster(server, receiver)
+        found = Cluster(server, receiver, clock)
         for name in ("m2", "m3", "w1"):
             found.node(name, "passing")
         found.elect("m1", 1)
@@ -85,28 +86,18 @@ def cluster(server: RealConsul, monkeypatch: pytest.MonkeyPatch) -> Iterator[Clu
         yield found
 
 
-def until(condition: Callable[[], object], turn: Callable[[], object] = lambda: None, seconds: float = 20) -> None:
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end
-        turn()
-        time.sleep(0.1)
-
-
 def test_a_dead_host_is_one_message_and_its_return_another(cluster: Cluster) -> None:
     assert cluster.messages() == []
     cluster.node("m2", "critical")
-    until(cluster.messages, lambda: cluster.turn("m1"))
+    cluster.clock.until(cluster.messages, lambda: cluster.turn("m1"))
     [message] = cluster.messages()
     assert message["title"] == "prod: m2 is dead: no other host hears its Consul, and 1 more"
     assert "2 of 3 managers are left" in message["text"]
     cluster.consul.call("PUT", "/v1/catalog/deregister", {"Node": "m2"})  # as Consul does with a server that stays dead
-    for _ in range(15):
-        cluster.turn("m1")
-        time.sleep(0.1)
+    cluster.clock.run(1.5, lambda: cluster.turn("m1"))
     assert len(cluster.messages()) == 1
     cluster.node("m2", "passing")
-    until(lambda: len(cluster.messages()) == 2, lambda: cluster.turn("m1"))
+    cluster.clock.until(lambda: len(cluster.messages()) == 2, lambda: cluster.turn("m1"))
     assert cluster.messages()[1]["state"] == "resolved"
 
 
@@ -115,7 +106,7 @@ def test_a_host_that_is_struck_off_without_having_failed_is_dead(cluster: Cluste
     for one in cluster.watchers.values():
         one._settings["hosts"] = {**HOSTS, "w9": ["worker"]}  # type: ignore[index]
     cluster.consul.call("PUT", "/v1/catalog/deregister", {"Node": "w1"})
-    until(cluster.messages, lambda: cluster.turn("m1"))
+    cluster.clock.until(cluster.messages, lambda: cluster.turn("m1"))
     assert [message["title"] for message in cluster.messages()] == ["prod: w1 is dead: no other host hears its Consul"]
 
 
@@ -125,7 +116,7 @@ def test_only_the_primarys_host_decides_and_another_takes_over(cluster: Cluster)
     session = decode_session(cluster)
     cluster.consul.call("PUT", f"/v1/session/destroy/{session}")
     cluster.elect("m2", 2)
-    until(cluster.messages, lambda: cluster.turn("m2", "m1"))
+    cluster.clock.until(cluster.messages, lambda: cluster.turn("m2", "m1"))
     assert [m["title"] for m in cluster.messages()] == ["prod: m2 has taken over from m1, which was lost as primary"]
     assert cluster.api.read(kv_schema.TOLD)[1]["by"] == "m2"
 
@@ -138,24 +129,22 @@ def test_a_primary_that_hands_over_is_no_alert(cluster: Cluster) -> None:
     cluster.put(f"{kv_schema.EVENTS}00000001-00000002", {"kind": "resigned", "text": "m1 gives up"})
     cluster.consul.call("PUT", f"/v1/session/destroy/{decode_session(cluster)}")
     cluster.elect("m2", 2)
-    until(lambda: cluster.api.read(kv_schema.TOLD)[1]["by"] == "m2", lambda: cluster.turn("m2"))
-    for _ in range(15):
-        cluster.turn("m2")
-        time.sleep(0.1)
+    cluster.clock.until(lambda: cluster.api.read(kv_schema.TOLD)[1]["by"] == "m2", lambda: cluster.turn("m2"))
+    cluster.clock.run(1.5, lambda: cluster.turn("m2"))
     assert cluster.messages() == []
 
 
 def test_without_a_primary_the_next_manager_tells(cluster: Cluster) -> None:
     """m1 is gone with its agent."""
     cluster.consul.call("PUT", f"/v1/session/destroy/{decode_session(cluster)}")
-    until(cluster.messages, lambda: cluster.turn("m2"))
+    cluster.clock.until(cluster.messages, lambda: cluster.turn("m2"))
     assert cluster.messages()[0]["title"] == "prod: no orchestrator is primary"
 
 
 def test_services_disks_and_silences(cluster: Cluster) -> None:
     spec = {"command": ["x"], "replicas": {"all": False, "min": 2, "max": 2}}
-    facts = {"at": time.time(), "disks": {"/": 91}, "silent": {"nexus-worker": "cannot write x since then: 403"}}
-    cluster.put(f"{kv_schema.SILENCES}disk.all", {"until": time.time() + 60, "rule": "disk", "host": ""})
+    facts = {"at": cluster.clock.now(), "disks": {"/": 91}, "silent": {"nexus-worker": "cannot write x since then: 403"}}
+    cluster.put(f"{kv_schema.SILENCES}disk.all", {"until": cluster.clock.now() + 60, "rule": "disk", "host": ""})
     cluster.put(kv_schema.TOLD, {**cluster.api.read(kv_schema.TOLD)[1], "whole": ["web"]})
     cluster.put(kv_schema.WANTED, {"services": {"web": spec, "new": spec}})
     cluster.put(f"{kv_schema.FACTS}w1", facts)
@@ -168,7 +157,7 @@ def test_services_disks_and_silences(cluster: Cluster) -> None:
         cluster.put(f"{kv_schema.DRILL_RUNS}{at}", {"drill": drill, "verdict": verdict, "why": "too slow"})
     left = {"drill": "stop-primary", "verdict": "FAIL", "why": "The undo failed: no answer."}
     cluster.put(f"{kv_schema.DRILL_RUNS}5", left)
-    until(lambda: "is down" in " ".join(m["text"] for m in cluster.messages()), lambda: cluster.turn("m1"))
+    cluster.clock.until(lambda: "is down" in " ".join(m["text"] for m in cluster.messages()), lambda: cluster.turn("m1"))
     text = " ".join(m["text"] for m in cluster.messages())
     for part in ("service web is down: none of 2 passes", "web on w1 crashes in a loop: crashed 5 times", "exit code 3",
                  "nexus-worker on w1 cannot write", "w1 is not as it was deployed",
@@ -185,7 +174,7 @@ def test_whatever_a_host_writes_of_itself_the_others_are_told_of(cluster: Cluste
     facts = {"at": -1e300, "certificate": -1e300, "snapshot": -1e300, "disks": {"/a\nb\ud800": 99}, "silent": {}}
     cluster.put(f"{kv_schema.FACTS}w1", facts)
     cluster.node("m3", "critical")
-    until(lambda: "m3 is dead" in " ".join(m["text"] for m in cluster.messages()), lambda: cluster.turn("m1"))
+    cluster.clock.until(lambda: "m3 is dead" in " ".join(m["text"] for m in cluster.messages()), lambda: cluster.turn("m1"))
     with mail_receiver() as (server, mails):
         to = {"server": server, "from": "nexus@example.org", "to": ["a@example.org"], "tls": False}
         for message in cluster.messages():
@@ -196,37 +185,37 @@ def test_whatever_a_host_writes_of_itself_the_others_are_told_of(cluster: Cluste
 
 def test_a_message_is_sent_once_by_whoever_can(cluster: Cluster) -> None:
     """m1 has written its name into it and died; m2 cannot be started; w1 sends."""
-    cluster.put(f"{kv_schema.OUTBOX}1", {**new_message(), "trying": "m1"})
+    cluster.put(f"{kv_schema.OUTBOX}1", {**new_message(cluster.clock.now()), "trying": "m1"})
     senders = [
         Courier(cluster.api, cluster.settings("m2"), ["/no/such/program"]),
         *(Courier(cluster.api, cluster.settings(name), PROGRAM) for name in ("m3", "w1")),
     ]
-    for sender in senders:
-        sender.start()
 
     def update() -> None:
         for sender in senders:
             sender.update(cluster.entries())
+        for sender in senders:  # all act on the same version of the outbox
+            sender.turn()
 
-    until(lambda: cluster.messages()[0]["done"], update)
+    cluster.clock.until(lambda: cluster.messages()[0]["done"], update)
     [message] = cluster.messages()
     assert message["sent"]["webhook"] in ("m3", "w1")
     assert "m1" in message["failed"]
-    time.sleep(2.0)
-    update()
+    cluster.clock.run(2.0, update)
     assert len(cluster.receiver.json("/hook")) == 1
 
 
-def new_message() -> dict[str, Any]:
+def new_message(at: float) -> dict[str, Any]:
     text = {"id": "x", "title": "t", "text": "t", "state": "firing", "urgent": False, "cluster": "prod"}
-    return outbox.new(text, ["webhook"], "m1", time.time())
+    return outbox.new(text, ["webhook"], "m1", at)
 
 
 def test_the_heartbeat_is_called_while_somebody_is_primary(cluster: Cluster) -> None:
     cluster.turn("m1")
     sender = Courier(cluster.api, cluster.settings("m1"), PROGRAM)
-    sender.start()
-    until(lambda: [path for path, _, _ in cluster.receiver.requests] == ["/ping"], lambda: sender.update(cluster.entries()))
+    sender.update(cluster.entries())
+    sender.turn()
+    assert [path for path, _, _ in cluster.receiver.requests] == ["/ping"]
 
 
 def test_a_failed_drill_is_forgotten_when_it_is_scheduled_no_more(cluster: Cluster) -> None:
