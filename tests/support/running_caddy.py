@@ -11,7 +11,7 @@ import ssl
 import subprocess
 import time
 from base64 import b64encode
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -22,7 +22,9 @@ from typing import Any
 from remote_agents.nexus_agents.balancer.caddy_admin import Caddy, CaddyUnreachable
 from remote_agents.nexus_agents.balancer.caddy_config import build_config, encode
 from remote_agents.nexus_agents.balancer.publisher import BalancerInput, Publisher
-from tests.support.real_caddy import free_ports, listeners
+from tests.support.local_servers import TIMEOUT, free_ports
+from tests.support.local_servers import wait as wait
+from tests.support.real_caddy import listeners
 
 
 @dataclass(frozen=True)
@@ -91,7 +93,7 @@ def telling_instance(
         context.sni_callback = heard
         server.socket = context.wrap_socket(server.socket, server_side=True)
     server.handle_error = lambda *_: None  # type: ignore[method-assign]  # a request that Caddy breaks off
-    thread = Thread(target=server.serve_forever, daemon=True)
+    thread = Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
     try:
         yield "127.0.0.1", server.server_port
@@ -127,14 +129,14 @@ def ask(
     body: bytes | Iterable[bytes] | None = None, tls: bool = True,
 ) -> Answer:  # fmt: skip
     """OSError or HTTPException where there is no answer. A body in parts is sent without saying its length."""
-    sock: socket.socket = socket.create_connection((address, port), 10)
+    sock: socket.socket = socket.create_connection((address, port), TIMEOUT)
     certificate = b""
     if tls:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         sock = context.wrap_socket(sock, server_hostname=domain)
         certificate = sock.getpeercert(binary_form=True) or b""
-    connection = http.client.HTTPConnection(domain, timeout=10)
+    connection = http.client.HTTPConnection(domain, timeout=TIMEOUT)
     connection.sock = sock
     try:
         connection.request(method, path, body, headers or {})
@@ -166,7 +168,9 @@ def running_balancer(
     try:
         caddy = Caddy(f"{folder}/admin.sock", program)
         wait(lambda: _runs(caddy))
-        yield Balancer(Publisher(caddy, settings), http_port, https_port, folder, bind)
+        publisher = Publisher(caddy, settings)
+        publisher._drain._pause = lambda _: None  # `ask` leaves no connection open, so there is nothing to drain
+        yield Balancer(publisher, http_port, https_port, folder, bind)
     finally:
         process.kill()  # it would wait for its connections
         process.wait()
@@ -177,10 +181,3 @@ def _runs(caddy: Caddy) -> bool:
         return not caddy.runs("nothing")
     except CaddyUnreachable:
         return False
-
-
-def wait(condition: Callable[[], Any], seconds: float = 20) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "it has not come about"
-        time.sleep(0.1)

@@ -11,11 +11,13 @@ from types import TracebackType
 from fabfile.drills.course.load_connections import TIMEOUT, LoadTarget, context_for
 
 SLOW = "/slow/"  # with a number behind it: an answer of so many numbered lines, one in each `PACE`
+HURRY = "/hurry"  # makes the service send the rest of all slow responses without pauses
 PACE = 0.1  # seconds
 LINE = 8192  # bytes; Caddy collects less than 4 KiB until more comes
 # Listens at $PORT. It answers 101 to an Upgrade, and then each line with that line; anything else but SLOW with `ok`.
 PROGRAM = f"""
-import http.server, os, time
+import http.server, os, threading
+hurry = threading.Event()
 class Answer(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def log_message(self, *_):
@@ -32,13 +34,15 @@ class Answer(http.server.BaseHTTPRequestHandler):
                 self.wfile.write(line)
             self.close_connection = True
             return
+        if self.path == "{HURRY}":
+            hurry.set()
         count = int(self.path.rpartition("/")[2]) if self.path.startswith("{SLOW}") else 0
         self.head(200, {{"Content-Length": str({LINE} * count or 3)}})
         if not count:
             self.wfile.write(b"ok\\n")
         for number in range(count):
             self.wfile.write(str(number).encode().ljust({LINE}))
-            time.sleep({PACE})
+            hurry.wait({PACE})
 class Server(http.server.ThreadingHTTPServer):
     daemon_threads = True
 Server((os.environ.get("BIND", ""), int(os.environ["PORT"])), Answer).serve_forever()
@@ -114,7 +118,7 @@ class SlowDownload:
 
     def goes_on(self) -> bool:
         """Whether more of it comes now. It must not be at its end yet."""
-        before, deadline = self.lines, time.monotonic() + TIMEOUT
+        before, deadline = self.lines, time.monotonic() + 30
         while time.monotonic() < deadline and not self.error:
             if self.lines > before + 1:
                 return True

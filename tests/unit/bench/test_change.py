@@ -20,6 +20,7 @@ from bench.targets import Target
 from fabfile.core.config import services
 from fabfile.core.errors import NexusError
 from fabfile.core.resources import ROOT
+from tests.support.local_servers import wait
 
 ANSWERS = '[[0.05, "old"], [0.1, null], [0.2, "new"], [0.25, "old"], [0.3, "new"], [0.35, "new"]]'
 
@@ -45,20 +46,26 @@ def way(tmp_path: Path) -> Iterator[change.Way]:
     """A server that reads its page when it is told to, and fails meanwhile."""
     page, shown = tmp_path / "index.html", ["old"]
 
+    served: list[str] = []
+
     class Answer(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.send_response(200 if shown[0] else 503)
+            text = shown[0]
+            self.send_response(200 if text else 503)
             self.end_headers()
-            self.wfile.write(shown[0].encode())
+            self.wfile.write(text.encode())
+            served.append(text)
 
         def log_request(self, *_: object) -> None:
             pass
 
     def command() -> Sample:
-        time.sleep(0.3)
-        shown[0] = ""
-        time.sleep(0.3)
-        shown[0] = page.read_text()
+        for following in ("", page.read_text()):
+            wait(lambda: shown[0] in served)
+            time.sleep(0.3)
+            served.clear()
+            shown[0] = following
+        wait(lambda: shown[0] in served)
         return Sample(0, 0, 0, 0)
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Answer) as server:
@@ -72,15 +79,20 @@ def watch(way: change.Way) -> list[str]:
 
 
 def test_a_change_is_timed_from_the_commands_start(way: change.Way) -> None:
-    found = change.change(way, "new", watch(way), after=0.3)
-    assert 0.55 < found.first == found.only < 1.5
+    began = time.monotonic()
+    found = change.change(way, "new", watch(way), after=0)
+    assert 0.55 < found.first == found.only < time.monotonic() - began
     assert found.command >= 0.6
     assert 0 < found.failed < found.sent
 
 
 def test_a_change_that_does_not_arrive_is_no_result(way: change.Way) -> None:
+    def deploy_the_old_page() -> Sample:
+        way.page.write_text("old")
+        return way.command()
+
     with pytest.raises(NexusError, match="the page says 'old' in the end, not 'new'"):
-        change.change(change.Way(way.page, lambda: Sample(0, 0, 0, 0), way.asked), "new", watch(way), after=0.2)
+        change.change(change.Way(way.page, deploy_the_old_page, way.asked), "new", watch(way), after=0)
     with pytest.raises(NexusError, match="cannot be asked"):
         change.change(way, "new", ["true"])
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
+from types import SimpleNamespace
 
 import pytest
 
@@ -177,10 +177,11 @@ def test_history_is_checked_from_the_last_election_before_the_fault() -> None:
     assert any("act of an older epoch" in f for f in history_faults([*fine, act(6, 2, "m2", "place")], since))
 
 
-def test_seconds_until() -> None:
+def test_seconds_until(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each metric has its own time; an error counts as not yet; a condition that never held has no time."""
     answers: list[HostError | bool] = [HostError("m1", "gone"), False, True]
-    remaining = iter(answers)
+    remaining, pauses = iter(answers), list[float]()
+    monkeypatch.setattr(cluster_watcher, "time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append))
 
     def condition() -> bool:
         answer = next(remaining)
@@ -189,13 +190,13 @@ def test_seconds_until() -> None:
         return answer
 
     conditions = {NOTICED: lambda: True, BACK: lambda: False, MAIN: condition}
-    seconds = cluster_watcher.seconds_until(conditions, time.monotonic(), 5)
+    seconds = cluster_watcher.seconds_until(conditions, 0.0, 5)
     noticed, main = seconds[NOTICED], seconds[MAIN]
     assert noticed is not None
     assert main is not None
     assert seconds[BACK] is None
     assert noticed < 2 * cluster_watcher.POLL_PAUSE <= main
-    assert cluster_watcher.seconds_until({MAIN: lambda: False}, time.monotonic(), 0.05) == {MAIN: None}
+    assert cluster_watcher.seconds_until({MAIN: lambda: False}, sum(pauses), 0.05) == {MAIN: None}
 
 
 def test_a_run_in_one_line() -> None:

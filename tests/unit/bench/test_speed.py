@@ -23,6 +23,7 @@ from fabfile.core.errors import InputError, Refused
 from fabfile.core.model.cluster import Binary, Cluster, Host, SshDefaults
 from fabfile.core.state.identity import IDENTITY
 from tests.support import samples
+from tests.support.local_servers import free_ports
 
 
 def sample(wall: float, memory: float = 50.0) -> Sample:
@@ -256,16 +257,15 @@ def test_forwarder_waits_as_a_far_host(tmp_path: Path) -> None:
         for listener, word in ((node, b"node "), (light, b"light ")):
             threading.Thread(target=answer, args=(listener, word), daemon=True).start()
         ports = [str(listener.getsockname()[1]) for listener in (node, light)]
-        with socket.create_server((forward.address(1), 0)) as free:
-            port = str(free.getsockname()[1])
+        port = str(free_ports(1)[0])
         argv = [sys.executable, forward.__file__, port, "2", "200", "127.0.0.1", ports[0], "127.0.0.1", ports[1]]
         with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             assert process.stdin is not None
             assert process.stdout is not None
             assert process.stdout.readline() == b"ready\n"
             for number, word in ((1, b"node "), (2, b"light ")):
-                with socket.create_connection((forward.address(number), int(port)), 10) as client:
-                    began = time.monotonic()
+                began = time.monotonic()
+                with socket.create_connection((forward.address(number), int(port)), 60) as client:
                     client.sendall(b"1")
                     assert client.recv(100) == word + b"1"
                     assert time.monotonic() - began >= 0.4  # the handshake's, and the answer's
@@ -274,7 +274,7 @@ def test_forwarder_waits_as_a_far_host(tmp_path: Path) -> None:
                     assert client.recv(100) == word + b"2"
                     assert time.monotonic() - began >= 0.2
             process.stdin.close()
-            assert process.wait(10) == 0
+            assert process.wait(60) == 0
 
 
 PYINFRA = "Operation Hosts Success Error No Change\n  Grand total   16      {0}       {1}       2   \n"

@@ -22,9 +22,10 @@ from remote_agents.nexus_agents.balancer.caddy_config import build_config, encod
 from remote_agents.nexus_agents.balancer.publisher import BalancerInput, Publisher
 from tests.support import samples
 from tests.support.caddy_reader import route
+from tests.support.local_servers import wait
 from tests.support.real_caddy import caddy_of, free_ports, listeners
-from tests.support.running_caddy import telling_instance
-from tests.support.websocket_service import PACE, PROGRAM, EchoSocket, SlowDownload
+from tests.support.running_caddy import ask, telling_instance
+from tests.support.websocket_service import HURRY, PACE, PROGRAM, EchoSocket, SlowDownload
 
 OLDEST, DEFAULT = "2.6.2", "2.11.2"
 GRACE = 10.0  # seconds, `grace_period` in our configuration: what a reload may cut, it has cut by then
@@ -132,6 +133,7 @@ def running(program: str, version: str, tmp_path: Path) -> Iterator[Running]:
         found = Running(Publisher(Caddy(str(socket), program), settings), target, instances, tmp_path / "log")
         wait(lambda: runs(Caddy(str(socket))))
         found.publish([route()], instances[0])
+        wait(lambda: listeners(first) and listeners(second))
         wait(lambda: fetch(target, context_for(target)) == (200, b"ok\n"))
         yield found
     finally:
@@ -145,13 +147,6 @@ def runs(caddy: Caddy) -> bool:
         return not caddy.runs("nothing")
     except CaddyUnreachable:
         return False
-
-
-def wait(condition: Any) -> None:
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline, "Caddy is not up"
-        time.sleep(0.1)
 
 
 def changes(running: Running) -> Iterator[None]:
@@ -170,16 +165,20 @@ def changes(running: Running) -> Iterator[None]:
 def test_streams_and_downloads_outlive_reloads(running: Running, version: str) -> None:
     """A WebSocket that is in use and one that is idle go on, from 2.7 on; an older Caddy ends both. A download goes on.
     What is logged as an error is known as harmless."""
-    seconds = 6 + (GRACE if version == DEFAULT else 0)
     with (
         closing(EchoSocket(running.target)) as used,
         closing(EchoSocket(running.target)) as idle,
-        SlowDownload(running.target, round(seconds / PACE)) as download,
+        SlowDownload(running.target, round(120 / PACE)) as download,
     ):
         for number, _ in enumerate(changes(running)):
             assert used.echoes(f"line {number}") == (version != OLDEST)
             assert download.goes_on(), download.error
         assert idle.echoes("still here") == (version != OLDEST)
+        if version == DEFAULT:
+            time.sleep(GRACE)  # Caddy's own timer, which the streams must outlive
+        assert download.goes_on(), download.error
+        for address, port in running.instances:
+            assert ask(address, port, "web.test", HURRY, tls=False).status == 200
         assert download.is_whole(), download.error
         assert used.echoes("at the end") == idle.echoes("at the end") == (version != OLDEST)
     assert split(errors(running.log), ())[0] == []

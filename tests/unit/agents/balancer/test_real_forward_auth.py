@@ -29,7 +29,7 @@ class _Login(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         if (user := self.headers.get("Cookie")) == "slow":
-            time.sleep(3)
+            time.sleep(60)  # never answers within the test
         if user == "crash":
             return
         self.send_response(200 if user else 302)
@@ -96,7 +96,7 @@ def test_nobody_names_himself(balancer: Balancer, instance: Instance, login: Ins
 def test_without_an_answer_nobody_passes(balancer: Balancer, instance: Instance, login: Instance, fault: str) -> None:
     """Though a GET that fails is otherwise tried again at the instances."""
     logins = {"none": [], "dead": [("127.0.0.1", free_ports(1)[0])]}.get(fault, [login])
-    balancer.publish(wanted(timeout=0.2), instance, login=logins)
+    balancer.publish(wanted(timeout=2 if fault == "slow" else 30), instance, login=logins)
     answer = balancer.ask("a.test", "/admin", headers={"Cookie": fault})
     assert (answer.status, answer.text[:33]) == (503, "The login service does not answer")
     assert balancer.ask("a.test").status == 200

@@ -45,7 +45,7 @@ def test_who_served_serves_on_until_its_check_has_run() -> None:
 def test_who_is_said_to_be_down_is_down(tmp_path: Path) -> None:
     """In Consul's own words. The worker speaks for a process, or a command that checks it, perhaps without a word."""
     with real_consul(tmp_path) as consul:
-        worker = Consul(None, f"127.0.0.1:{consul.port}")
+        worker = Consul(None, f"127.0.0.1:{consul.port}", 60)
         for name, check in {"own": {"TTL": "10s"}, "asked": {"TCP": "127.0.0.1:1", "Interval": "1h"}}.items():
             body = {"ID": name, "Name": name, "Address": "10.0.0.1", "Port": 8080, "Check": {**check, "CheckID": name}}
             worker.put("/v1/agent/service/register", body)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -14,11 +13,13 @@ from typing import Any
 import pytest
 
 from fabfile.drills.verdict.record_schema import read_record
+from remote_agents.nexus_agents.drills import agent
 from remote_agents.nexus_agents.drills.agent import ScheduledDrill
 from remote_agents.nexus_agents.drills.host_scripts import HostScripts, ScriptError
 from remote_agents.nexus_agents.shared.consul_api import Consul
 from tests.sim.real_consul import RealConsul
 from tests.support.fault_host import FaultyHost, faulty_host
+from tests.support.local_servers import TIMEOUT
 from tests.support.real_api import real_consul
 from tests.support.stand_ins import script_file
 
@@ -37,7 +38,7 @@ class Managed:
 
     def __init__(self, consul: RealConsul, host: FaultyHost, folder: Path) -> None:
         self.consul, self.host, self.folder = consul, host, folder
-        self.ended = threading.Event()
+        self.now = 0.0
         consul.call("DELETE", "/v1/kv/?recurse")
         for name in ("a", "b"):
             check = {"CheckID": f"service:{SERVICE}", "ServiceID": SERVICE, "Status": "passing"}
@@ -47,16 +48,19 @@ class Managed:
         consul.call("PUT", f"/v1/kv/nexus/primary?acquire={self.session}", {"host": "m1"})
         consul.call("PUT", "/v1/kv/nexus/epoch", 4)
         host.unit(UNIT)
+        self._pid = host.pid(UNIT)
 
-    def stand_by(self) -> None:
-        """Another epoch begins half a second after the unit's process is gone."""
-        pid = self.host.pid(UNIT)
-        while not self.ended.wait(0.1):
-            self.host.reap()
-            if not Path(f"/proc/{pid}").exists():
-                time.sleep(0.5)
-                self.consul.call("PUT", "/v1/kv/nexus/epoch", 5)
-                return
+    def sleep(self, seconds: float) -> None:
+        """Advance the drill's clock. The standby takes over as soon as the primary's process has exited."""
+        self.now += seconds
+        self.host.reap()
+        if Path(f"/proc/{self._pid}").exists():
+            time.sleep(agent.POLL)  # a killed process exits in real time
+        else:
+            self.consul.call("PUT", "/v1/kv/nexus/epoch", 5)
+
+    def client(self, timeout: float = TIMEOUT) -> Consul:
+        return Consul(None, f"127.0.0.1:{self.consul.port}", timeout)
 
     def drill(self, *only: str) -> str:
         return self.made(*only).run()
@@ -65,7 +69,7 @@ class Managed:
         environment = {**os.environ, **self.host.env, "PATH": f"{self.host.fake / 'bin'}:{os.environ['PATH']}"}
         scripts = HostScripts(self.host.id, self.folder, str(self.host.root), environment)
         settings = {"cluster": "c", "host": "m1", "only": list(only)}
-        return ScheduledDrill(Consul(None, f"127.0.0.1:{self.consul._ports['http']}"), scripts, settings)
+        return ScheduledDrill(self.client(), scripts, settings)
 
     def runs(self) -> list[Any]:
         keys = self.consul.call("GET", "/v1/kv/nexus/drills/runs/?keys")[2] or []
@@ -73,17 +77,13 @@ class Managed:
 
 
 @pytest.fixture
-def managed(consul: RealConsul, tmp_path: Path) -> Iterator[Managed]:
+def managed(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Managed]:
     with faulty_host("dash", tmp_path) as host:
         script_file("lock", tmp_path, host.fake / "bin")
         made = Managed(consul, host, tmp_path)
-        thread = threading.Thread(target=made.stand_by)
-        thread.start()
-        try:
-            yield made
-        finally:
-            made.ended.set()
-            thread.join()
+        monkeypatch.setattr(agent, "now", lambda: made.now)
+        monkeypatch.setattr(agent, "sleep", made.sleep)
+        yield made
 
 
 def test_the_primary_dies_and_the_record_stays(managed: Managed) -> None:
@@ -106,11 +106,20 @@ def test_a_drill_that_ends_without_consul_is_on_record(managed: Managed, monkeyp
     keep = drill._keep
     assert process is not None
 
+    def resume(_: float) -> None:
+        process.send_signal(signal.SIGCONT)
+        drill._consul = managed.client()
+
     def keep_in_silence(record: Mapping[str, Any]) -> None:
         locked.append((managed.host.root / "var/lib/nexus/lock").exists())
         process.send_signal(signal.SIGSTOP)
-        threading.Timer(4, process.send_signal, (signal.SIGCONT,)).start()  # longer than the agent waits for an answer
-        keep(record)
+        os.waitpid(process.pid, os.WUNTRACED)
+        drill._consul = managed.client(timeout=0.1)
+        monkeypatch.setattr(agent, "sleep", resume)  # the pause after the first failed write
+        try:
+            keep(record)
+        finally:
+            process.send_signal(signal.SIGCONT)
 
     monkeypatch.setattr(drill, "_keep", keep_in_silence)
     assert drill.run().startswith("PASS")

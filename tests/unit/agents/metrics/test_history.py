@@ -75,7 +75,7 @@ def test_a_point_is_what_happened_since_the_last() -> None:
 @pytest.fixture(scope="module")
 def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
     with real_consul(tmp_path_factory.mktemp("consul")) as server:
-        yield Consul(None, f"127.0.0.1:{server._ports['http']}")
+        yield Consul(None, f"127.0.0.1:{server.port}", 60)
 
 
 def test_the_next_agent_goes_on_with_it(consul: Consul, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

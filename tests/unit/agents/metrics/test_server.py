@@ -10,7 +10,6 @@ import ssl
 import stat
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -22,6 +21,7 @@ from fabfile.core.model.secrets import SCRAPE_NAME
 from fabfile.core.state.scripts import python_script
 from fabfile.edge.disk import pki
 from remote_agents.nexus_agents.metrics.server import AT_ONCE, LocalServer, ScrapeServer
+from tests.support.local_servers import wait
 
 AUTHORITY = pki.make_authority("test")
 PAIR = pki.issue(AUTHORITY, (SCRAPE_NAME,))
@@ -34,49 +34,56 @@ def scraped(folder: Path, networks: list[str]) -> ScrapeServer:
     settings = {"port": 0, "from": networks, "token_sha256": sha256(TOKEN.encode()).hexdigest(),
                 "certificate": str(folder / "cert"), "key": str(folder / "key")}  # fmt: skip
     server = ScrapeServer("127.0.0.1", settings, lambda: "# EOF\n")
-    Thread(target=server.serve_forever, daemon=True).start()
+    Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     return server
 
 
 @pytest.fixture
-def port(tmp_path: Path) -> Iterator[int]:
+def server(tmp_path: Path) -> Iterator[ScrapeServer]:
     server = scraped(tmp_path, ["192.0.2.0/24", "127.0.0.1/32"])
-    yield server.server_address[1]  # type: ignore[misc]
+    yield server
     server.shutdown()
     server.server_close()
+
+
+@pytest.fixture
+def port(server: ScrapeServer) -> int:
+    return int(server.server_address[1])
 
 
 def ask(port: int, authorization: str = f"Bearer {TOKEN}", path: str = "/metrics") -> tuple[int, str]:
     """As a Prometheus does: it knows the CA, and wants the one name."""
     trust = ssl.create_default_context(cadata=AUTHORITY.cert)
-    with trust.wrap_socket(socket.create_connection(("127.0.0.1", port), 10), server_hostname=SCRAPE_NAME) as channel:
+    with trust.wrap_socket(socket.create_connection(("127.0.0.1", port), 60), server_hostname=SCRAPE_NAME) as channel:
         channel.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: {authorization}\r\n\r\n".encode())
         answer = http.client.HTTPResponse(channel)
         answer.begin()
         return answer.status, answer.read().decode()
 
 
-def test_a_prometheus_with_the_token_reads_them(port: int) -> None:
+def test_a_prometheus_with_the_token_reads_them(server: ScrapeServer, port: int) -> None:
     """By TLS with the cluster's own CA; whoever has no token, or another one, learns nothing."""
     assert ask(port) == (200, "# EOF\n")
     for wrong in ("", "Bearer", "Bearer another", f"Basic {TOKEN}", "Bearer \xe9"):
         assert ask(port, wrong)[0] == 401
+        wait(lambda: server._readers == 0)  # a thread frees its slot only after it has responded
     assert ask(port, path="/")[0] == 404
 
 
-def test_plain_http_and_silence_keep_nobody_waiting(port: int) -> None:
+def test_plain_http_and_silence_keep_nobody_waiting(server: ScrapeServer, port: int) -> None:
     """Whoever speaks no TLS is sent away; more readers than there is room for, too, and then it goes on."""
-    plain = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    plain = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     plain.request("GET", "/metrics")
     with pytest.raises((OSError, http.client.HTTPException)):
         plain.getresponse()
+    wait(lambda: server._readers == 0)
     silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(AT_ONCE)]
-    time.sleep(0.5)
+    wait(lambda: server._readers == AT_ONCE)
     with pytest.raises(OSError, match=r".*"):
         ask(port)
     for one in silent:
         one.close()
-    time.sleep(0.5)
+    wait(lambda: server._readers == 0)
     assert ask(port)[0] == 200
 
 
@@ -120,7 +127,7 @@ def test_the_operators_side_reads_the_unix_socket(tmp_path: Path) -> None:
     """The program that `inv metrics` sends gets the text; where no agent is, it says why. Others cannot open the socket."""
     path = tmp_path / "socket"
     server = LocalServer(str(path), lambda: "nexus 1\n" * 50_000 + "# EOF\n")
-    Thread(target=server.serve_forever, daemon=True).start()
+    Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o660
     text = python_script("ask_metrics")
 

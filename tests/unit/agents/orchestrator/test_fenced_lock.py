@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from remote_agents.nexus_agents.orchestrator import agent, fenced_lock, session_lease
+from remote_agents.nexus_agents.orchestrator import agent, belief_log, fenced_lock, session_lease
 from remote_agents.nexus_agents.orchestrator.agent import POLL_INTERVAL, RETRY_DELAY, Orchestrator
 from remote_agents.nexus_agents.orchestrator.belief_log import BeliefLog
 from remote_agents.nexus_agents.orchestrator.fenced_lock import FencedLock, NotPrimary
@@ -64,6 +63,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
     for module in (agent, fenced_lock, session_lease):
         monkeypatch.setattr(module, "now", lambda: cluster.at)
+    monkeypatch.setattr(belief_log, "wall_time", lambda: 1_800_000_000 + cluster.at)
     return cluster
 
 
@@ -176,7 +176,7 @@ def test_what_it_believes_is_recorded(cluster: Cluster, lock: FencedLock, tmp_pa
     began = line()
     assert (began["epoch"], began["session"], began["ended"]) == (1, "s-1", "")
     assert began["until"] - began["since"] == pytest.approx(LEASE, abs=0.5)
-    time.sleep(0.02)
+    cluster.at += 0.02
     lock.heartbeat()
     assert line()["until"] > began["until"]
     cluster.refuses = True
@@ -297,7 +297,7 @@ class _Overtaken(Consul):
 def test_a_lock_that_another_had_meanwhile_is_not_taken(tmp_path: Path) -> None:
     """On a real Consul. Else a request that was under way as a living primary lost its session would come too early."""
     with real_consul(tmp_path) as server:
-        consul = _Overtaken(None, f"127.0.0.1:{server.port}")
+        consul = _Overtaken(None, f"127.0.0.1:{server.port}", 60)
         ours, other = (str(consul.put("/v1/session/create", {"LockDelay": "4s"})["ID"]) for _ in range(2))
         lock = FencedLock(consul, SimpleNamespace(id=ours), "m1", tmp_path / "epoch")  # type: ignore[arg-type]
         lock.acquire()

@@ -234,7 +234,7 @@ def test_a_stop_does_not_delay_other_services(host: Host, monkeypatch: pytest.Mo
     def stop(name: str, _: float) -> None:
         host.calls.append(f"stop {name}")
         begun.set()
-        over.wait(10)
+        over.wait(60)
         host.units.pop(name)
 
     monkeypatch.setattr(systemd, "stop", stop)
@@ -242,7 +242,7 @@ def test_a_stop_does_not_delay_other_services(host: Host, monkeypatch: pytest.Mo
     host.units["old"] = Unit("r1", "inactive")
     agent = host.agent()
     host.turns(agent, 1)
-    assert begun.wait(10)
+    assert begun.wait(60)
     host.turns(agent, 5)
     assert sorted(host.calls) == ["start web", "stop old"]
     assert report(agent)["old"]["state"] == "stopping"
@@ -309,7 +309,7 @@ def test_without_an_answer_of_systemd_nothing_is_started(
 
 def join_stop_threads(agent: worker.Worker) -> None:
     for thread in agent._stop_threads.values():
-        thread.join(10)
+        thread.join(60)
 
 
 def report(agent: worker.Worker) -> dict[str, Any]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import select
 import threading
 from collections.abc import Iterator, Mapping
+from http.client import HTTPConnection, HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -17,8 +19,9 @@ from remote_agents.nexus_agents.shared.check_paths import CHECK_PATH, mark_of
 from remote_agents.nexus_agents.shared.consul_api import Consul, ConsulError
 from remote_agents.nexus_agents.worker import consul_registration, process_check
 from remote_agents.nexus_agents.worker.consul_registration import UNHEARD, Registrar, is_registered_as, registration
+from tests.support.local_servers import wait
 
-TIMEOUT = 0.3  # seconds for a call
+TIMEOUT = 60.0  # seconds for a call that the agent answers
 
 
 Spec = dict[str, Any]
@@ -59,6 +62,7 @@ class Agent:
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
+        self.hanging = threading.Event()
         threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True).start()
 
     @property
@@ -81,7 +85,8 @@ class Agent:
         self.tokens.add(http.headers.get("X-Consul-Token"))
         fault = next((f for part, f in self.fails.items() if part in self.requests[-1]), None)
         if fault == "hang":
-            self._over.wait(10)
+            self.hanging.set()
+            self._over.wait()
             return
         result = json.dumps(self._execute(http.path, payload)).encode() if fault is None else b"out of order"
         content = fault if isinstance(fault, bytes) else result
@@ -119,6 +124,18 @@ class Agent:
 def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     monkeypatch.setenv("NO_PROXY", "*")
     fake = Agent()
+    getresponse = HTTPConnection.getresponse
+
+    def expire_when_hanging(connection: HTTPConnection) -> HTTPResponse:
+        """Let a request time out as soon as the agent hangs, so that no other request needs a short timeout."""
+        assert connection.sock.gettimeout() is not None
+        wait(lambda: fake.hanging.is_set() or select.select([connection.sock], [], [], 0.05)[0])
+        if fake.hanging.is_set():
+            fake.hanging.clear()
+            connection.sock.settimeout(0.01)
+        return getresponse(connection)
+
+    monkeypatch.setattr(HTTPConnection, "getresponse", expire_when_hanging)
     yield fake
     fake.close()
 
@@ -202,9 +219,8 @@ def test_another_process_registers_each_again_once(agent: Agent) -> None:
     assert len([p for p in agent.puts() if p == "service:nexus-svc-api"]) == 4
 
 
-def test_registering_again_delays_nothing(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_registering_again_delays_nothing(agent: Agent) -> None:
     """It hangs while the servers are away: the checks are refreshed all the same, and it is tried again."""
-    monkeypatch.setattr("remote_agents.nexus_agents.worker.consul_registration.REREGISTER_TIMEOUT", TIMEOUT)
     first = new_registrar(agent)
     set_desired(first, spec("api", "ttl", port=None), running=("api",))
     first._reconcile()

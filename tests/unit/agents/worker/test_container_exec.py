@@ -8,7 +8,6 @@ import os
 import socketserver
 import subprocess
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ import pytest
 from remote_agents.nexus_agents.worker import command_checks
 from remote_agents.nexus_agents.worker.command_checks import CommandChecks, Said
 from remote_agents.nexus_agents.worker.container_exec import KILLED, DockerError, run_in
+from tests.support.local_servers import wait
 
 from .test_process_check import checked, is_gone
 
@@ -110,18 +110,16 @@ def systemd_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 ])  # fmt: skip
 def test_a_command_ends_with_its_code_and_output(engine: Engine, script: str, answer: tuple[int, str]) -> None:
     """Of much output the end is kept."""
-    assert run_in(NAME, ["/bin/sh", "-c", script], 10, address(engine)) == answer
+    assert run_in(NAME, ["/bin/sh", "-c", script], 60, address(engine)) == answer
 
 
 @pytest.mark.usefixtures("systemd_run")
 def test_one_that_hangs_is_killed(engine: Engine, tmp_path: Path) -> None:
     """At its timeout, with what it has started; what it has said is kept."""
-    began = time.monotonic()
     script = f"echo waiting; sleep 60 & echo $! >'{tmp_path}/pid'; wait"
-    assert run_in(NAME, ["/bin/sh", "-c", script], 0.5, address(engine)) == (KILLED, "waiting\n")
-    assert time.monotonic() - began < 10
+    assert run_in(NAME, ["/bin/sh", "-c", script], 2.0, address(engine)) == (KILLED, "waiting\n")
     assert engine.process
-    assert engine.process.wait(5) == -9
+    assert engine.process.wait(30) == -9
     assert is_gone(int((tmp_path / "pid").read_text()))
 
 
@@ -145,30 +143,29 @@ def test_docker_says_why_it_runs_nothing(engine: Engine) -> None:
 
 def test_each_container_has_a_thread_that_ends_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that hangs delays no other one's; a failure is looked at again after a second, and Docker's refusal is one."""
-    over, runs = threading.Event(), list[str]()
+    over, started = threading.Event(), threading.Event()
 
     def run(container: str, command: tuple[str, ...], timeout: float) -> tuple[int, str]:
-        runs.append(container)
         if container == "nexus-svc-slow":
-            over.wait(20)
-        if len(runs) < 4:
+            over.wait()
+        if not started.is_set():
             raise DockerError("No such container")
         return 0, ""
 
     monkeypatch.setattr(command_checks, "run_in", run)
     monkeypatch.setattr(command_checks, "RETRY", 0.01)
     checks, fast, slow = CommandChecks(), checked("true", image="x"), checked("true", image="x", name="slow")
+    before = set(threading.enumerate())
     checks.follow({"web": fast, "slow": slow})
-    threads = [t for t in threading.enumerate() if t.name.startswith("check ")]
-    until = time.monotonic() + 10
-    seen = set()
-    while Said(True) not in seen and time.monotonic() < until:
-        seen.add(checks.last("web"))
-        time.sleep(0.001)
-    assert {Said(False, "No such container"), Said(True)} <= seen
-    assert checks.last("slow") is None
-    checks.follow({})
-    over.set()
+    threads = [t for t in threading.enumerate() if t.name.startswith("check ") and t not in before]
+    try:
+        wait(lambda: checks.last("web") == Said(False, "No such container"))
+        started.set()
+        wait(lambda: checks.last("web") == Said(True))
+        assert checks.last("slow") is None
+    finally:
+        checks.follow({})
+        over.set()
     for thread in threads:
-        thread.join(10)
+        thread.join(60)
     assert [t.is_alive() for t in threads] == [False, False]

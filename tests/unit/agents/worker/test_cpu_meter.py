@@ -101,7 +101,7 @@ class Engine(http.server.BaseHTTPRequestHandler):
 def engine(tmp_path: Path) -> Iterator[str]:
     address = str(tmp_path / "docker.sock")
     with socketserver.UnixStreamServer(address, Engine) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield address
         server.shutdown()
 

@@ -184,10 +184,12 @@ def _may_mount() -> bool:
 
 
 _READER = """
-import socket, sys, time
-end = time.monotonic() + 1.5
+import select, socket, sys, time
+end = time.monotonic() + 60
 seen = set()
-while time.monotonic() < end:
+def is_done():  # all ten answers were seen, and the test has closed stdin
+    return len(seen) >= 10 and time.process_time() > 0.5 and select.select([0], [], [], 0)[0]
+while not is_done() and time.monotonic() < end:
     for name in sys.argv[1:]:
         for again in (True, False):  # one that copies the very bytes that the kernel is just writing has them next time
             try:
@@ -214,11 +216,15 @@ def test_a_program_sees_each_change_and_never_half_a_line(tmp_path: Path) -> Non
     file.write_text(texts[0])
     names = ["service-3", "service-35", "service-59.service.consul", "localhost"]
     mounted = f"mount --bind {file} /etc/hosts && exec \"$0\" -c '{_READER}' {' '.join(names)}"
-    reader = subprocess.Popen(["unshare", "-m", "sh", "-c", mounted, sys.executable], stdout=subprocess.PIPE, text=True)
+    argv = ["unshare", "-m", "sh", "-c", mounted, sys.executable]
+    reader = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    assert reader.stdin
     count = 0
     while reader.poll() is None:
         count += 1
         rewrite(file, texts[count % 3])
+        if count > 50:
+            reader.stdin.close()
         os.sched_yield()
     assert reader.stdout
     answers = {"10.0.0.1", "192.168.100.200", "10.0.0.1 172.16.0.3"}

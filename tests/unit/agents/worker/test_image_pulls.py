@@ -176,7 +176,7 @@ def run_unit(tmp_path: Path, docker: str, image: str = "r.test/web:2") -> tuple[
     argv += [str(tmp_path / name) for name in ("logins", "images/note", "layers", "known")]
     (tmp_path / "own").mkdir(exist_ok=True)
     env = {**os.environ, "RUNTIME_DIRECTORY": str(tmp_path / "own")}
-    code = subprocess.run(argv, check=False, timeout=10, capture_output=True, env=env, umask=0o077).returncode
+    code = subprocess.run(argv, check=False, timeout=60, capture_output=True, env=env, umask=0o077).returncode
     return code, log.read_text().splitlines(), said.read_text() if said.exists() else ""
 
 

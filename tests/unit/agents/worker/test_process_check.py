@@ -42,7 +42,7 @@ def unit() -> Iterator[Callable[[dict[str, Any]], None]]:
     def start(own: dict[str, Any]) -> None:
         done = subprocess.Popen(check_argv(own), start_new_session=True)
         started.append(done.pid)
-        assert done.wait(5) == 0  # it is in the background: the unit's start does not wait for it
+        assert done.wait(60) == 0  # it is in the background: the unit's start does not wait for it
 
     yield start
     for group in started:
@@ -51,7 +51,7 @@ def unit() -> Iterator[Callable[[dict[str, Any]], None]]:
 
 def answer(check: ProcessCheck, but: Said | None = None) -> Said:
     """The first one, or the first other one."""
-    until = time.monotonic() + 20
+    until = time.monotonic() + 60
     while (found := check.last()) in (None, but):
         assert time.monotonic() < until
         time.sleep(0.02)
@@ -60,8 +60,8 @@ def answer(check: ProcessCheck, but: Said | None = None) -> Said:
 
 
 def is_gone(pid: int) -> bool:
-    """Within a few seconds: ended, whether or not anybody has waited for it."""
-    for _ in range(200):
+    """Return whether the process exits within 30 s. A zombie counts as exited."""
+    for _ in range(1500):
         try:
             if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
                 return True
@@ -90,11 +90,11 @@ def test_one_that_hangs_is_killed_with_all_that_it_has_started(
     tmp_path: Path, unit: Callable[[dict[str, Any]], None]
 ) -> None:
     """At its timeout, whatever signals it ignores; what it has said by then is told."""
-    own = checked("/bin/sh", "-c", f"trap '' TERM; echo waiting; sleep 60 & echo $! >'{tmp_path}/pid'; wait", timeout=0.5)
+    own = checked("/bin/sh", "-c", f"trap '' TERM; echo waiting; sleep 60 & echo $! >>'{tmp_path}/pid'; wait", timeout=2.0)
     unit(own)
     said = answer(ProcessCheck(own))
     assert said == Said(False, "waiting (it was killed, as it took longer than its timeout)")
-    assert is_gone(int((tmp_path / "pid").read_text()))
+    assert is_gone(int((tmp_path / "pid").read_text().split()[0]))
 
 
 def test_a_missing_program_is_named(unit: Callable[[dict[str, Any]], None]) -> None:

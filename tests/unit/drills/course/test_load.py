@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
 import pytest
 
 from fabfile.drills.course.load import Load
 from fabfile.drills.course.load_connections import KeptConnections, LoadTarget, context_for
+from tests.support.local_servers import wait
 
 
 class Server(ThreadingHTTPServer):
@@ -22,8 +23,12 @@ class Server(ThreadingHTTPServer):
     per_connection, announced, silent = 1_000_000, True, False
 
     def __init__(self) -> None:
-        self.connections, self.requests = 0, 0
+        self.connections, self.requests, self.closed = 0, 0, 0
         super().__init__(("127.0.0.1", 0), Answer)
+
+    def shutdown_request(self, request: Any) -> None:
+        super().shutdown_request(request)
+        self.closed += 1
 
     @property
     def target(self) -> LoadTarget:
@@ -74,7 +79,7 @@ def kept(server: Server) -> KeptConnections:
 def test_half_of_the_requests_share_a_connection(server: Server) -> None:
     """The other half shares a few, of which it needs more only where two are due at once."""
     with Load(server.target, rate=40) as load:
-        time.sleep(1.5)
+        wait(lambda: len(load.samples) >= 60)
     assert not load.failed()
     assert len(load.samples) > 30
     assert len(load.samples) / 2 <= server.connections <= len(load.samples) * 3 / 4
@@ -92,9 +97,9 @@ def test_an_end_between_two_requests_is_no_failure(server: Server, announced: bo
     """Whether the server says so in its last answer, or closes the idle connection without a word."""
     server.per_connection, server.announced = 2, announced
     connections = kept(server)
-    for _ in range(6):
-        assert connections.fetch() == (200, b"ok")
-        time.sleep(0.05)
+    for closed in (1, 2, 3):
+        assert [connections.fetch(), connections.fetch()] == [(200, b"ok")] * 2
+        wait(lambda closed=closed: server.closed == closed)
     assert server.connections == 3
 
 
@@ -128,5 +133,5 @@ def test_nobody_there_is_a_failure_of_both_kinds() -> None:
         free.bind(("127.0.0.1", 0))
         target = LoadTarget("127.0.0.1", "web.test", port=free.getsockname()[1], tls=False)
         with Load(target, rate=100) as load:
-            time.sleep(0.2)
+            wait(lambda: len(load.samples) > 3)
     assert len(load.failed()) == len(load.samples) > 3

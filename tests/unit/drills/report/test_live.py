@@ -7,13 +7,14 @@ import os
 import pty
 import sys
 import threading
-import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
 
 from fabfile.drills.report import live as module
 from fabfile.drills.report.live import LiveView
+from tests.support.local_servers import wait
 
 
 def test_a_pipe_gets_plain_lines(capsys: pytest.CaptureFixture[str]) -> None:
@@ -101,7 +102,10 @@ def test_threads_do_not_mix_their_lines(capsys: pytest.CaptureFixture[str]) -> N
     assert sorted(told) == sorted([name * 50 for name in "abcd"] * 200)
 
 
-def on_a_terminal(act, monkeypatch: pytest.MonkeyPatch) -> str:
+WaitFor = Callable[[str], None]  # blocks until the terminal has received the text
+
+
+def on_a_terminal(act: Callable[[WaitFor], None], monkeypatch: pytest.MonkeyPatch) -> str:
     """What a real terminal of 60 columns receives on stderr."""
     main, other = pty.openpty()
     found: list[bytes] = []
@@ -117,10 +121,8 @@ def on_a_terminal(act, monkeypatch: pytest.MonkeyPatch) -> str:
         monkeypatch.setenv(name, value)
     with os.fdopen(other, "w") as terminal:
         monkeypatch.setattr(sys, "stderr", terminal)
-        act()
-        terminal.flush()
-        time.sleep(0.1)
-    reader.join(2)
+        act(lambda text: wait(lambda: text.encode() in b"".join(found)))
+    reader.join(60)
     os.close(main)
     return b"".join(found).decode()
 
@@ -128,11 +130,11 @@ def on_a_terminal(act, monkeypatch: pytest.MonkeyPatch) -> str:
 def test_a_terminal_shows_phase_and_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """The timeline stays, what moves is erased at the end, the last count stays, and the cursor comes back."""
 
-    def act() -> None:
+    def act(wait_for: WaitFor) -> None:
         with LiveView("kill-service", on_terminal=True) as view:
             view.moment(0.0, "phase", "steady state")
             view.requests(120, 3, 11.0)
-            time.sleep(0.5)
+            wait_for("120 sent")
             view.moment(0.5, "fault", "x" * 100)
 
     text = on_a_terminal(act, monkeypatch)
@@ -145,10 +147,10 @@ def test_a_terminal_shows_phase_and_requests(monkeypatch: pytest.MonkeyPatch) ->
 def test_what_moves_never_wraps(monkeypatch: pytest.MonkeyPatch) -> None:
     """A phase longer than the line is cut: a wrapped line would leave its traces."""
 
-    def act() -> None:
+    def act(wait_for: WaitFor) -> None:
         with LiveView("x", on_terminal=True) as view:
             view.moment(0.0, "phase", "y" * 300)
-            time.sleep(0.5)
+            wait_for("y…")
 
     moving = [part for part in on_a_terminal(act, monkeypatch).replace("\r", "\n").split("\n") if " now " in part]
     assert moving
