@@ -34,7 +34,12 @@ class Api(Protocol):
         """(HTTP status, X-Consul-Index, decoded body); status 0: no answer within `limit` seconds."""
         ...
 
+    def now(self) -> float: ...
     def sleep(self, seconds: float) -> None: ...
+    def limit(self, seconds: float) -> float:
+        """Return the timeout for a step of up to `seconds`: exact in the model, generous on a real machine."""
+        ...
+
     def restart(self) -> None:
         """The server is killed, comes back with what is on its disk, and leads again."""
         ...
@@ -121,6 +126,12 @@ class RealConsul:
         """Of its HTTP API."""
         return self._ports["http"]
 
+    def now(self) -> float:
+        return time.monotonic()
+
+    def limit(self, seconds: float) -> float:
+        return seconds + 30.0
+
     def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
@@ -174,6 +185,12 @@ class ModelConsul:
             return code, index, json.loads(raw)
         except ValueError:
             return code, index, None
+
+    def now(self) -> float:
+        return self._cluster.hub.now
+
+    def limit(self, seconds: float) -> float:
+        return seconds
 
     def sleep(self, seconds: float) -> None:
         self._cluster.hub.run(self._cluster.hub.now + seconds)

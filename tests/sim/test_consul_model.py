@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,17 +24,28 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(params=BY)
 def api(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Api]:
     """A server of its own for each case: the cases end sessions and servers."""
-    found = ModelConsul(tmp_path) if request.param == "model" else RealConsul(request.getfixturevalue("program"), tmp_path)
+    if request.param == "model":
+        found = ModelConsul(tmp_path)
+    else:
+        found = RealConsul(request.getfixturevalue("program"), tmp_path, durable=request.param == "durable")
     try:
         yield found
     finally:
         found.stop()
 
 
+def within(api: Api, seconds: float, condition: Callable[[], object]) -> None:
+    """Poll until `condition` is true. Only the model has to meet the deadline exactly; see `Api.limit`."""
+    deadline = api.now() + api.limit(seconds)
+    while not condition():
+        assert api.now() < deadline, "condition not met in time"
+        api.sleep(0.05)
+
+
 def register(api: Api, ttl: float = 60.0) -> None:
     check = {"TTL": f"{ttl:g}s", "Status": "passing"}
     assert api.call("PUT", "/v1/agent/service/register", {"Name": "agent", "Check": check})[0] == 200
-    api.sleep(0.5)  # until the catalogue has it
+    within(api, 0.5, lambda: api.call("GET", "/v1/health/service/agent?consistent")[2])
 
 
 def session(api: Api, delay: float = 1.0, ttl: float = 60.0) -> tuple[int, str]:
@@ -74,7 +85,7 @@ def holder(api: Api) -> str | None:
 def two(api: Api) -> tuple[str, str]:
     """Two sessions, of which the first holds the lock."""
     register(api)
-    first, second = session(api)[1], session(api)[1]
+    first, second = session(api, delay=60.0)[1], session(api, delay=60.0)[1]
     assert lock(api, first) == 200
     return first, second
 
@@ -158,25 +169,27 @@ def test_an_ended_session_leaves_a_delay(api: Api, two: tuple[str, str]) -> None
     """The key is free, and for the lock-delay nobody gets it."""
     assert api.call("PUT", f"/v1/session/destroy/{two[0]}")[0] == 200
     assert (holder(api), lock(api, two[1])) == (None, 409)
-    api.sleep(1.3)
-    assert lock(api, two[1]) == 200
+    short = session(api, delay=1.0)[1]
+    assert lock(api, short, "nexus/other") == 200
+    began = api.now()
+    assert api.call("PUT", f"/v1/session/destroy/{short}")[0] == 200
+    within(api, 1.3, lambda: lock(api, two[1], "nexus/other") == 200)
+    assert api.now() - began >= 1.0
 
 
 def test_a_critical_check_ends_its_sessions(api: Api, two: tuple[str, str]) -> None:
     """Their renewal is 404, the key is free, and no new session is made until the check passes."""
     assert api.call("PUT", "/v1/agent/check/fail/service:agent")[0] == 200
-    api.sleep(0.5)
-    assert api.call("PUT", f"/v1/session/renew/{two[0]}")[0] == 404
+    within(api, 0.5, lambda: api.call("PUT", f"/v1/session/renew/{two[0]}")[0] == 404)
     assert (holder(api), session(api)[0]) == (None, 500)
     assert api.call("PUT", "/v1/agent/check/pass/service:agent")[0] == 200
-    api.sleep(0.5)
-    assert session(api)[0] == 200
+    within(api, 0.5, lambda: session(api)[0] == 200)
 
 
 def test_a_check_turns_critical_by_itself(api: Api) -> None:
     """A TTL check that nobody passes; registered again it keeps that state, whatever the registration says."""
     register(api, ttl=1.0)
-    api.sleep(1.6)
+    within(api, 1.6, lambda: api.call("GET", "/v1/agent/checks")[2]["service:agent"]["Status"] == "critical")
     register(api)
     assert api.call("GET", "/v1/agent/checks")[2]["service:agent"]["Status"] == "critical"
     assert api.call("PUT", "/v1/agent/check/pass/service:agent")[0] == 200
@@ -187,7 +200,6 @@ def test_a_service_has_its_instances_with_all_their_checks(api: Api) -> None:
     """The node's and its own; one that fails is still there, and one that has left is not: 200, and an empty list."""
 
     def checks() -> list[set[tuple[str, str]]]:
-        api.sleep(0.5)
         code, _, entries = api.call("GET", "/v1/health/service/agent?consistent")
         assert code == 200
         return [{(c["CheckID"].partition(":")[0], c["Status"]) for c in e["Checks"]} for e in entries]
@@ -195,9 +207,9 @@ def test_a_service_has_its_instances_with_all_their_checks(api: Api) -> None:
     register(api)
     assert checks() == [{("serfHealth", "passing"), ("service", "passing")}]
     assert api.call("PUT", "/v1/agent/check/fail/service:agent")[0] == 200
-    assert checks() == [{("serfHealth", "passing"), ("service", "critical")}]
+    within(api, 0.5, lambda: checks() == [{("serfHealth", "passing"), ("service", "critical")}])
     assert api.call("PUT", "/v1/agent/service/deregister/agent")[0] == 200
-    assert checks() == []
+    within(api, 0.5, lambda: checks() == [])
 
 
 def test_what_an_agent_does_not_know_is_no_success(api: Api) -> None:
@@ -210,12 +222,12 @@ def test_what_an_agent_does_not_know_is_no_success(api: Api) -> None:
 def test_a_session_ends_after_twice_its_time(api: Api) -> None:
     """Not renewed, it is there after one TTL, and gone soon after two."""
     register(api)
+    began = api.now()
     short = session(api, ttl=2.0)[1]
     assert lock(api, short) == 200
-    api.sleep(2.5)
-    assert holder(api) == short
-    api.sleep(3.0)
+    within(api, 5.5, lambda: holder(api) != short)
     assert holder(api) is None
+    assert api.now() - began > 2.5
 
 
 def test_the_index_is_that_of_what_was_read(api: Api) -> None:
@@ -236,27 +248,29 @@ def test_a_query_waits_for_a_change(api: Api) -> None:
     """With its index it is answered after the wait, and at once where the index is older than the value."""
     transact(api, put("nexus/beat", 1))
     index = api.call("GET", "/v1/kv/nexus/beat")[1]
-    assert api.call("GET", f"/v1/kv/nexus/beat?index={index}&wait=2s", limit=1.0)[0] == 0
+    assert api.call("GET", f"/v1/kv/nexus/beat?index={index}&wait=60s", limit=1.0)[0] == 0
     code, same, _ = api.call("GET", f"/v1/kv/nexus/beat?stale&index={index}&wait=1s")
     assert (code, same) == (200, index)
     transact(api, put("nexus/beat", 2))
-    code, newer, _ = api.call("GET", f"/v1/kv/nexus/beat?index={index}&wait=5s", limit=1.0)
+    code, newer, _ = api.call("GET", f"/v1/kv/nexus/beat?index={index}&wait=60s", limit=api.limit(1.0))
     assert (code, newer > index) == (200, True)
 
 
+@pytest.mark.parametrize("api", ["model", "durable"], indirect=True)
 def test_a_restarted_server_still_delays_the_lock(api: Api) -> None:
     """It reads its log again, and with it the end of the session: the delay begins anew."""
     register(api)
-    first = session(api, delay=15.0)[1]
+    first = session(api, delay=60.0)[1]
     assert lock(api, first) == 200
     assert api.call("PUT", f"/v1/session/destroy/{first}")[0] == 200
     api.restart()
-    code = 0
-    for _ in range(20):
-        if code != 200:
-            api.call("PUT", "/v1/agent/check/pass/service:agent")
-            api.sleep(0.5)
-            code, second = session(api)
+
+    def creates_sessions() -> bool:
+        api.call("PUT", "/v1/agent/check/pass/service:agent")
+        return session(api)[0] == 200
+
+    within(api, 10.0, creates_sessions)
+    code, second = session(api)
     assert (code, lock(api, second)) == (200, 409)
 
 
@@ -277,5 +291,5 @@ def test_without_a_leader_a_request_is_kept(api: Api) -> None:
     heard of any leader since its start."""
     api.lose_quorum()
     assert api.call("GET", f"/v1/kv/{KEY}", limit=5.0)[0] == 0
-    assert api.call("GET", f"/v1/kv/{KEY}?stale", limit=12.0)[0] == 500
-    assert api.call("PUT", "/v1/kv/nexus/a", 1, limit=12.0)[0] == 500
+    assert api.call("GET", f"/v1/kv/{KEY}?stale", limit=api.limit(12.0))[0] == 500
+    assert api.call("PUT", "/v1/kv/nexus/a", 1, limit=api.limit(12.0))[0] == 500
