@@ -73,9 +73,9 @@ def explore(
     while queue:
         state = queue.popleft()
         for label, following in moves(state):
-            if key(following) in origin:
+            if (seen := key(following)) in origin:
                 continue
-            origin[key(following)] = (state, label)
+            origin[seen] = (state, label)
             if found(following):
                 labels: list[str] = []
                 while following is not None:

@@ -8,11 +8,14 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass
 from multiprocessing import get_context
+from typing import Any
+
+import pytest
 
 from fabfile.core.resources import ROOT
 
@@ -22,6 +25,8 @@ from .night import Night
 FEWEST = 6  # nights, however slow the machine
 LONGEST = 300.0  # seconds for a night that takes one; more is a loop without an end in the agents
 _DIE_WITH_PARENT = 1  # prctl's PR_SET_PDEATHSIG
+
+Simulate = Callable[..., Any]  # the `simulate` fixture
 
 
 @dataclass(slots=True)
@@ -90,6 +95,11 @@ def _short(seed: int) -> Night:
     if not done.broken:
         done.timeline, done.faults = [], ()
     return done
+
+
+def is_full_run(config: pytest.Config) -> bool:
+    """Return whether --nights or --hours was given, which also enables the larger variants of other tests."""
+    return any(config.getoption(option, None) for option in ("--nights", "--hours"))
 
 
 def commit() -> str:

@@ -130,8 +130,10 @@ def applied(mutant: Mutant) -> Iterator[None]:
     if not mutant.function:
         before = getattr(module, mutant.line)
         setattr(module, mutant.line, eval(mutant.by))  # noqa: S307  a constant of ours
-        yield
-        setattr(module, mutant.line, before)
+        try:
+            yield
+        finally:
+            setattr(module, mutant.line, before)
         return
     owner, _, name = mutant.function.rpartition(".")
     holder = getattr(module, owner) if owner else module

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from remote_agents.nexus_agents.orchestrator.heartbeat_monitor import HEARTBEAT_INTERVAL
 from remote_agents.nexus_agents.orchestrator.session_lease import ACT_TIMEOUT, LEASE, LOCK_DELAY
 
 from .lease_model import Rules, counterexample, lease_lapses
+from .many import is_full_run
 
 L, R, A, D = (round(2 * seconds) for seconds in (LEASE, HEARTBEAT_INTERVAL, ACT_TIMEOUT, LOCK_DELAY))
 OURS = Rules(L, A, D)
@@ -46,11 +49,16 @@ def test_the_formula_is_tight_for_small_timers(lease: int, act: int) -> None:
     assert counterexample(Rules(lease, act, lease + act - 1), "P5")[1]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("lease", range(1, 7))
-@pytest.mark.parametrize("act", range(1, 4))
-def test_the_formula_holds_for_exactly_these_timers(lease: int, act: int) -> None:
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Check large timer values only with --nights or --hours, because the state space grows quickly."""
+    if "timers" in metafunc.fixturenames:
+        timers = product(range(1, 7), range(1, 4)) if is_full_run(metafunc.config) else [(1, 1)]
+        metafunc.parametrize("timers", list(timers), ids=str)
+
+
+def test_the_formula_holds_for_exactly_these_timers(timers: tuple[int, int]) -> None:
     """For each lock-delay from none to longer than needed: two at a time exactly where L + A > D."""
+    lease, act = timers
     for delay in range(lease + act + 2):
         _, lines = counterexample(Rules(lease, act, delay), "P1", "P5")
         assert bool(lines) == (lease + act > delay), (lease, act, delay, lines)

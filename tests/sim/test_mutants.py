@@ -9,17 +9,28 @@ import pytest
 from fabfile.core.judge.promises import CLUSTER_PROMISES
 
 from . import many, night
+from .many import Simulate
 from .mutants import MUTANTS, Mutant, applied
 from .night import Night
 from .promises import LOOKS
 
 NIGHTS = 12
+# The seed known to expose each mutant (default: 0). It is tried first; an outdated entry only makes the test slower.
+FIRST_SEED = {
+    "a session that is gone is not made anew": 2,
+    "a lease of 30 seconds": 1,
+    "an order's epoch is not compared": 1,
+    "a worker forgets its orders": 2,
+    "a worker obeys an empty answer": 2,
+    "the last good input is not kept": 1,
+}
 
 
 def first_broken(mutant: Mutant) -> Night | None:
     """The first of the mutant's nights in which a promise is broken."""
+    seeds = [0] if mutant.faults else sorted(range(NIGHTS), key=lambda seed: seed != FIRST_SEED.get(mutant.name, 0))
     with applied(mutant):
-        for seed in range(1 if mutant.faults else NIGHTS):
+        for seed in seeds:
             done = night.run(seed, mutant.faults or None, workers=mutant.workers, balancer=mutant.balancer)
             if done.broken:
                 return done
@@ -35,9 +46,9 @@ def test_every_mutant_is_found(mutant: Mutant, interpreter: ProcessPoolExecutor)
 
 
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.faults], ids=lambda m: m.name)
-def test_the_nights_made_for_a_mutant_pass_without_it(mutant: Mutant) -> None:
+def test_the_nights_made_for_a_mutant_pass_without_it(mutant: Mutant, simulate: Simulate) -> None:
     """What finds the mutant is the mutant, not the night."""
-    assert night.run(0, mutant.faults, workers=mutant.workers, balancer=mutant.balancer).broken == []
+    assert simulate(night.run, 0, mutant.faults, workers=mutant.workers, balancer=mutant.balancer).broken == []
 
 
 def test_every_promise_has_its_looks_and_its_mutants() -> None:

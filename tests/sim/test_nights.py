@@ -9,13 +9,15 @@ import time
 import pytest
 
 from . import many, night
-from .many import Totals
+from .many import Simulate, Totals
 
-EVERYDAY = 60.0  # seconds: up to here the lab's tests have the other processor
+SEEDS = (1, 2, 3)  # the default run: two clusters of managers only, and one with workers and a load balancer
 
 
-def test_every_promise_is_kept_through_the_nights(request: pytest.FixtureRequest, totals: Totals) -> None:
-    """Seeds 0, 1, 2, … for as long as --nights or --hours says: no promise is broken in any of them."""
+def test_every_promise_is_kept_through_the_nights(
+    request: pytest.FixtureRequest, totals: Totals, simulate: Simulate
+) -> None:
+    """No invariant is violated for `SEEDS`, or for consecutive seeds until the --nights or --hours limit."""
     if (seed := request.config.getoption("--seed", None)) is not None:
         with many.interpreters(1) as pool:
             replayed = pool.submit(night.of_seed, seed).result()
@@ -23,9 +25,12 @@ def test_every_promise_is_kept_through_the_nights(request: pytest.FixtureRequest
         assert replayed.broken == []
         return
     hours = request.config.getoption("--hours", None)
-    seconds = math.inf if hours else request.config.getoption("--nights", EVERYDAY)
+    if seconds := math.inf if hours else request.config.getoption("--nights", None):
+        runs = many.nights(seconds, os.cpu_count() or 1)
+    else:
+        runs = (simulate(night.of_seed, seed) for seed in SEEDS)
     began = time.monotonic()
-    for done in many.nights(seconds, 1 if seconds <= EVERYDAY else os.cpu_count() or 1):
+    for done in runs:
         totals.add(done)
         totals.took = time.monotonic() - began
         assert not done.broken, many.failure(done)
@@ -34,13 +39,17 @@ def test_every_promise_is_kept_through_the_nights(request: pytest.FixtureRequest
     assert totals.elections > totals.nights
 
 
-def test_a_seed_replays_its_night() -> None:
+def short_history(seed: int) -> str:
+    return night.run(seed, workers=seed == 3, length=40.0, balancer=seed == 3).text()
+
+
+def test_a_seed_replays_its_night(simulate: Simulate) -> None:
     """The same seed gives the same history, to the last line, after other nights and in another process."""
-    texts = []
-    for seeds in ((3, 1), (1, 3)):
-        with many.interpreters(1) as pool:
-            done = [pool.submit(night.of_seed, seed).result() for seed in seeds]
-        texts.append({d.seed: d.text() for d in done})
+    with many.interpreters(1) as pool:
+        texts = [
+            {seed: simulate(short_history, seed) for seed in (3, 1)},
+            {seed: pool.submit(short_history, seed).result(many.LONGEST) for seed in (1, 3)},
+        ]
     assert texts[0] == texts[1]
     assert texts[0][1] != texts[0][3]
     assert len(texts[0][3].splitlines()) > 50

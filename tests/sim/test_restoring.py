@@ -6,6 +6,7 @@ import pytest
 
 from . import night
 from .faults import Fault
+from .many import Simulate, is_full_run
 
 SEEDS = range(8)
 
@@ -17,14 +18,19 @@ def faults(seed: int, kind: str) -> list[Fault]:
     return sorted([*drawn, *planned], key=lambda f: f.at)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_restore_breaks_no_promise(seed: int) -> None:
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Use one seed by default, and all of them with --nights or --hours."""
+    if "seed" in metafunc.fixturenames:
+        metafunc.parametrize("seed", SEEDS if is_full_run(metafunc.config) else SEEDS[:1])
+
+
+def test_a_restore_breaks_no_promise(seed: int, simulate: Simulate) -> None:
     """No epoch comes twice, no order of an old one counts, data stay where they are, and all is whole in the end."""
-    found = night.run(seed, faults(seed, "restore-snapshot"))
+    found = simulate(night.run, seed, faults(seed, "restore-snapshot"))
     assert not found.broken, found.text()[-6000:]
     assert "restores a snapshot" in found.text()
 
 
-def test_one_under_running_orchestrators_does() -> None:
+def test_one_under_running_orchestrators_does(simulate: Simulate) -> None:
     """Of the whole old state: epochs come twice, jobs run twice. That is why they stop first, and why facts stay."""
-    assert any(night.run(seed, faults(seed, "restore")).broken for seed in SEEDS)
+    assert any(simulate(night.run, seed, faults(seed, "restore")).broken for seed in SEEDS)

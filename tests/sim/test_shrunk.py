@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from . import many, night
 from .faults import Fault
+from .many import Simulate
 from .mutants import MUTANTS, applied
 from .nemesis import KINDS, LENGTHS, targets
 from .services import others
@@ -41,23 +42,37 @@ def lists_of_faults(draw: st.DrawFn) -> list[Fault]:
 
 
 @pytest.mark.parametrize("name", KEPT)
-def test_nights_that_once_failed(name: str) -> None:
+def test_nights_that_once_failed(name: str, simulate: Simulate) -> None:
     """What broke a promise once does not break it again."""
     seed, workers, faults = KEPT[name]
-    done = night.run(seed, faults, workers=workers, length=LENGTH)
+    done = simulate(night.run, seed, faults, workers=workers, length=LENGTH)
     assert done.broken == [], many.failure(done)
 
 
-@given(faults=lists_of_faults(), seed=st.integers(0, 999))
-@settings(max_examples=8, deadline=None, derandomize=True, phases=(Phase.generate, Phase.shrink), database=None,
-          suppress_health_check=list(HealthCheck))  # fmt: skip
-def test_drawn_faults_break_no_promise(faults: list[Fault], seed: int) -> None:
+def test_drawn_faults_break_no_promise(request: pytest.FixtureRequest, simulate: Simulate) -> None:
     """A list that does is printed as short as it can be made: it then belongs into KEPT."""
-    done = night.run(seed, faults, length=LENGTH, balancer=True)
-    assert done.broken == [], many.failure(done)
+
+    @given(faults=lists_of_faults(), seed=st.integers(0, 999))
+    @settings(
+        max_examples=8 if many.is_full_run(request.config) else 2,
+        deadline=None,
+        derandomize=True,
+        phases=(Phase.generate, Phase.shrink),
+        suppress_health_check=list(HealthCheck),
+    )
+    def check(faults: list[Fault], seed: int) -> None:
+        done = simulate(night.run, seed, faults, length=LENGTH, balancer=True)
+        assert done.broken == [], many.failure(done)
+
+    check()
 
 
-def test_a_failing_list_is_shrunk_to_what_matters() -> None:
+def broken_without_fence(faults: list[Fault]) -> list[tuple[str, str]]:
+    with applied(next(m for m in MUTANTS if m.name == "no fence")):
+        return night.run(0, faults, workers=False, length=LENGTH).broken
+
+
+def test_a_failing_list_is_shrunk_to_what_matters(simulate: Simulate) -> None:
     """Without the fence, a freeze between the check and the write is enough, and all else is left out."""
 
     night_of_three = [
@@ -68,8 +83,7 @@ def test_a_failing_list_is_shrunk_to_what_matters() -> None:
         return [fault for fault, flag in zip(night_of_three, flags, strict=True) if flag]
 
     def breaks(flags: Any) -> bool:
-        return any(promise == "P1" for promise, _ in night.run(0, chosen(flags), workers=False, length=LENGTH).broken)
+        return any(promise == "P1" for promise, _ in simulate(broken_without_fence, chosen(flags)))
 
-    with applied(next(m for m in MUTANTS if m.name == "no fence")):
-        shortest = find(st.tuples(*3 * [st.booleans()]), breaks, settings=settings(deadline=None, database=None))
+    shortest = find(st.tuples(*3 * [st.booleans()]), breaks, settings=settings(deadline=None, derandomize=True))
     assert [f.kind for f in chosen(shortest)] == ["freeze-before-act"]
