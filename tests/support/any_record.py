@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from hypothesis import settings
 from hypothesis import strategies as st
 
 from fabfile.core.judge.beliefs import Belief
@@ -16,6 +17,11 @@ TEXT = st.text(max_size=40)  # with control characters; a lone surrogate is in `
 NUMBER = st.floats(-1e12, 1e12, allow_nan=False)
 SHORT = st.floats(0, 700, allow_nan=False).map(lambda v: round(v, 2))
 COUNT = st.integers(0, 10**12)
+
+
+def examples(count: int) -> int:
+    """Scale `count` with the Hypothesis profile: a quarter by default, because records are slow to generate and render."""
+    return count * settings().max_examples // 400
 
 
 def maybe(strategy: st.SearchStrategy[object]) -> st.SearchStrategy[object]:

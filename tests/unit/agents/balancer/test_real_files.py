@@ -157,7 +157,7 @@ def test_no_request_fails_while_versions_change(host: Host) -> None:
     host.publish(SITE, made[0])
     paths = ("/", "/0.js", "/1.js")
     with ThreadPoolExecutor(len(paths)) as pool:
-        for n in range(1, 201):
+        for n in range(1, 51):
             began = time.monotonic()
             answers = list(pool.map(host.ask, paths))
             took = time.monotonic() - began

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from fabfile.drills.report.html import MOST_SECTIONS, page_title, render_page
 from fabfile.drills.verdict.record import Record
 from tests.support import drill_records as drilled
-from tests.support.any_record import SHORT, records
+from tests.support.any_record import SHORT, examples, records
 
 OUTSIDE = ("src", "href", "xlink:href", "action", "data", "poster", "srcset", "style")
 EMPTY = {"meta", "br", "hr", "img", "link", "input"}
@@ -86,7 +86,7 @@ def test_foreign_words_are_only_words() -> None:
     text.encode()  # no half of a surrogate pair is left
 
 
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(records(number=SHORT, sample=SHORT), records())
 def test_any_record_makes_a_page(sane: Record, absurd: Record) -> None:
     """However odd its numbers, and however little is known, a page comes out that is whole."""

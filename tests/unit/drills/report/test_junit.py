@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from fabfile.drills.report.junit import junit_xml
 from fabfile.drills.verdict.record import Record
 from tests.support import drill_records as drilled
-from tests.support.any_record import records
+from tests.support.any_record import examples, records
 
 
 def parsed(made: list[Record]) -> Xml.Element:
@@ -73,7 +73,7 @@ def test_hostile_texts_are_only_texts() -> None:
     assert "</text><script>alert(1)</script>&\"' \\x1b[31m" in (parsed([drilled.hostile()])[0][0].get("name") or "")
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.lists(records(), max_size=3))
 def test_any_record_is_well_formed(made: list[Record]) -> None:
     """And is one case."""

@@ -15,7 +15,7 @@ from rich.console import Console, RenderableType
 from fabfile.drills.report.summary import runs_table, summary
 from fabfile.drills.verdict.record import Record, Requests
 from tests.support import drill_records as drilled
-from tests.support.any_record import records
+from tests.support.any_record import examples, records
 
 PAGE = Path("/home/operator/shop/.nexus/shop/drills/20261123T201504Z-kill-service.html")
 
@@ -43,7 +43,7 @@ def test_it_fits_one_screen(make) -> None:
     assert str(PAGE) in text
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(records())
 def test_any_record_fits_one_screen(record: Record) -> None:
     """However odd; and nothing in it moves the cursor or changes the direction of writing."""

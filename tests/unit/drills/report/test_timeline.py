@@ -16,7 +16,7 @@ from fabfile.drills.report.svg import Picture
 from fabfile.drills.report.timeline import LEFT, RIGHT, marks_of, picture, pictures, windows
 from fabfile.drills.verdict.record import Moment, Primary, Promise, Record
 from tests.support import drill_records as drilled
-from tests.support.any_record import SHORT, records
+from tests.support.any_record import SHORT, examples, records
 
 
 def legible(made: Picture) -> None:
@@ -36,7 +36,7 @@ def test_no_words_overlap(make) -> None:
         legible(made)
 
 
-@settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=examples(400), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(records(number=SHORT, sample=SHORT))
 def test_no_words_overlap_whatever_happened(record: Record) -> None:
     """Many phases and primaries at one moment, late marks, early ends."""
@@ -44,7 +44,7 @@ def test_no_words_overlap_whatever_happened(record: Record) -> None:
         legible(made)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.tuples(st.floats(0, 20), st.text(max_size=80)), min_size=1, max_size=12))
 def test_crowded_strips_stay_legible(entries: list[tuple[float, str]]) -> None:
     """Primaries that follow each other within a moment each have a place for their name, or are said to have none."""

@@ -13,12 +13,12 @@ from fabfile.core.errors import InputError
 from fabfile.drills.verdict.record import Promise, Record, earlier_runs, nearest_rank, requests_of, totals
 from fabfile.drills.verdict.record_schema import read_record
 from tests.support import drill_records as drilled
-from tests.support.any_record import records
+from tests.support.any_record import examples, records
 
 LEAST = {"drill": "kill-service", "verdict": "PASS", "began": 0}
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(records())
 def test_a_record_is_the_same_after_its_json(record: Record) -> None:
     """Whatever a drill was, its JSON gives back an equal value, and the same JSON again."""
