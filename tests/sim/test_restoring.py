@@ -33,4 +33,5 @@ def test_a_restore_breaks_no_promise(seed: int, simulate: Simulate) -> None:
 
 def test_one_under_running_orchestrators_does(simulate: Simulate) -> None:
     """Of the whole old state: epochs come twice, jobs run twice. That is why they stop first, and why facts stay."""
-    assert any(simulate(night.run, seed, faults(seed, "restore")).broken for seed in SEEDS)
+    seeds = sorted(SEEDS, key=lambda seed: seed != 2)  # seed 2 is known to expose it
+    assert any(simulate(night.run, seed, faults(seed, "restore")).broken for seed in seeds)

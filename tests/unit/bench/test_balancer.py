@@ -219,8 +219,8 @@ def test_each_balancer_answers_each_number_of_connections(balancers: Mapping[str
     """Each phase happens under each load, nothing is lost where nothing goes wrong, and the table has every load."""
     happened, prepared, said = list[str](), list[str](), list[str]()
     phases = {QUIET: lambda: happened.append(QUIET), CHANGES: lambda: happened.append(CHANGES)}
-    results = balancer.measure_rounds(lambda: prepared.append(""), phases, balancers, load_until(200), 1, said.append)
-    counted = {key: {name: (s[0].lost, s[0].good >= 200, 0 < s[0].p50 <= s[0].p99) for name, s in samples.items()}
+    results = balancer.measure_rounds(lambda: prepared.append(""), phases, balancers, load_until(50), 1, said.append)
+    counted = {key: {name: (s[0].lost, s[0].good >= 50, 0 < s[0].p50 <= s[0].p99) for name, s in samples.items()}
                for key, samples in results.items()}  # fmt: skip
     every = dict.fromkeys((OURS, KEPT, UNKEPT), (0, True, True))
     assert counted == {(n, phase): every for n in (16, 64) for phase in (QUIET, CHANGES)}

@@ -56,7 +56,7 @@ def put(consul: Consul, name: str, at: float, channels: list[str], **more: Any) 
 
 
 def sender(consul: Consul, channels: Mapping[str, Any], host: str = "m1", **more: Any) -> Callable[[], None]:
-    """Return a function that has a courier read the outbox and send at most one message."""
+    """Return a function that reads the outbox and sends at most one message."""
     settings = {"host": host, "order": ["m1", "m2"], "channels": channels, **more}
     found = Courier(consul, settings, PROGRAM)
 

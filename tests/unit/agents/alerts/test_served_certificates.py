@@ -21,7 +21,7 @@ from .test_channels import PROGRAM
 from .test_watcher import Cluster
 
 
-def test_an_agent_that_has_just_started_tells_nobody_of_a_renewal(
+def test_a_restarted_agent_does_not_report_a_renewal(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has not looked yet; or a balancer does not answer, of which it knows nothing from before."""
@@ -41,7 +41,7 @@ def test_an_agent_that_has_just_started_tells_nobody_of_a_renewal(
         for served in (None, {place: None}):
             clock.run(1.0, partial(turn, served))
             assert [message["state"] for message in cluster.messages()] == ["firing"]
-        clock.until(lambda: len(cluster.messages()) == 2, lambda: turn({}))  # nobody is to serve it any more
+        clock.until(lambda: len(cluster.messages()) == 2, lambda: turn({}))  # the domain was removed
         assert cluster.messages()[1]["state"] == "resolved"
 
 

@@ -70,7 +70,7 @@ def test_a_prometheus_with_the_token_reads_them(server: ScrapeServer, port: int)
     assert ask(port, path="/")[0] == 404
 
 
-def test_plain_http_and_silence_keep_nobody_waiting(server: ScrapeServer, port: int) -> None:
+def test_plain_http_and_excess_connections_are_rejected(server: ScrapeServer, port: int) -> None:
     """Whoever speaks no TLS is sent away; more readers than there is room for, too, and then it goes on."""
     plain = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     plain.request("GET", "/metrics")
