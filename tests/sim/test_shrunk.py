@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import pytest
@@ -82,6 +83,7 @@ def test_a_failing_list_is_shrunk_to_what_matters(simulate: Simulate) -> None:
     def chosen(flags: Any) -> list[Fault]:
         return [fault for fault, flag in zip(night_of_three, flags, strict=True) if flag]
 
+    @cache  # shrinking repeats inputs
     def breaks(flags: Any) -> bool:
         return any(promise == "P1" for promise, _ in simulate(broken_without_fence, chosen(flags)))
 
