@@ -1,6 +1,69 @@
-"""For all tests: hypothesis without deadlines, since the machines that run this are shared and noisy."""
+"""Settings for all tests: Hypothesis profiles, and a process state that does not depend on how pytest was started."""
 
-from hypothesis import settings
+from __future__ import annotations
 
-settings.register_profile("house", deadline=None)
-settings.load_profile("house")
+import os
+import signal
+import sys
+import time
+
+import pytest
+from hypothesis import HealthCheck, settings
+
+# Deadlines and the too_slow check measure wall-clock time, so they fail on a busy machine.
+_UNTIMED = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("repeatable", _UNTIMED, derandomize=True, database=None)
+settings.register_profile("explore", _UNTIMED, max_examples=400, print_blob=True)
+settings.load_profile("repeatable")  # --hypothesis-profile is applied after this file is imported
+
+REMOVED_VARIABLES = (
+    # Terminal and desktop
+    "COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "COLORTERM", "TTY_COMPATIBLE", "TTY_INTERACTIVE",
+    "DISPLAY", "WAYLAND_DISPLAY",
+    # Locale, in addition to LC_*
+    "LANGUAGE", "PYTHONIOENCODING",
+    # The developer's credentials, SSH session and cluster
+    "SSH_AUTH_SOCK", "SSH_ASKPASS", "SSH_CONNECTION", "SSH_CLIENT", "SUDO_USER",
+    "NEXUS_HOSTS", "NEXUS_STATE", "NEXUS_SUDO_PASSWORD_FILE",
+    # Changes the operator name in the audit log
+    "GITHUB_ACTIONS", "GITHUB_ACTOR",
+    # Set by Git for hooks. Tests that create a repository would modify this one instead.
+    "GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE",
+    # Without a bytecode cache, each of several hundred subprocesses compiles the whole project.
+    "PYTHONDONTWRITEBYTECODE",
+)
+FIXED_VARIABLES = {"LANG": "C.UTF-8", "TERM": "xterm", "TZ": "UTC"}
+
+
+@pytest.hookimpl(trylast=True)  # after pytest has chosen the colours of its own output
+def pytest_configure() -> None:
+    """Normalize the environment and the umask before test modules are imported."""
+    for name in list(os.environ):
+        if name in REMOVED_VARIABLES or name.startswith(("LC_", "CONSUL_HTTP_")):
+            del os.environ[name]
+    os.environ.update(FIXED_VARIABLES)
+    time.tzset()
+    sys.dont_write_bytecode = False
+    os.umask(0o022)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _default_signals() -> None:
+    """Give subprocesses default signal dispositions and an empty signal mask.
+
+    `nohup` ignores SIGHUP, and `&` in a script ignores SIGINT and SIGQUIT. An ignored signal stays ignored across exec,
+    whereas a handler is reset to the default. A no-op handler therefore protects pytest without affecting its children.
+
+    This is a fixture so that it does not run in the xdist controller, whose workers must inherit the ignored SIGHUP.
+    """
+    ignored_by_python = {signal.SIGPIPE, signal.SIGXFSZ}  # subprocess restores these
+    for number in signal.valid_signals() - ignored_by_python:
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            continue
+        if number == signal.SIGINT:
+            signal.signal(number, signal.default_int_handler)
+        elif number in (signal.SIGHUP, signal.SIGQUIT):
+            signal.signal(number, lambda *_: None)
+        else:
+            signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
