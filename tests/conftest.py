@@ -67,3 +67,11 @@ def _default_signals() -> None:
         else:
             signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Name binary parameters after their argument.
+
+    xdist requires all workers to collect the same test IDs, and archives contain timestamps.
+    """
+    return argname if isinstance(val, bytes) and (len(val) > 80 or not val.isascii()) else None

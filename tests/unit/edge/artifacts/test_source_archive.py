@@ -147,7 +147,11 @@ def test_a_hard_link_of_a_tar_is_a_file(tmp_path: Path) -> None:
         assert [(m.name, m.size, m.isfile()) for m in tar] == [("a", 5, True), ("b", 0, False), ("b/c", 5, True)]
 
 
-@pytest.mark.parametrize("content", [b"", b"no tar", gzip.compress(b"x" * 99), gzip.compress(os.urandom(20_000))[:9000]])
+@pytest.mark.parametrize(
+    "content",
+    [b"", b"no tar", gzip.compress(b"x" * 99), gzip.compress(os.urandom(20_000))[:9000]],
+    ids=["empty", "text", "gzip-without-tar", "truncated-gzip"],
+)
 def test_a_damaged_tar_is_refused(content: bytes, tmp_path: Path) -> None:
     (tmp_path / "made.tar").write_bytes(content)
     with pytest.raises((ValueError, OSError)):

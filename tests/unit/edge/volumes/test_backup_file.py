@@ -53,7 +53,11 @@ def test_the_size_is_what_the_backup_unpacks_to(tmp_path: Path) -> None:
         assert b"".join(chunks) == file.read_bytes()
 
 
-@pytest.mark.parametrize("content", [b"", b"text" * 100, sealed(b"data" * 99)[:-1], gzip.compress(b"data" * 99)])
+@pytest.mark.parametrize(
+    "content",
+    [b"", b"text" * 100, sealed(b"data" * 99)[:-1], gzip.compress(b"data" * 99)],
+    ids=["empty", "text", "truncated", "no-checksum"],
+)
 def test_a_file_that_is_no_whole_backup_is_refused(content: bytes, tmp_path: Path) -> None:
     """Before any connection."""
     (tmp_path / "data").write_bytes(content)
