@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from queue import SimpleQueue
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import TypeVar
 
@@ -35,7 +36,7 @@ def for_each_host(
         Thread(target=_work, args=(work, waiting, finished), daemon=True).start()
     try:
         for _ in remotes:
-            remote, outcome = finished.get()
+            remote, outcome = _get_interruptibly(finished)
             name = remote.host.name
             try:
                 results[name] = outcome()
@@ -47,6 +48,16 @@ def for_each_host(
         waiting.clear()
     order = [r.host.name for r in remotes]
     return {n: results[n] for n in order if n in results}, [faults[n] for n in order if n in faults]
+
+
+def _get_interruptibly(queue: SimpleQueue[T]) -> T:
+    """Wait for the next item, waking up regularly so that Python can run pending signal handlers.
+
+    A signal that arrives just before the wait, or in another thread, does not interrupt it.
+    """
+    while True:
+        with suppress(Empty):
+            return queue.get(timeout=0.2)
 
 
 def _work(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import subprocess
 import sys
@@ -17,24 +18,31 @@ from fabfile.core.model.cluster import Cluster, Host, SshDefaults
 from fabfile.edge.ssh.fanout import LIMIT, for_each_host
 from fabfile.edge.ssh.fleet import Fleet
 from fabfile.edge.ssh.login_turns import AT_ONCE
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere the loopback has one address")
 ROOT = Path(__file__).resolve().parents[4]
-HOSTS = 60
+HOSTS = AT_ONCE + 8
 PAUSE = 0.3  # seconds for which the server keeps each connection
 
 
 class Door:
     """A port at which connections wait, and are closed before any login. most: of them at a time."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, expected: int) -> None:
+        """Hold the first connections until more than `expected` are open at once."""
         self.port, self.most, self.now = port, 0, 0
+        self._expected, self._reached = expected, threading.Event()
         self._lock = threading.Lock()
 
     def keep(self, link: socket.socket) -> None:
         with self._lock:
             self.now += 1
             self.most = max(self.most, self.now)
+            if self.most > self._expected:
+                self._reached.set()
+        self._reached.wait(30)
+        self._reached.set()  # after a timeout, do not delay the remaining connections
         time.sleep(PAUSE)
         with self._lock:
             self.now -= 1
@@ -42,9 +50,9 @@ class Door:
 
 
 @contextmanager
-def door() -> Iterator[Door]:
+def door(expected: int = AT_ONCE // 2) -> Iterator[Door]:
     with closing(socket.create_server(("0.0.0.0", 0), backlog=256)) as server:
-        found = Door(server.getsockname()[1])
+        found = Door(server.getsockname()[1], expected)
 
         def serve() -> None:
             with suppress(OSError):
@@ -72,7 +80,7 @@ def hosts_at(port: int, *addresses: str, gateway: str | None = None) -> list[Hos
 
 def test_hosts_at_addresses_of_their_own_are_connected_to_together(tmp_path: Path) -> None:
     """They share no sshd: more than one sshd takes are under way at a time."""
-    with door() as found:
+    with door(AT_ONCE) as found:
         assert connect_all(hosts_at(found.port, *(f"127.0.9.{n}" for n in range(1, HOSTS + 1))), tmp_path) == HOSTS
     assert found.most > AT_ONCE
 
@@ -96,11 +104,29 @@ def test_no_more_threads_than_the_limit(tmp_path: Path) -> None:
     """Whatever the number of hosts, only so many are worked on at a time; all of them are, in the end."""
     hosts = [Host(f"h{n}", "192.0.2.1", ("worker",)) for n in range(3 * LIMIT)]
     cluster = Cluster("c", tuple(hosts), tmp_path / "hosts.yml", tmp_path, "c")
-    counted = Door(0)
+    counted = Door(0, LIMIT // 2)
     with closing(socket.socket()) as unused:
         done, faults = for_each_host(Fleet(cluster), lambda _: counted.keep(unused))
     assert (len(done), faults) == (len(hosts), [])
     assert LIMIT / 2 < counted.most <= LIMIT
+
+
+def test_ctrl_c_is_handled_when_a_worker_thread_receives_it(tmp_path: Path) -> None:
+    """The main thread must run the handler even though the signal did not interrupt its wait."""
+    cluster = Cluster("c", (Host("h1", "192.0.2.1", ("worker",)),), tmp_path / "hosts.yml", tmp_path, "c")
+    interrupted, expired = threading.Event(), threading.Event()
+    main = threading.get_ident()
+
+    def work(_remote: object) -> None:
+        wait_for(lambda: sys._current_frames()[main].f_code.co_filename == for_each_host.__code__.co_filename)
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+        if not interrupted.wait(30):
+            expired.set()
+
+    with pytest.raises(KeyboardInterrupt):
+        for_each_host(Fleet(cluster), work)
+    interrupted.set()
+    assert not expired.is_set()
 
 
 def test_a_large_fleet_may_open_files_enough(tmp_path: Path) -> None:

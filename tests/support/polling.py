@@ -1,0 +1,16 @@
+"""Wait for a condition instead of sleeping for a fixed time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+TIMEOUT = 60.0  # seconds; reached only by a failing test
+
+
+def wait_for(condition: Callable[[], object]) -> None:
+    """Poll `condition` until it is true. Fails the test after TIMEOUT."""
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, f"the condition is still false after {TIMEOUT:.0f} s"
+        time.sleep(0.02)
