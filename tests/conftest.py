@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -9,10 +10,11 @@ import time
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 # Deadlines and the too_slow check measure wall-clock time, so they fail on a busy machine.
 _UNTIMED = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("repeatable", _UNTIMED, derandomize=True, database=None)
+settings.register_profile("repeatable", _UNTIMED, max_examples=50, derandomize=True, database=None)
 settings.register_profile("explore", _UNTIMED, max_examples=400, print_blob=True)
 settings.load_profile("repeatable")  # --hypothesis-profile is applied after this file is imported
 
@@ -45,6 +47,15 @@ def pytest_configure() -> None:
     time.tzset()
     sys.dont_write_bytecode = False
     os.umask(0o022)
+    if settings().derandomize:
+        # Hypothesis mixes literals from all imported project modules into its examples, so they would depend on which
+        # tests ran before. Finding the literals also takes several seconds per process. There is no public setting.
+        providers.is_local_module_file = lambda _path: False
+
+
+def pytest_collection_finish() -> None:
+    """Exclude modules and test items from garbage collection: they live until the end, and scanning them is slow."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)

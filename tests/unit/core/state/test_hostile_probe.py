@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fabfile.cli.tasks.deploy import _fact_json, _fact_row
@@ -64,7 +64,6 @@ def answers(draw: st.DrawFn) -> bytes:
     return text.encode("utf-8", "surrogatepass") + b"\ncontents\n" + draw(st.just(b"") | st.binary(max_size=40))
 
 
-@settings(max_examples=400, deadline=None)
 @given(answers() | st.binary(max_size=200) | st.binary(max_size=99).map(lambda b: b"nexus-probe 1\n" + b + b"\ncontents\n"))
 def test_an_answer_is_facts_or_an_error(answer: bytes) -> None:
     """Facts from any answer serve all that is done with facts."""
@@ -160,7 +159,6 @@ def test_what_tar_writes_is_read(tmp_path: Path, options: list[str]) -> None:
     assert read_files(packed) == wanted
 
 
-@settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 1600), st.binary(min_size=1, max_size=16), st.booleans())
 @example(124, b"\xff" * 12, False)  # a size below 0, in tar's other number form
 @example(124, b"77777777777\0", True)
