@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import sys
 from collections.abc import Iterator
+from functools import cache
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
@@ -74,10 +75,17 @@ def name_of(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+@cache
+def nodes(path: Path) -> tuple[ast.AST, ...]:
+    """Return the imports and calls in a file."""
+    kinds = (ast.Import, ast.ImportFrom, ast.Call)
+    return tuple(node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, kinds))
+
+
 def imports(path: Path) -> Iterator[str]:
     """Every module that the file imports, anywhere in it, by its full name; a name from a package counts as one."""
     package = list(path.relative_to(ROOT).with_suffix("").parts)[:-1]
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -124,14 +132,16 @@ def rows() -> dict[str, tuple[str, ...]]:
 ROWS = rows()
 
 
-@pytest.mark.parametrize("module", sorted(MODULES))
-def test_imports_go_one_way(module: str) -> None:
+def test_imports_go_one_way() -> None:
     """A file imports its own room and those that the table names, and nothing else of ours."""
-    room = room_of(module)
-    if not MODULES[module].read_text().strip():
-        return
-    assert room in ROWS, f"{room} stands in no row of the table"
-    wrong = sorted(name for name in imported(module) if room_of(name) not in (room, *ROWS[room]))
+    modules = [module for module, path in MODULES.items() if path.read_text().strip()]
+    assert {room_of(module) for module in modules} - set(ROWS) == set(), "packages that are missing from the table"
+    wrong = [
+        (module, name)
+        for module in modules
+        for name in sorted(imported(module))
+        if room_of(name) not in (room_of(module), *ROWS[room_of(module)])
+    ]
     assert wrong == []
 
 
@@ -181,22 +191,22 @@ def test_nothing_imports_the_command_line() -> None:
     assert wrong == []
 
 
-@pytest.mark.parametrize("path", sources("fabfile"), ids=name_of)
-def test_the_package_never_names_itself(path: Path) -> None:
+def test_the_package_never_names_itself() -> None:
     """Imports within it are relative: an installed copy bears another name (`nexus_ops`)."""
-    tree = ast.parse(path.read_text())
-    absolute = [
-        node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) and not node.level and node.module
-    ]
-    absolute += [alias.name for node in ast.walk(tree) if isinstance(node, ast.Import) for alias in node.names]
-    assert [name for name in absolute if name.split(".")[0] == "fabfile"] == []
+    absolute = []
+    for path in sources("fabfile"):
+        for node in nodes(path):
+            if isinstance(node, ast.Import):
+                absolute += [(name_of(path), alias.name) for alias in node.names]
+            elif isinstance(node, ast.ImportFrom) and not node.level and node.module:
+                absolute.append((name_of(path), node.module))
+    assert [(file, name) for file, name in absolute if name.split(".")[0] == "fabfile"] == []
 
 
 @pytest.mark.parametrize("path", sources("fabfile/core"), ids=name_of)
 def test_the_pure_room_is_pure(path: Path) -> None:
     """core prints nothing, asks no clock, and opens neither socket nor process; two modules read what is shipped."""
-    tree = ast.parse(path.read_text())
-    called = [node.func for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    called = [node.func for node in nodes(path) if isinstance(node, ast.Call)]
     names = {f.id for f in called if isinstance(f, ast.Name)}
     attributes = {f.attr for f in called if isinstance(f, ast.Attribute)}
     assert not names & {"print", "open", "input"}

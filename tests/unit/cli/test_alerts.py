@@ -19,6 +19,7 @@ from fabfile.edge.ssh import fleet
 from remote_agents.nexus_agents.alerts.courier import Courier
 from remote_agents.nexus_agents.shared.consul_api import Consul, ConsulError
 from remote_agents.nexus_agents.shared.kv_schema import HEEDED, OUTBOX, TOLD
+from tests.sim.real_consul import RealConsul
 from tests.support.real_api import Api, real_consul
 from tests.support.receivers import Posted, http_receiver
 from tests.support.typed import Typed
@@ -45,21 +46,27 @@ def posted() -> Iterator[Posted]:
         yield found
 
 
+@pytest.fixture(scope="module")
+def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
+    with real_consul(tmp_path_factory.mktemp("consul")) as server:
+        yield server
+
+
 @pytest.fixture
-def port(tmp_path: Path, posted: Posted, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
+def port(consul: RealConsul, tmp_path: Path, posted: Posted, monkeypatch: pytest.MonkeyPatch) -> int:
     """Of the cluster's Consul; hosts.yml names the receiver."""
-    with real_consul(tmp_path) as consul:
+    consul.call("DELETE", "/v1/kv/nexus/?recurse")
 
-        @contextmanager
-        def connect(cluster: Cluster) -> Iterator[Any]:
-            yield _Fleet(cluster=cluster, api=Api(consul))
+    @contextmanager
+    def connect(cluster: Cluster) -> Iterator[Any]:
+        yield _Fleet(cluster=cluster, api=Api(consul))
 
-        (tmp_path / "hosts.yml").write_text(f"{HOSTS}alerts: {{webhook: {{url: '{posted.address}'}}}}\n")
-        monkeypatch.chdir(tmp_path)
-        monkeypatch.delenv("NEXUS_HOSTS", raising=False)
-        monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "own"))
-        monkeypatch.setattr(fleet, "Fleet", connect)
-        yield consul.port
+    (tmp_path / "hosts.yml").write_text(f"{HOSTS}alerts: {{webhook: {{url: '{posted.address}'}}}}\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("NEXUS_HOSTS", raising=False)
+    monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "own"))
+    monkeypatch.setattr(fleet, "Fleet", connect)
+    return consul.port
 
 
 def agent(port: int, posted: Posted, host: str = "m1") -> Callable[[], None]:
@@ -74,8 +81,14 @@ def agent(port: int, posted: Posted, host: str = "m1") -> Callable[[], None]:
             with suppress(ConsulError):
                 courier.update(consul.get(OUTBOX_PATH)[1] or [])
 
-    threading.Thread(target=run, daemon=True).start()
-    return stopped.set
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+
+    def stop() -> None:
+        stopped.set()
+        thread.join()
+
+    return stop
 
 
 def test_a_test_goes_the_way_of_an_alert(port: int, posted: Posted, typed: Typed, monkeypatch: pytest.MonkeyPatch) -> None:

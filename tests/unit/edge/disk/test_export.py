@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
-import hmac
 import json
-import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -15,9 +11,6 @@ from typing import Any
 
 import pyrage
 import pytest
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from fabfile.core.config import secrets_text
 from fabfile.core.errors import InputError, NexusError, Refused
@@ -27,9 +20,9 @@ from fabfile.edge.disk import export
 from fabfile.edge.disk.export import opened, pack, unpack
 from fabfile.edge.disk.state import State
 from fabfile.edge.disk.vault import FILE, Vault
+from tests.support.age_files import PASSPHRASE, sealed
 from tests.support.samples import SECRETS
 
-PASSPHRASE = "correct horse battery staple"
 OURS = replace(SECRETS, management="the-management-token", gossip_next="the-next-gossip-key")
 THEIRS = replace(OURS, management="another-management-token")
 ASIDE = f"before-import-1/{FILE}"
@@ -51,29 +44,6 @@ def files(folder: Path) -> dict[str, bytes]:
     """All files in the folder but its lock, by name."""
     found = [p for p in folder.iterdir() if p.is_file() and p.name != ".lock"] if folder.is_dir() else []
     return {p.name: p.read_bytes() for p in found}
-
-
-def derived(key: bytes, info: bytes, salt: bytes = b"") -> bytes:
-    return HKDF(SHA256(), 32, salt, info).derive(key)
-
-
-def sealed(content: bytes, passphrase: str = PASSPHRASE) -> bytes:
-    """An age file (age-encryption.org/v1) for a passphrase, with the cheapest scrypt."""
-    key, salt, nonce = os.urandom(16), os.urandom(16), os.urandom(16)
-    wrap = hashlib.scrypt(passphrase.encode(), salt=b"age-encryption.org/v1/scrypt" + salt, n=2, r=8, p=1, dklen=32)
-    body = ChaCha20Poly1305(wrap).encrypt(bytes(12), key, None)
-
-    def b64(data: bytes) -> bytes:
-        return base64.b64encode(data).rstrip(b"=")
-
-    header = b"age-encryption.org/v1\n-> scrypt " + b64(salt) + b" 1\n" + b64(body) + b"\n---"
-    mac = hmac.new(derived(key, b"header"), header, hashlib.sha256).digest()
-    cipher, chunks = ChaCha20Poly1305(derived(key, b"payload", nonce)), range(0, max(len(content), 1), 65536)
-    payload = b"".join(
-        cipher.encrypt(n.to_bytes(11, "big") + bytes([n == len(chunks) - 1]), content[at : at + 65536], None)
-        for n, at in enumerate(chunks)
-    )
-    return header + b" " + b64(mac) + b"\n" + nonce + payload
 
 
 def exported(at: Path, secrets: Secrets = OURS, name: str = "prod") -> Path:

@@ -1,10 +1,11 @@
-"""Two operators, one repository: their state folders and the file between them. age's scrypt takes a second each time."""
+"""Two operators, one repository: their state folders and the file between them."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from fabfile.core.errors import NexusError, Refused
@@ -14,9 +15,14 @@ from fabfile.edge.disk.service_secrets import load_secrets, set_secret
 from fabfile.edge.disk.shared_file import is_behind, path_of, synchronize
 from fabfile.edge.disk.state import State
 from fabfile.edge.disk.vault import Vault
+from tests.support.age_files import PASSPHRASE, sealed
 from tests.support.samples import CLUSTER, SECRETS
 
-PASSPHRASE = "correct horse battery staple"
+
+@pytest.fixture(autouse=True)
+def _low_work_factor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """pyrage still decrypts the files. test_export.py covers its encryption."""
+    monkeypatch.setattr(pyrage.passphrase, "encrypt", sealed)
 
 
 @pytest.fixture
