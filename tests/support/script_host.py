@@ -34,9 +34,10 @@ SCRIPTS = ROOT / "remote_agents"
 USER = pwd.getpwuid(os.getuid()).pw_name
 GROUP = grp.getgrgid(os.getgid()).gr_name
 OS_RELEASE = 'PRETTY_NAME="Debian GNU/Linux 12 (bookworm)"\nNAME="Debian GNU/Linux"\nVERSION_ID="12"\nID=debian\n'
+# /bin/sh is dash on all supported hosts, so the second run under bash belongs to the full tier.
 SHELLS = [
-    pytest.param(name, marks=pytest.mark.skipif(shutil.which(name) is None, reason=f"{name} is not installed"))
-    for name in ("dash", "bash")
+    pytest.param(name, marks=[pytest.mark.skipif(shutil.which(name) is None, reason=f"{name} is not installed"), *marks])
+    for name, marks in (("dash", []), ("bash", [pytest.mark.long]))
 ]
 
 

@@ -29,9 +29,19 @@ program.main("inv")
 """
 
 
-@pytest.mark.parametrize("entry", ENTRIES)
-@pytest.mark.parametrize("words", [("--list",), ("--help", "deploy"), ("chaos.list",), ("chaos.list", "--json")])
-@pytest.mark.parametrize("buffered", [True, False])
+COMMANDS = [("--list",), ("--help", "deploy"), ("chaos.list",), ("chaos.list", "--json")]
+STARTS = [(entry, buffered) for entry in ENTRIES for buffered in (True, False)]
+
+
+# The default tier runs each command once, each with another entry point and buffering. The full tier runs all combinations.
+@pytest.mark.parametrize(
+    ("words", "entry", "buffered"),
+    [
+        pytest.param(words, *start, marks=[] if row == column % len(COMMANDS) else [pytest.mark.long])
+        for row, words in enumerate(COMMANDS)
+        for column, start in enumerate(STARTS)
+    ],
+)
 def test_a_reader_that_is_gone_is_no_fault(entry: list[str], words: tuple[str, ...], buffered: bool) -> None:
     """Not a word on stderr, and no exit code that says well."""
     ours, theirs = os.pipe()

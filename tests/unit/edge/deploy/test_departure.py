@@ -40,7 +40,8 @@ class Server:
             "node_name": self.host.name, "server": True, "bootstrap_expect": 3, "bind_addr": self.address,
             "client_addr": self.address, "data_dir": str(self._folder / "data"), "retry_join": join, "retry_interval": "1s",
             "ports": {"dns": -1, "grpc": -1, "serf_wan": -1}, "leave_on_terminate": False, "log_level": "warn",
-            "node_id": derived_node_id("c", self.host.name), "autopilot": {"min_quorum": 3},
+            "node_id": derived_node_id("c", self.host.name),
+            "autopilot": {"min_quorum": 3, "server_stabilization_time": "1s"},
             "performance": {"raft_multiplier": 2},
         }  # fmt: skip
         (self._folder / "consul.json").write_text(json.dumps(settings))
@@ -157,7 +158,9 @@ def test_a_dead_server_is_taken_out(servers: dict[str, Any]) -> None:
     eventually(lambda: json.loads(servers["m1"].request("GET", "/v1/kv/nexus/?keys").body) == kept)
 
 
-@pytest.mark.parametrize("way", ["dead", "broken", "farewell"])
+@pytest.mark.parametrize(
+    "way", [pytest.param("dead", marks=pytest.mark.long), "broken", pytest.param("farewell", marks=pytest.mark.long)]
+)
 def test_a_fresh_server_takes_an_old_ones_name(way: str, servers: dict[str, Any], tmp_path: Path) -> None:
     """Without its data, under the id that follows from its name: installed anew after its death, and elsewhere after a
     farewell, or where its machine answers and its Consul does not run any more. It gets its vote in the time that Consul
@@ -173,6 +176,6 @@ def test_a_fresh_server_takes_an_old_ones_name(way: str, servers: dict[str, Any]
         departure.leave(old, others, lambda _: None, successor=True)
     servers["m3"] = new = Server(old.program, tmp_path / "new", old.host, 9 if way == "farewell" else 3)
     new.start([server.address for server in others])
-    eventually(lambda: sorted(voters(servers["m1"])) == ["m1", "m2", "m3"], 30)
+    eventually(lambda: sorted(voters(servers["m1"])) == ["m1", "m2", "m3"])
     nodes = json.loads(servers["m1"].request("GET", "/v1/catalog/nodes").body)
     assert {node["Address"] for node in nodes if node["Node"] == "m3"} == {new.address}
