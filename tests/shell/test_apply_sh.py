@@ -5,11 +5,9 @@ from __future__ import annotations
 import fcntl
 import gzip
 import os
-import random
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -504,7 +502,7 @@ class Crashes:
         env = {"NEXUS_CRASH": str(count), "NEXUS_CRASH_AT": str(at), "NEXUS_CRASH_ON": on}
         return subprocess.Popen(
             [self.shell, payload / "apply.sh", payload, root], env={**os.environ, **env}, start_new_session=True,
-            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
         )  # fmt: skip
 
     def crash(self, root: Path, plan: HostPlan, at: int, on: str) -> None:
@@ -553,6 +551,7 @@ def crashes(request: pytest.FixtureRequest, tmp_path: Path) -> Crashes:
     return Crashes(request.param, tmp_path)
 
 
+@pytest.mark.long  # 50 deploys; the next test samples the same property
 @pytest.mark.parametrize("crashes", SHELLS[:1], indirect=True)
 def test_killed_before_any_command_the_host_is_old_or_new(crashes: Crashes) -> None:
     """A kill before each command in turn, with copies half done, leaves whole files, and the host recovers."""
@@ -573,25 +572,24 @@ def test_killed_before_any_command_the_host_is_old_or_new(crashes: Crashes) -> N
 
 @pytest.mark.parametrize("crashes", SHELLS, indirect=True)
 def test_killed_at_any_moment_the_host_is_old_or_new(crashes: Crashes) -> None:
-    """A kill after a random time leaves old or new bytes at each final path, and the host recovers."""
-    began = time.monotonic()
+    """An asynchronous kill after each progress line leaves old or new bytes at each final path, and the host recovers."""
     root, process = crashes.start("whole")
-    process.wait(30)
-    duration = time.monotonic() - began
+    steps = len(process.communicate(timeout=60)[0].splitlines())
     crashes.check(root, 0)
-    rng = random.Random(7)  # noqa: S311  delays, not secrets
-    delays = [rng.uniform(0, duration * 1.2) for _ in range(12)]
 
-    def trial(n: int) -> bool:
-        root, process = crashes.start(str(n))
-        time.sleep(delays[n])
+    def trial(step: int) -> bool:
+        root, process = crashes.start(str(step))
+        assert process.stdout is not None
+        for _ in range(step):
+            process.stdout.readline()
         os.killpg(process.pid, signal.SIGKILL)
         crashed = process.wait(30) != 0
-        crashes.check(root, n)
+        crashes.check(root, step)
         return crashed
 
     with ThreadPoolExecutor(WORKERS) as pool:
-        assert any(pool.map(trial, range(len(delays))))
+        crashed = list(pool.map(trial, range(1, steps + 1)))
+    assert any(crashed)
 
 
 ONE_SHELL = pytest.mark.parametrize("crashes", SHELLS[:1], indirect=True)

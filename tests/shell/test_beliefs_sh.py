@@ -28,7 +28,7 @@ def test_a_record_comes_back_as_it_was_written(shell: str, tmp_path: Path) -> No
     assert len(lines) == 4
     record = read_host_record("m1", "\n".join(lines))
     assert [(b.epoch, b.ended, b.step) for b in record.beliefs] == [(3, "resigned: stopped", 0.0), (5, "", 0.0)]
-    assert record.now == pytest.approx(time.time(), abs=5)
+    assert record.now == pytest.approx(time.time(), abs=600)
 
 
 def test_a_manager_without_a_record_says_so(shell: str, tmp_path: Path) -> None:

@@ -49,7 +49,7 @@ def tcp(address, port):
         return False
 def udp(address, count):
     link = socket.socket(type=socket.SOCK_DGRAM)
-    link.settimeout(0.4)
+    link.settimeout(float(sys.argv[4]))
     for _ in range(count):
         try:
             link.sendto(b"x", (address, 9001))
@@ -93,11 +93,19 @@ class Net:
         for verb in (("arm", self.host.id, words[0], 60, *words[1:]), ("inject", self.host.id)):
             assert self.say(*verb).lines[0] in ("armed", "injected")
 
-    def try_all(self, datagrams: int = 1) -> dict[str, object]:
+    def assert_probes(self, expected: dict[str, object]) -> None:
         before = self.counted
-        argv = ["nsenter", "-t", str(self.inside), "-n", sys.executable, "-c", _CLIENT, PEER, OTHER, str(datagrams)]
-        found: dict[str, object] = json.loads(subprocess.run(argv, capture_output=True, check=True, timeout=30).stdout)
-        return {**found, "arrived": self.counted - before}
+        found = self.try_all(echo=expected["echo"])
+        if expected["arrived"]:
+            assert until(lambda: self.counted > before)
+        assert {**found, "arrived": self.counted - before} == expected
+
+    def try_all(self, datagrams: int = 1, echo: object = True) -> dict[str, object]:
+        """Probe the peer. `echo`: whether a UDP reply is expected, and therefore worth a long wait."""
+        argv = ["nsenter", "-t", str(self.inside), "-n", sys.executable, "-IS", "-c", _CLIENT, PEER, OTHER]
+        argv += [str(datagrams), "30" if echo else "0.4"]
+        found: dict[str, object] = json.loads(subprocess.run(argv, capture_output=True, check=True, timeout=60).stdout)
+        return found
 
     @property
     def counted(self) -> int:
@@ -130,7 +138,7 @@ def net(shell: str, tmp_path: Path) -> Iterator[Net]:
             subprocess.run(["nsenter", "-t", str(pid), "-n", "sh", "-c", commands], check=True)
         counts = tmp_path / "counts"
         counts.touch()
-        server = subprocess.Popen(["nsenter", "-t", str(outside), "-n", sys.executable, "-c", _SERVER, str(counts)])
+        server = subprocess.Popen(["nsenter", "-t", str(outside), "-n", sys.executable, "-IS", "-c", _SERVER, str(counts)])
         stack.callback(lambda: (server.kill(), server.wait()))
         assert until(lambda: "ready" in counts.read_text())
         yield Net(host, inside, counts)
@@ -153,22 +161,22 @@ WELL = {"tcp": True, "ssh": True, "other": True, "echo": True, "arrived": 1}
 def test_only_the_named_peer_is_cut_off(net: Net, words: tuple[str, str], found: dict[str, object]) -> None:
     """What is to be lost is lost, SSH and other hosts are spared, and the undo leaves the rules as they were."""
     before = net.ruleset()
-    assert net.try_all() == WELL
+    net.assert_probes(WELL)
     net.inject(*words, PEER)
     assert net.say("observe", net.host.id).lines == ("present",)
-    assert net.try_all() == {**WELL, **found}
+    net.assert_probes({**WELL, **found})
     assert f"nexus_fault_{net.host.id}" in net.ruleset()
     for _ in range(2):
         assert net.say("revert", net.host.id).lines == ("reverted",)
     assert net.say("observe", net.host.id).lines == ("absent",)
     assert net.ruleset() == before
-    assert net.try_all() == WELL
+    net.assert_probes(WELL)
 
 
 def test_a_share_of_the_packets_is_lost(net: Net) -> None:
     """Of 200 datagrams that are sent with half of them lost, 58 to 142 arrive (six standard deviations)."""
     net.inject("packet-loss", "50", PEER)
-    net.try_all(200)  # no more: what waits unread beyond the socket's buffer would be lost, too
+    net.try_all(200, echo=False)  # no more: what waits unread beyond the socket's buffer would be lost, too
     assert until(lambda: 58 <= net.counted <= 142)
 
 
@@ -176,7 +184,7 @@ def test_the_operators_own_port_is_spared(net: Net) -> None:
     """Where SSH came in by another port, that one stays open, too."""
     net.host.env["SSH_CONNECTION"] = f"{PEER} 50000 {HOST} 9000"
     net.inject("partition", "both", PEER, OTHER)
-    assert net.try_all() == {**WELL, "echo": False, "arrived": 0}
+    net.assert_probes({**WELL, "echo": False, "arrived": 0})
 
 
 def test_a_table_without_its_folder_is_found_and_removed(net: Net) -> None:
@@ -210,9 +218,9 @@ while True:
     asked.sendto(data[:2] + bytes([0x81, 0x80]) + data[4:], sender)
 """
 _ASK = f"""
-import socket
+import socket, sys
 link = socket.socket(type=socket.SOCK_DGRAM)
-link.settimeout(0.5)
+link.settimeout(float(sys.argv[1]))
 link.sendto(b"ab" + bytes([1, 0]) + b"a question", ("{PEER}", 53))
 try:
     print(link.recv(500)[3] & 15)
@@ -225,18 +233,18 @@ except TimeoutError:
 def test_names_are_not_answered_or_denied(net: Net, how: str, answer: str) -> None:
     """The answer is lost on its way back, or says `no such name` (3); all else goes on, and the undo mends it."""
     outside = int(subprocess.run(["pgrep", "-f", str(net.counts)], capture_output=True, text=True).stdout.split()[0])
-    argv = ["nsenter", "-t", str(outside), "-n", sys.executable, "-c", _RESOLVER]
+    argv = ["nsenter", "-t", str(outside), "-n", sys.executable, "-IS", "-c", _RESOLVER]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
         server.stdout.readline()
 
-        def ask() -> str:
-            return call("nsenter", "-t", net.inside, "-n", sys.executable, "-c", _ASK).lines[0]
+        def ask(timeout: float = 25) -> str:
+            return call("nsenter", "-t", net.inside, "-n", sys.executable, "-IS", "-c", _ASK, timeout).lines[0]
 
         assert ask() == "0"
         net.inject("break-dns", how)
-        assert ask() == answer
-        assert net.try_all() == WELL
+        assert ask(0.5 if how == "silent" else 25) == answer
+        net.assert_probes(WELL)
         assert net.say("revert", net.host.id).lines == ("reverted",)
         assert ask() == "0"
         server.kill()
@@ -254,7 +262,7 @@ def test_a_dependency_answers_no_more(net: Net, to: str, found: dict[str, object
     before = net.ruleset()
     net.inject("lose-dependency", to, "cut")
     assert net.say("observe", net.host.id).lines == ("present",)
-    assert net.try_all() == {**WELL, **found}
+    net.assert_probes({**WELL, **found})
     for _ in range(2):
         assert net.say("revert", net.host.id).lines == ("reverted",)
     assert net.ruleset() == before
@@ -263,7 +271,7 @@ def test_a_dependency_answers_no_more(net: Net, to: str, found: dict[str, object
 def test_a_slow_dependency_still_answers(net: Net) -> None:
     """A first connection is made; of a hundred datagrams' answers, most are lost."""
     net.inject("lose-dependency", PEER, "slow")
-    assert net.try_all()["tcp"]
+    assert net.try_all(echo=False)["tcp"]
     assert "limit rate over 8/second" in net.ruleset()
 
 

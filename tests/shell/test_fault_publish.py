@@ -120,14 +120,17 @@ def test_a_deploy_in_between_is_not_lost(host: Cluster) -> None:
 def test_it_is_undone_with_nobody_left_also_after_a_restart(host: Cluster) -> None:
     """By the host's timer; Consul comes after the unit that undoes faults at boot, so a new timer waits for it."""
     all_before = host.get(WANTED)
-    host.injected("bad-release", "web", ttl=1)
-    assert until(lambda: host.get(WANTED) == all_before, 15)
+    with host.timers_held():
+        host.injected("bad-release", "web")
+        assert host.get(WANTED) != all_before
+    assert until(lambda: host.get(WANTED) == all_before)
     assert until(lambda: not host.folder.exists())
     host.injected("bad-release", "web")
     restart(host)
-    assert host.say("revert", host.id, "--boot").lines == ("armed",)
-    assert host.spec()["revision"] == host.id
-    assert until(lambda: host.get(WANTED) == all_before, 15)
+    with host.timers_held():
+        assert host.say("revert", host.id, "--boot").lines == ("armed",)
+        assert host.spec()["revision"] == host.id
+    assert until(lambda: host.get(WANTED) == all_before)
 
 
 def test_what_cannot_be_a_target_is_refused_with_nothing_left(host: Cluster) -> None:

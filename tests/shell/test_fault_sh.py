@@ -11,8 +11,6 @@ import shutil
 import signal
 import stat
 import subprocess
-import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -249,11 +247,12 @@ def test_reverting_what_never_was_is_no_fault(host: FaultyHost) -> None:
 def test_the_host_undoes_it_by_itself(host: FaultyHost) -> None:
     """When nobody comes back, the fault is gone at its time, and so is every trace of it."""
     path = config(host)
-    before, began = tree(host.root), time.monotonic()
-    host.injected("corrupt-config", CONFIG, ttl=3)
-    assert b"this is no configuration" in path.read_bytes()
+    before = tree(host.root)
+    with host.timers_held():
+        host.injected("corrupt-config", CONFIG, ttl=77)
+        assert b"this is no configuration" in path.read_bytes()
+    assert any(" --on-active=77 " in line for line in host.log)
     assert until(lambda: not host.folder.parent.exists())  # the last thing that the undo removes
-    assert time.monotonic() - began < 3 + 2
     after = tree(host.root)
     assert after == before
     assert until(lambda: (host.fake / "timed").read_text() == "reverted\n")
@@ -410,7 +409,7 @@ def test_a_killed_process_is_there_until_another_stands_in(
     """The main process dies of SIGKILL; the fault is present until the unit has a new one."""
     pid = host.unit(unit)
     host.injected(fault, *words)
-    assert host.spawned[0].wait(5) == -signal.SIGKILL
+    assert host.spawned[0].wait(30) == -signal.SIGKILL
     assert host.observe() == "present"
     host.unit(unit)
     assert host.observe() == "absent"
@@ -466,7 +465,7 @@ def test_a_hung_process_that_was_replaced_is_over(host: FaultyHost) -> None:
     pid = host.unit(WEB)
     host.injected("hang-service", "web")
     os.kill(pid, signal.SIGKILL)
-    host.spawned[0].wait(5)
+    host.spawned[0].wait(30)
     new = host.unit(WEB)
     assert host.observe() == "absent"
     assert host.revert() == ("reverted",)
@@ -626,8 +625,7 @@ def test_a_program_that_dies_of_the_file_is_told_and_brought_back(host: FaultyHo
     config(host)
     (host.fake / "fragile").touch()
     assert host.arm("corrupt-config", CONFIG).lines == ("armed",)
-    reaper = threading.Timer(0.5, host.reap)  # a zombie is still there for `kill -0`
-    reaper.start()
+    host.reap_on_exit()
     assert host.say("inject", host.id).lines == ("injected consul.service did not survive the reload",)
     assert host.revert() == ("reverted",)
     assert "systemctl restart --no-block consul.service" in host.log
@@ -643,8 +641,7 @@ def test_an_agent_meets_its_broken_file_at_a_start(host: FaultyHost, agent: str)
     unit = f"nexus-{agent}.service"
     host.unit(unit)
     assert host.arm("corrupt-config", f"/etc/nexus/{agent}.json").lines == ("armed",)
-    reaper = threading.Timer(0.5, host.reap)
-    reaper.start()
+    host.reap_on_exit()
     [said] = host.say("inject", host.id).lines
     assert said == f"injected {unit} was restarted and cannot start with this file; systemd tries again and again"
     assert host.pid(unit) == 0

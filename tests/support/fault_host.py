@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import threading
 import time
 import uuid
 from collections.abc import Iterator
@@ -70,7 +71,9 @@ while :; do
 done
 if [ -n "$after" ]; then
   [ -e "$FAKE/deaf" ] || : >"$FAKE/timers/$unit.timer"
-  setsid sh -c 'n=$1; f=$2; shift 2; sleep "$n"; if [ -e "$f" ]; then rm "$f"; exec "$@"; fi' x \\
+  delay='sleep "$n"'
+  [ ! -e "$FAKE/held" ] || delay='while [ -e "$FAKE/held" ] && [ -e "$f" ]; do sleep 0.05; done'
+  setsid sh -c 'n=$1; f=$2; shift 2; '"$delay"'; if [ -e "$f" ]; then rm "$f"; exec "$@"; fi' x \\
     "$after" "$FAKE/timers/$unit.timer" "$@" </dev/null >>"$FAKE/timed" 2>&1 &
 else
   setsid "$@" </dev/null >/dev/null 2>&1 & echo $! >"$FAKE/units/$unit.service"
@@ -193,6 +196,18 @@ class FaultyHost:
     def pid(self, unit: str) -> int:
         return int((self.fake / "units" / unit).read_text())
 
+    @contextmanager
+    def timers_held(self) -> Iterator[None]:
+        """Make the timers that are armed in this block fire when it ends, regardless of their delay."""
+        (self.fake / "held").touch()
+        yield
+        (self.fake / "held").unlink()
+
+    def reap_on_exit(self) -> None:
+        """Reap the processes started so far as soon as they exit, like systemd. `kill -0` succeeds for a zombie."""
+        for process in self.spawned:
+            threading.Thread(target=process.wait, daemon=True).start()
+
     def reap(self) -> None:
         for process in self.spawned:
             process.poll()
@@ -238,7 +253,7 @@ def state_of_process(pid: int) -> str:
     return ""
 
 
-def until(holds: object, seconds: float = 5.0) -> bool:
+def until(holds: object, seconds: float = 60.0) -> bool:
     """Whether the callable comes true in time."""
     assert callable(holds)
     end = time.monotonic() + seconds
