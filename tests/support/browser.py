@@ -51,7 +51,7 @@ def opened() -> Iterator[Any]:
         found.quit()
 
 
-def until(is_so: Callable[[], object], seconds: float = 20) -> float:
+def until(is_so: Callable[[], object], seconds: float = 60) -> float:
     """How long it took."""
     began = time.monotonic()
     while not is_so():
@@ -64,8 +64,18 @@ def text(browser: Any, selector: str) -> str:
     return str(browser.execute_script("return document.querySelector(arguments[0])?.textContent ?? ''", selector))
 
 
-def show(browser: Any, link: str, address: str, size: str = "laptop", dark: bool = False) -> None:
-    """Opens the page, which is live then. link: which opens it for the first time; address: where it is from then on."""
+def show(
+    browser: Any,
+    link: str,
+    address: str,
+    size: str = "laptop",
+    dark: bool = False,
+    refresh: Callable[[], None] = lambda: None,
+) -> None:
+    """Opens the page, which is live then. link: which opens it for the first time; address: where it is from then on.
+
+    `refresh` is called while the page reports stale data.
+    """
     width, height = SIZES[size]
     metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": size == "phone"}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
@@ -73,7 +83,14 @@ def show(browser: Any, link: str, address: str, size: str = "laptop", dark: bool
     browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [scheme]})
     if browser.current_url.partition("?")[0] != address:
         browser.get(link)
-    until(lambda: text(browser, "#link").startswith("live"))
+
+    def is_live() -> bool:
+        status = text(browser, "#link")
+        if status.startswith("no manager answers"):
+            refresh()
+        return status.startswith("live")
+
+    until(is_live)
 
 
 def keep_picture(browser: Any, name: str) -> None:

@@ -65,13 +65,13 @@ def _serve(transport: paramiko.Transport, port: int) -> None:
 def tunnels() -> Iterator[paramiko.Transport]:
     """The client's end of an SSH connection. Every tunnel leads to a `PathEcho`."""
     web = ThreadingHTTPServer(("127.0.0.1", 0), PathEcho)
-    threading.Thread(target=web.serve_forever, daemon=True).start()
+    threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
     client_end, server_end = socket.socketpair()
     server, client = paramiko.Transport(server_end), paramiko.Transport(client_end)
     server.add_server_key(paramiko.ECDSAKey.generate())
     try:
         server.start_server(server=_OpenServer(), event=threading.Event())
-        client.start_client(timeout=10)
+        client.start_client(timeout=30)
         client.auth_none("nobody")
         threading.Thread(target=_serve, args=(server, web.server_port), daemon=True).start()
         yield client

@@ -20,7 +20,7 @@ class Visitor:
         self, path: str, method: str = "GET", body: object = None, **headers: str
     ) -> tuple[http.client.HTTPResponse, http.client.HTTPConnection]:
         """An answer whose body is still to be read. headers: `Sec_Fetch_Site=…`"""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=20)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         sent = {"Cookie": self.cookie} | {name.replace("_", "-"): value for name, value in headers.items()}
         connection.request(method, path, None if body is None else json.dumps(body), sent)
         return connection.getresponse(), connection

@@ -4,30 +4,24 @@ from __future__ import annotations
 
 import fcntl
 import os
+import signal
 import struct
 import subprocess
 import sys
 import termios
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from fabfile.core.resources import ROOT
+from tests.support.polling import wait_for
 
 DRIVER = [sys.executable, "-m", "tests.support.attached_driver"]
 
 
 def piped(*program: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     return subprocess.run([*DRIVER, *program], input=stdin, capture_output=True, cwd=ROOT, timeout=30, check=False)
-
-
-def until(condition: Callable[[], object], seconds: float = 10) -> None:
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.05)
 
 
 def test_bytes_pass_unchanged_and_the_exit_code_is_the_programs() -> None:
@@ -52,9 +46,8 @@ def test_words_are_literal() -> None:
 
 def test_what_a_program_leaves_behind_is_not_waited_for() -> None:
     """A server that it has started holds its stdout open."""
-    began = time.monotonic()
-    assert piped("sh", "-c", "sleep 20 & echo begun").stdout == b"begun\n"
-    assert time.monotonic() - began < 10
+    pid = int(piped("sh", "-c", "sleep 300 & echo $!").stdout)
+    os.kill(pid, signal.SIGKILL)  # raises if it has already exited
 
 
 class Terminal:
@@ -83,18 +76,24 @@ class Terminal:
 
 def test_a_terminal_has_its_size_and_takes_each_key() -> None:
     """Ctrl-C goes to the program, which may go on."""
-    ask = "trap 'echo kept' INT; test -t 0 && stty size; read x; echo \"got $x\"; read y; stty size; exit 3"
+    ask = """
+        trap 'echo kept; interrupted=1' INT
+        test -t 0 && stty size
+        read x; echo "got $x"
+        while [ "$(stty size)" = "30 90" ]; do sleep 0.05; done
+        stty size
+        until [ "$interrupted" ]; do sleep 0.05; done
+        exit 3
+    """
     terminal = Terminal("sh", "-c", ask)
     terminal.shows(b"30 90")
     terminal.types(b"one\r")
     terminal.shows(b"got one")
     terminal.resize(40, 100)
-    time.sleep(1)
-    terminal.types(b"\x03\r")
-    terminal.shows(b"kept")
-    terminal.types(b"\r")
     terminal.shows(b"40 100")
-    assert terminal.driver.wait(10) == 3
+    terminal.types(b"\x03")
+    terminal.shows(b"kept")
+    assert terminal.driver.wait(30) == 3
 
 
 def test_a_lost_operator_ends_the_program(tmp_path: Path) -> None:
@@ -112,7 +111,7 @@ def test_a_lost_operator_ends_the_program(tmp_path: Path) -> None:
         except OSError:
             return True
 
-    until(ended)
+    wait_for(ended)
 
 
 def test_a_host_that_answers_no_more_can_be_left(tmp_path: Path) -> None:
@@ -126,5 +125,5 @@ def test_a_host_that_answers_no_more_can_be_left(tmp_path: Path) -> None:
     for key in (b"\r", b"~", b"."):
         terminal.types(key)
         time.sleep(0.1)
-    assert terminal.driver.wait(10) == 255
-    until(lambda: not Path(f"/proc/{int(file.read_text())}").exists())
+    assert terminal.driver.wait(30) == 255
+    wait_for(lambda: not Path(f"/proc/{int(file.read_text())}").exists())

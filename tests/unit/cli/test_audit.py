@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -134,15 +133,16 @@ def test_a_cluster_that_cannot_take_it_stops_nothing(
     assert "note: the audit has no record of this yet (m1: nobody answers at port 8500)" in capsys.readouterr().err
     assert [r.outcome for r in Unrecorded(m1.cluster.state).all()] == ["done"]
     assert len(m1.journal) == 2, "the host has its beginning and its end all the same"
-    m1.down, m1.slow = False, 2.0
+    m1.down = False
+    m1.responsive.clear()
     monkeypatch.setattr(flow, "_BEGIN", 0.05)
     monkeypatch.setattr(flow, "_END", 0.05)
-    before, began = set(threading.enumerate()), time.monotonic()
+    before = set(threading.enumerate())
     assert run(m1, body, monkeypatch, "slow") == 0
-    assert time.monotonic() - began < m1.slow
-    m1.slow = 0.0
+    assert set(threading.enumerate()) - before, "the command returned while its request was still blocked"
+    m1.responsive.set()
     join_writers(before)
-    monkeypatch.setattr(flow, "_END", 10.0)
+    monkeypatch.setattr(flow, "_END", 60.0)
     monkeypatch.setattr(changes._Running, "recorder", flow.Trail())
     assert run(m1, body, monkeypatch, "third") == 0
     assert [r.command for r in on_record(m1)] == ["first", "slow", "third"]

@@ -61,7 +61,7 @@ def test_the_page_shows_the_hosts_until_ctrl_c(tmp_path: Path) -> None:
                 assert time.monotonic() < until, html
                 time.sleep(0.2)
             running.send_signal(signal.SIGINT)
-            assert running.wait(20) == 0
+            assert running.wait(60) == 0
             said = running.stderr.read()
     assert said.endswith("closed\n")
     assert "Traceback" not in said

@@ -29,19 +29,13 @@ def folder(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def _heed_all() -> None:
-    """As in a terminal: under nohup, or in the background of a script, the tests' own process ignores some."""
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_DFL)
-
-
 def started(folder: Path, file: str, *words: str) -> subprocess.Popen[bytes]:
     """The command, once it has changed the file."""
     env = {k: v for k, v in os.environ.items() if not k.startswith("NEXUS_")}
     env |= {"PYTHONPATH": str(ROOT), "HOME": str(folder)}
     before = (folder / file).read_text()
     argv = [sys.executable, "-m", "fabfile.cli.start", *words]
-    run = subprocess.Popen(argv, cwd=folder, env=env, stderr=subprocess.PIPE, preexec_fn=_heed_all)
+    run = subprocess.Popen(argv, cwd=folder, env=env, stderr=subprocess.PIPE)
     until = time.monotonic() + 60
     while (folder / file).read_text() == before:
         assert run.poll() is None
@@ -133,7 +127,7 @@ def test_an_early_ctrl_c_ends_it_without_a_word(module: str) -> None:
     """While the program is still being imported."""
     press = f"lambda event, args: event == 'import' and args[0].startswith({module!r}) and signal.raise_signal(2)"
     code = f"import runpy, signal, sys; sys.addaudithook({press}); runpy.run_path('tasks.py', run_name='__main__')"
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, preexec_fn=_heed_all, check=False)
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
 
 

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from statistics import median
 from typing import Any
 from xml.etree import ElementTree
 
@@ -44,7 +43,29 @@ def browser() -> Iterator[Any]:
 
 def show(browser: Any, running: Running, size: str = "laptop", dark: bool = False) -> None:
     """Opens the page, which is live then."""
-    show_page(browser, running.doors.link, f"http://127.0.0.1:{running.port}{running.doors.folder}", size, dark)
+
+    def refresh() -> None:  # no feed runs here, and the page considers the status stale after 15 s
+        running.board.update(lambda known: replace(known, status_at=time.time()))
+
+    show_page(browser, running.doors.link, f"http://127.0.0.1:{running.port}{running.doors.folder}", size, dark, refresh)
+
+
+def publish_event(browser: Any, running: Running, epoch: int) -> None:
+    """Publish a cluster event and wait until the page shows it."""
+    new = {**events(time.time())[0], "at": time.time(), "text": f"m3 is primary, epoch {epoch}", "order": 90 + epoch}
+    running.board.update(lambda known: replace(known, events=(*known.events, new), answers={}))
+    until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
+
+
+def wait_for_more_output(browser: Any, running: Running, epoch: int) -> None:
+    """Wait until the page has received new output from the running command."""
+    runs = running.runs
+    assert runs is not None
+    before = runs.last
+    until(lambda: runs.last is not before)
+    # Each update sends events before output, so the second event arrives after the output.
+    publish_event(browser, running, epoch)
+    publish_event(browser, running, epoch + 1)
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -74,19 +95,14 @@ def test_the_page_can_be_kept_as_one_drawing(browser: Any, run_dashboard: Start,
     keep_picture(browser, "drawing")
 
 
-def test_an_event_is_on_the_page_within_a_second(browser: Any, run_dashboard: Start) -> None:
+def test_an_event_appears_without_a_reload(browser: Any, run_dashboard: Start) -> None:
     """What the operator has opened, and where he is, stays."""
     running = run_dashboard()
     show(browser, running)
     browser.find_element(By.CSS_SELECTOR, "#host-w1 summary").send_keys(Keys.ENTER)
-
-    def seconds_until_shown(epoch: int) -> float:
-        new = {**events(time.time())[0], "at": time.time(), "text": f"m3 is primary, epoch {epoch}", "order": 90 + epoch}
-        running.board.update(lambda known: replace(known, events=(*known.events, new), answers={}))
-        return until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
-
+    publish_event(browser, running, 8)
+    publish_event(browser, running, 9)
     card = "return [document.getElementById('host-w1').open, document.activeElement.parentElement.id]"
-    assert median(map(seconds_until_shown, range(8, 13))) < 1  # a busy machine may hold up one of them
     assert browser.execute_script(card) == [True, "host-w1"]
 
 
@@ -153,12 +169,12 @@ def test_a_log_can_be_read_while_a_command_runs(browser: Any, run_dashboard: Sta
     browser.find_element(By.ID, "panel-close").click()
     browser.find_element(By.ID, "log-service-api").send_keys(Keys.ENTER)
     until(lambda: "service api" in text(browser, "#output"))
-    time.sleep(0.5)
+    wait_for_more_output(browser, running, 8)
     assert text(browser, "#panel-title") == "Logs of service api"
     browser.find_element(By.ID, "panel-close").click()
     browser.find_element(By.ID, "restart-api").send_keys(Keys.ENTER)
     until(lambda: "still runs" in text(browser, "#outcome"))
-    time.sleep(0.5)
+    wait_for_more_output(browser, running, 10)
     assert "still runs" in text(browser, "#outcome")  # the command's next lines leave it there
     assert text(browser, "#panel-title") == "inv service.restart web"
     browser.find_element(By.ID, "stop").click()

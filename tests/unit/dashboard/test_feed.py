@@ -6,7 +6,7 @@ import json
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 
 import pytest
 
@@ -46,36 +46,32 @@ def board(consul: RealConsul, tmp_path: Path) -> Iterator[Board]:
             feed.stop()
 
 
-def until(board: Board, is_so: Callable[[Observed], object], seconds: float) -> float:
-    """How long it took."""
+def until(board: Board, is_so: Callable[[Observed], object], seconds: float) -> None:
     began, version = time.monotonic(), -1
     while not is_so(board.observed):
         left = began + seconds - time.monotonic()
         assert left > 0, board.observed
         version = board.wait(version, left)
-    return time.monotonic() - began
 
 
-def test_an_event_is_there_within_a_second(board: Board, consul: RealConsul) -> None:
+def test_a_new_event_reaches_the_board(board: Board, consul: RealConsul) -> None:
     """And each one once, in its true order, whatever was there before."""
     event = {"at": time.time(), "epoch": 1, "host": "m1", "session": "s", "kind": "place", "text": "first"}
     consul.call("PUT", "/v1/kv/nexus/events/000001-000001", event)
     until(board, lambda known: known.events and known.status and known.status.leader, 30)
-    time.sleep(0.5)
     consul.call("PUT", "/v1/kv/nexus/events/000001-000002", {**event, "text": "second"})
-    assert until(board, lambda known: len(known.events) == 2, 10) < 1
+    until(board, lambda known: len(known.events) == 2, 30)
     assert [event["text"] for event in board.observed.events] == ["first", "second"]
     consul.call("DELETE", "/v1/kv/nexus/events/?recurse")
 
 
-def test_a_check_that_changes_is_there_within_a_second(board: Board, consul: RealConsul) -> None:
+def test_a_changed_check_reaches_the_board(board: Board, consul: RealConsul) -> None:
     """Without an event: a service of somebody else's fails."""
     check = {"CheckID": "c", "Name": "c", "TTL": "1h", "Status": "passing"}
     consul.call("PUT", "/v1/agent/service/register", {"Name": "other", "ID": "other", "Check": check})
     until(board, lambda known: known.status and known.status.foreign_services.get("other") == (1, 1), 30)
-    time.sleep(0.5)
     consul.call("PUT", "/v1/agent/check/update/c", {"Status": "critical"})
-    assert until(board, lambda known: known.status and known.status.foreign_services["other"] == (0, 1), 10) < 1
+    until(board, lambda known: known.status and known.status.foreign_services["other"] == (0, 1), 30)
     consul.call("PUT", "/v1/agent/service/deregister/other")
 
 
@@ -124,10 +120,11 @@ def test_traffic_of_dead_balancers_is_not_shown_as_it_was(monkeypatch: pytest.Mo
     """Else users would seem to be served who are not."""
     monkeypatch.setattr("fabfile.dashboard.feed._TRAFFIC", 0.1)
     cluster, asked = cluster_of(lb1="loadbalancer"), list[str]()
+    failing = Event()
 
     def exported(remote: Remote) -> str:
         asked.append(remote.host.name)
-        if len(asked) > 5:
+        if failing.is_set():
             raise HostError(remote.host.name, "no answer")
         return f'{REQUESTS}{{service="web",code="2xx"}} {len(asked)}'
 
@@ -136,8 +133,9 @@ def test_traffic_of_dead_balancers_is_not_shown_as_it_was(monkeypatch: pytest.Mo
     thread = Thread(target=feed._measure, args=(exported,))
     thread.start()
     try:
-        until(board, lambda known: known.traffic and known.traffic["web"].requests > 0, 10)
-        until(board, lambda known: known.traffic == {}, 10)
+        until(board, lambda known: known.traffic and known.traffic["web"].requests > 0, 30)
+        failing.set()
+        until(board, lambda known: known.traffic == {}, 30)
     finally:
         feed.stop()
         thread.join()

@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from fabfile.core.errors import Refused
 from fabfile.core.resources import ROOT
 from fabfile.dashboard.runs import Run, Runs
 from fabfile.edge.ssh import sudo
+from tests.support.polling import wait_for
 
 INV = [sys.executable, "-I", str(ROOT / "tasks.py")]
 ASKS = "import sys; sys.path.insert(0, {root!r}); from fabfile.cli.console.output import *; {ask}; print('done it')"
@@ -79,16 +81,25 @@ def test_a_command_is_stopped_as_by_ctrl_c() -> None:
     assert "put back" in until(runs, lambda run: run.code is not None).output
 
 
+def open_files() -> set[str]:
+    """List this process's open pipes and memory files, but not the sockets that threads of earlier tests may open."""
+    targets = set()
+    for descriptor in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):
+            targets.add(os.readlink(f"/proc/self/fd/{descriptor}"))
+    return {target for target in targets if target.startswith(("pipe:", "/memfd:"))}
+
+
 def test_sudos_password_is_handed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody could type it there. It stands in no argument and no variable."""
     monkeypatch.setattr(sudo, "_asked", ["s3cret"])
     reads = "import sys; sys.path.insert(0, sys.argv[1]); from fabfile.edge.ssh import sudo; " \
             "print(list(sudo.as_root([], [])[1])[0])"  # fmt: skip
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_files()
     runs = Runs([sys.executable, "-c", reads, str(ROOT)], "inv", (), lambda: None)
     runs.start([])
     assert "s3cret" in until(runs, lambda run: run.code is not None).output
-    assert len(os.listdir("/proc/self/fd")) == before
+    wait_for(lambda: open_files() <= before)
 
 
 def test_a_command_that_cannot_be_started_bars_no_other_one(tmp_path: Path) -> None:

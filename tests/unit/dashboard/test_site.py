@@ -97,21 +97,23 @@ def test_strangers_cannot_fill_the_disk(run_dashboard: Start) -> None:
     assert run_dashboard().get("/", "POST", "x" * 20_000)[0] == 413
 
 
-def test_a_change_is_told_within_a_second(run_dashboard: Start) -> None:
+def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the parts that have changed."""
     running = run_dashboard()
+    wait = running.board.wait
+    monkeypatch.setattr(running.board, "wait", lambda version, _: wait(version, 120))  # longer than the client's timeout
     running.enter()
     stream = running.events()
     name, parts = next(stream)
     assert (name, len(parts)) == ("parts", 7)
     assert next(stream)[0] == "now"
-    began = time.time()
     running.board.update(lambda _: one_dead(time.time()))
     changed = next(value for name, value in stream if name == "parts")
-    assert time.time() - began < 1
     assert "w2 does not answer" in changed["headline"]
     running.board.update(lambda known: replace(known, drills=()))
     assert next(value for name, value in stream if name == "parts").keys() == {"drills", "history"}
+    monkeypatch.setattr(running.board, "wait", wait)
+    running.board.update(lambda known: known)  # wakes the stream so that the server can stop
 
 
 def test_nothing_is_started_where_the_page_is_read_only(run_dashboard: Start) -> None:

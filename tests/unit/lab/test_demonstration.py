@@ -39,7 +39,7 @@ def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HTTPConnect
         monkeypatch.setattr(visits, "REDIS", redis.server_address)
         for server in (redis, own):
             threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield HTTPConnection("127.0.0.1", own.server_port, timeout=5)
+        yield HTTPConnection("127.0.0.1", own.server_port, timeout=30)
         for server in (redis, own):
             server.shutdown()
 

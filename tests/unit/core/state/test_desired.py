@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import cProfile
 from dataclasses import replace
 
 from fabfile.core.judge.acl import token_names
@@ -26,13 +26,20 @@ def large(size: int) -> ClusterContext:
     return ClusterContext(replace(CLUSTER, hosts=hosts), "0123456789abcdef", addresses, secrets, AGENTS)
 
 
-def test_a_thousand_hosts_are_planned_within_seconds() -> None:
-    """On the operator's machine: it is 1 s, and was 17 s while each host's rules were worked out for themselves."""
-    began = time.process_time()
-    context = large(1000)
-    plans = [diff(host.name, wanted(host.name, context=context), bare_facts()) for host in context.cluster.hosts]
-    assert time.process_time() - began < 6
+def calls_to_plan(size: int) -> int:
+    """Count the function calls needed to plan the first deploy of `size` hosts."""
+    context = large(size)
+    profile = cProfile.Profile()
+    with profile:
+        plans = [diff(host.name, wanted(host.name, context=context), bare_facts()) for host in context.cluster.hosts]
     assert all(not plan.empty for plan in plans)
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+def test_planning_cost_is_linear_in_the_number_of_hosts() -> None:
+    """Computing the firewall rules separately for each host made it quadratic."""
+    calls_to_plan(4)  # compiles the templates
+    assert calls_to_plan(160) < 4.4 * calls_to_plan(40)
 
 
 def test_what_is_worked_out_once_follows_its_sources() -> None:

@@ -54,11 +54,11 @@ print("ready", flush=True)
 _UDP_CLIENT = """
 import socket, sys
 own = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-own.settimeout(0.5)
+own.settimeout(float(sys.argv[3]))
 own.sendto(b"who", (sys.argv[1], int(sys.argv[2])))
 assert own.recv(9) == b"here"
 """
-_CLIENT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 0.5).close()"
+_CLIENT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), float(sys.argv[3])).close()"
 
 
 def namespaces_work() -> bool:
@@ -78,9 +78,13 @@ class Host:
     inside: int
     others: dict[str, int]
 
-    def reaches(self, who: str, port: int, protocol: str = "tcp", at: str = HOST) -> bool:
-        argv = [sys.executable, "-c", _CLIENT if protocol == "tcp" else _UDP_CLIENT, at, str(port)]
+    def reaches(self, who: str, port: int, protocol: str = "tcp", at: str = HOST, timeout: float = 30) -> bool:
+        argv = [sys.executable, "-IS", "-c", _CLIENT if protocol == "tcp" else _UDP_CLIENT, at, str(port), str(timeout)]
         return enter(self.others[who], *argv, check=False).returncode == 0
+
+    def blocks(self, who: str, port: int, protocol: str = "tcp", at: str = HOST) -> bool:
+        """A dropped packet gets no reply, so this waits only briefly. Load cannot make it fail."""
+        return not self.reaches(who, port, protocol, at, timeout=0.3)
 
 
 def enter(pid: int, *argv: str, check: bool = True, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -156,21 +160,24 @@ def behind_rules(ports: tuple[OpenPort, ...], ufw: bool) -> Iterator[Host]:
     ("container", True), ("container on a network of its own", True), ("neighbour", True), ("stranger", False)])  # fmt: skip
 def test_services_are_reached_by_the_cluster_and_the_hosts_own_containers(host: Host, who: str, lets_in: bool) -> None:
     """A container reaches a service on its own host as it reaches one on another; nobody reaches any other port."""
-    assert host.reaches(who, SERVICE) == lets_in
-    assert not host.reaches(who, OTHER)
+    assert host.reaches(who, SERVICE) if lets_in else host.blocks(who, SERVICE)
+    assert host.blocks(who, OTHER)
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "udp"])
 def test_what_a_service_publishes_is_reached_by_everyone(host: Host, protocol: str) -> None:
     """A command's port and a container's, which is forwarded; the container's other doors only the cluster finds."""
-    seen = {who: [port for port in (SERVICE, PUBLISHED, BOXED, BOXED + 1) if host.reaches(who, port, protocol)]
-            for who in ("neighbour", "stranger")}  # fmt: skip
-    assert seen == {"neighbour": [SERVICE, PUBLISHED, BOXED, BOXED + 1], "stranger": [PUBLISHED, BOXED]}
+    for port in (PUBLISHED, BOXED):
+        assert host.reaches("neighbour", port, protocol)
+        assert host.reaches("stranger", port, protocol)
+    for port in (SERVICE, BOXED + 1):
+        assert host.reaches("neighbour", port, protocol)
+        assert host.blocks("stranger", port, protocol)
 
 
 def test_nobody_outside_routes_to_a_container(host: Host) -> None:
     """This host is the stranger's gateway, as anybody on its segment can make it."""
-    assert not host.reaches("stranger", 22, at=CONTAINER)
+    assert host.blocks("stranger", 22, at=CONTAINER)
     assert host.reaches("container on a network of its own", 22, at=CONTAINER)
 
 
@@ -178,7 +185,8 @@ def test_beside_ufw_a_services_container_is_reached_by_the_cluster_alone() -> No
     """ufw does not see what Docker forwards. A port that is no service's is its owner's business."""
     with behind_rules((OpenPort(BOXED), OpenPort(BOXED, "udp")), ufw=True) as host:
         for protocol in ("tcp", "udp"):
-            seen = {who: [port for port in (BOXED, BOXED + 1) if host.reaches(who, port, protocol)]
-                    for who in ("neighbour", "stranger")}  # fmt: skip
-            assert seen == {"neighbour": [BOXED, BOXED + 1], "stranger": [BOXED + 1]}
-        assert not host.reaches("stranger", 22, at=CONTAINER)
+            assert host.reaches("neighbour", BOXED, protocol)
+            assert host.reaches("neighbour", BOXED + 1, protocol)
+            assert host.blocks("stranger", BOXED, protocol)
+            assert host.reaches("stranger", BOXED + 1, protocol)
+        assert host.blocks("stranger", 22, at=CONTAINER)

@@ -18,7 +18,6 @@ import subprocess
 import sys
 import tarfile
 import threading
-import time
 import zipfile
 from collections.abc import Iterator
 from dataclasses import replace
@@ -44,6 +43,7 @@ from fabfile.core.state.artifacts import (
 from fabfile.edge.artifacts import debian
 from fabfile.edge.artifacts import fetch as obtain
 from fabfile.edge.artifacts import resolve as artifacts
+from tests.support.polling import wait_for
 
 MACHINES = {"amd64": (2, 62), "arm64": (2, 183), "armv7": (1, 40)}
 
@@ -95,7 +95,7 @@ class Handler(BaseHTTPRequestHandler):
         self.server.asked.append(self.path)
         data = self.server.files.get(self.path)
         if self.server.mode == "hang":
-            self.server.done.wait(20)
+            self.server.done.wait(60)
         if data is None:
             return self.send_error(404)
         self.send_response(200)
@@ -105,9 +105,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(data[:half])
         self.wfile.flush()
         if self.server.mode == "stall":
-            self.server.done.wait(20)
-        if self.server.mode == "slow":
-            time.sleep(0.4)
+            self.server.done.wait(60)
         if self.server.mode != "truncate":
             self.wfile.write(data[half:])
         return None
@@ -116,7 +114,6 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     monkeypatch.setenv("no_proxy", "*")
-    monkeypatch.setattr(obtain, "SILENCE", 0.5)
     with Server() as running:
         threading.Thread(target=running.serve_forever, args=(0.01,), daemon=True).start()
         yield running
@@ -245,11 +242,15 @@ def test_damaged_cache_is_made_anew(server: Server, tmp_path: Path) -> None:
         ("", None, "could not be reached .*404"),
     ],
 )
-def test_bad_download_keeps_nothing(server: Server, tmp_path: Path, mode: str, served: bytes | None, says: str) -> None:
+def test_bad_download_keeps_nothing(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, served: bytes | None, says: str
+) -> None:
     """A wrong sum, a broken line, a silent or missing publisher: a clear error and an empty cache."""
     pins = server.pins(amd64=ZIP)
     server.files = {} if served is None else dict.fromkeys(server.files, served)
     server.mode = mode
+    if mode in ("stall", "hang"):
+        monkeypatch.setattr(obtain, "SILENCE", 2.0 if mode == "stall" else 0.2)  # a stall must get its headers in time
     with pytest.raises(ArtifactError, match=says):
         fetch(pins, tmp_path)
     assert left(tmp_path) == []
@@ -328,7 +329,7 @@ def test_killed_half_way(server: Server, tmp_path: Path) -> None:
 def test_two_at_once(server: Server, tmp_path: Path) -> None:
     """Of two runs that want the same binary one fetches it, the other waits, says so, and takes it."""
     pins = server.pins(amd64=ZIP)
-    server.mode = "slow"
+    server.mode = "stall"
     lines: list[str] = []
     got: list[Artifact] = []
 
@@ -338,11 +339,12 @@ def test_two_at_once(server: Server, tmp_path: Path) -> None:
     threads = [threading.Thread(target=run) for _ in range(2)]
     for thread in threads:
         thread.start()
+    wait_for(lambda: any("waiting" in line for line in lines))
+    server.done.set()
     for thread in threads:
         thread.join()
     assert got[0] == got[1]
     assert len(server.asked) == 1
-    assert any("waiting" in line for line in lines)
 
 
 # one version for a cluster

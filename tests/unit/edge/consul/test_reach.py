@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
-import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -22,6 +22,7 @@ from fabfile.edge.consul import reach
 from fabfile.edge.disk.state import State
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import Result
+from remote_agents import ask_ports
 from tests.support.loopback_sshd import Sshd, remote_of, sshd
 from tests.support.samples import active, bare_facts, cluster_of
 
@@ -52,14 +53,16 @@ def test_a_host_tells_which_ports_answer_it(server: Sshd, tmp_path: Path, listen
     remote.close()
 
 
-def test_an_instance_that_is_just_being_replaced_is_asked_again(server: Sshd, tmp_path: Path) -> None:
+def test_an_instance_that_is_just_being_replaced_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """A port that nobody listens at for a moment is no fault."""
     with socket.socket() as late:
         late.bind(("127.0.0.1", 0))
-        server.before_command = lambda _: threading.Timer(0.35, late.listen).start()
-        remote = remote_of(server, tmp_path)
-        assert reach._ask(remote, [Port("w1", "127.0.0.1", late.getsockname()[1], "a test")]) == ("",)
-        remote.close()
+
+        async def listen_during_pause(_seconds: float) -> None:
+            late.listen()
+
+        monkeypatch.setattr(asyncio, "sleep", listen_during_pause)
+        assert asyncio.run(ask_ports.ask_all([late.getsockname()])) == [""]
 
 
 @pytest.mark.parametrize(("code", "out"), [(127, b""), (0, b"Welcome!\n[]"), (0, b'["", ""]')])

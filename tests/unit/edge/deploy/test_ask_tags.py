@@ -36,7 +36,7 @@ def test_each_tag_has_its_digest_or_a_reason(tmp_path: Path) -> None:
         return json.loads(subprocess.check_output([sys.executable, "-I", "-"], input=text, text=True, timeout=20))
 
     with socketserver.ThreadingUnixStreamServer(path, _Docker) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         assert ask() == [["sha256:1", ""], ["", "unauthorized"]]
         server.shutdown()
     (tmp_path / "docker.sock").unlink()

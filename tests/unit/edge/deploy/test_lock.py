@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import time
 from typing import Any
 
 import pytest
 
 from fabfile.core.state.facts import LockFact
 from fabfile.edge.deploy import lock
+from tests.support.polling import wait_for
 
 
 def fact(id_: str, origin: str) -> LockFact:
@@ -34,5 +34,5 @@ def test_long_work_keeps_its_lock(monkeypatch: pytest.MonkeyPatch) -> None:
     for verb in ("take", "extend", "release"):
         monkeypatch.setattr(lock, verb, lambda *_, verb=verb: done.append(verb))
     with lock.held_long([], "host.update"):
-        time.sleep(0.2)
+        wait_for(lambda: done.count("extend") >= 2)
     assert (done[0], done[-1], set(done[1:-1])) == ("take", "release", {"extend"})

@@ -42,8 +42,8 @@ AWAY = HostError("w1", "192.0.2.1:22 is closed")
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reboot, "_PAUSE", 0.0)
-    monkeypatch.setattr(reboot, "PATIENCE", 0.2)
+    pauses: list[float] = []
+    monkeypatch.setattr(reboot, "time", SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append))
 
 
 def wait(machine: Any) -> list[str]:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import time
 from collections import defaultdict
-from collections.abc import Callable
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -16,6 +14,7 @@ from fabfile.core.errors import HostError
 from fabfile.edge.ssh.command_on_hosts import CommandOnHosts
 from fabfile.edge.ssh.connection import Remote
 from tests.support.loopback_sshd import Sshd
+from tests.support.polling import wait_for
 
 as_root = pytest.mark.skipif(os.getuid() != 0, reason="only root becomes another user")
 ME = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
@@ -29,13 +28,6 @@ def on(remote: Remote, *program: str, user: str = ME) -> tuple[dict[str, int], l
         said[is_error] += piece
 
     return *CommandOnHosts(program, user, take).run([remote], 1, lambda *_: None), said
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.05)
 
 
 def test_its_streams_stay_apart_and_its_exit_code_is_told(remote: Remote) -> None:
@@ -75,7 +67,7 @@ def begun(remote: Remote, tmp_path: Path) -> tuple[CommandOnHosts, Thread, int, 
     running = CommandOnHosts(["sh", "-c", f"echo $$ >{file}; exec sleep 60"], ME, lambda *_: None)
     waiting = Thread(target=lambda: ends.append(running.run([remote], 1, lambda *_: None)), daemon=True)
     waiting.start()
-    until(lambda: file.exists() and file.read_text())
+    wait_for(lambda: file.exists() and file.read_text())
     return running, waiting, int(file.read_text()), ends
 
 
@@ -87,26 +79,26 @@ def is_gone(pid: int) -> bool:
 def test_what_is_ended_ends_on_its_host(begun: tuple[CommandOnHosts, Thread, int, list[Any]]) -> None:
     """And nobody has to guess whether it did."""
     running, waiting, pid, ends = begun
-    assert running.end(within=10) == []
-    until(lambda: is_gone(pid))
-    waiting.join(10)
+    assert running.end(within=30) == []
+    wait_for(lambda: is_gone(pid))
+    waiting.join(30)
     assert ends == [({"m1": 129}, [])]
 
 
-def test_what_does_not_end_is_named(remote: Remote, tmp_path: Path) -> None:
+def test_what_does_not_end_is_named(remote: Remote, tmp_path: Path, hang: str) -> None:
     """It may have its reasons to go on."""
     file = tmp_path / "pid"
-    running = CommandOnHosts(["sh", "-c", f"trap '' HUP; echo $$ >{file}; sleep 3"], ME, lambda *_: None)
+    running = CommandOnHosts(["sh", "-c", f"trap '' HUP; echo $$ >{file}; {hang}"], ME, lambda *_: None)
     Thread(target=lambda: running.run([remote], 1, lambda *_: None), daemon=True).start()
-    until(lambda: file.exists() and file.read_text())
+    wait_for(lambda: file.exists() and file.read_text())
     assert running.end(within=0.5) == ["m1"]
 
 
 def test_a_lost_connection_ends_it(server: Sshd, begun: tuple[CommandOnHosts, Thread, int, list[Any]]) -> None:
     _, waiting, pid, ends = begun
     server.drop()
-    until(lambda: is_gone(pid))
-    waiting.join(10)
+    wait_for(lambda: is_gone(pid))
+    waiting.join(30)
     [(codes, [fault])] = ends
     assert (codes, fault.message) == ({}, "m1: the connection was lost, so the command was told to end")
 

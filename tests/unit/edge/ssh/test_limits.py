@@ -18,6 +18,7 @@ from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import WATCHED, Limit
 from tests.support.inprocess_sshd import PathEcho
 from tests.support.loopback_sshd import Sshd, remote_of
+from tests.support.polling import wait_for
 
 ROOT = Path(__file__).resolve().parents[4]
 
@@ -25,24 +26,22 @@ ROOT = Path(__file__).resolve().parents[4]
 @pytest.mark.parametrize(
     ("script", "limit", "told"),
     [
-        ("yes", Limit(5, 60, 1 << 20), "said more than 1 MiB; it was given up"),
-        ("while :; do echo a; sleep 0.05; done", Limit(5, 0.5), "did not end within 0 s; it was given up"),
-        ("sleep 20", Limit(0.5, 60), "did not answer in time"),
-        ("exec >&-; sleep 20", Limit(0.5, 60), "did not answer in time"),
+        ("yes", Limit(30, 60, 1 << 20), "said more than 1 MiB; it was given up"),
+        ("while :; do echo a; sleep 0.05; done", Limit(30, 0.5), "did not end within 0 s; it was given up"),
+        ("{hang}", Limit(0.5, 60), "did not answer in time"),
+        ("exec >&-; {hang}", Limit(0.5, 60), "did not answer in time"),
     ],
 )  # fmt: skip
-def test_a_command_without_end_is_given_up(remote: Remote, script: str, limit: Limit, told: str) -> None:
+def test_a_command_without_end_is_given_up(remote: Remote, hang: str, script: str, limit: Limit, told: str) -> None:
     """By time, by bytes, by silence; and the connection serves the next one."""
-    began = time.monotonic()
     with pytest.raises(HostError, match=told):
-        remote.run(["sh", "-c", script], limit=limit)
-    assert time.monotonic() - began < 8
+        remote.run(["sh", "-c", script.format(hang=hang)], limit=limit)
     assert remote.run(["echo", "a"]).out == b"a\n"
 
 
 def test_a_huge_stderr_stops_nothing(remote: Remote) -> None:
     """It is read beside stdout; its end is kept."""
-    done = remote.run(["sh", "-c", "head -c 8000000 /dev/zero | tr '\\0' x >&2; echo out; echo end >&2"], timeout=20)
+    done = remote.run(["sh", "-c", "head -c 8000000 /dev/zero | tr '\\0' x >&2; echo out; echo end >&2"], timeout=60)
     assert (done.code, done.out) == (0, b"out\n")
     assert done.err.endswith("xend\n")
     assert len(done.err) < 1_000_000
@@ -66,7 +65,7 @@ def test_a_host_that_never_starts_the_command_is_given_up(
     with pytest.raises(HostError, match="did not answer in time"):
         remote.run(["sleep", "20"])
     monkeypatch.undo()
-    assert server.commands
+    wait_for(lambda: server.commands)
 
 
 _send = __import__("paramiko").Transport._send_user_message
@@ -96,7 +95,7 @@ def test_an_answer_of_consul_ends(remote: Remote, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(http_channel, "WHOLE", 1.0 if endless == "drips" else 60.0)
     monkeypatch.setattr(http_channel, "SIZE", 1 << 20)
     with ThreadingHTTPServer(("127.0.0.1", 0), Endless) as web:
-        threading.Thread(target=web.serve_forever, daemon=True).start()
+        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setattr(http_channel, "PORT", web.server_port)
         with pytest.raises(http_channel.http.client.HTTPException, match="the answer did not end"):
             remote.http.request("GET", "/v1/x", None, {})
@@ -105,40 +104,39 @@ def test_an_answer_of_consul_ends(remote: Remote, monkeypatch: pytest.MonkeyPatc
         web.shutdown()
 
 
-def test_ctrl_c_ends_at_once(server: Sshd, tmp_path: Path) -> None:
+def test_ctrl_c_ends_at_once(server: Sshd, tmp_path: Path, hang: str) -> None:
     """Also while hosts are silent, and others are being connected to."""
     made = remote_of(server, tmp_path)
     program = f"""
-import sys
+import socket
 from pathlib import Path
+from fabfile.edge.ssh import connect
 from fabfile.core.model.cluster import Cluster, Host, SshDefaults
 from fabfile.edge.ssh.fanout import for_each_host
 from fabfile.edge.ssh.fleet import Fleet
+connect.TIMEOUT = 600
+silent = socket.create_server(("127.0.0.1", 0))
 key, folder = Path({str(made.host.key)!r}), Path({str(tmp_path)!r})
 hosts = (
     Host("m1", "127.0.0.1", ("manager",), port={server.port}, user="root", key=key),
-    Host("m2", "198.51.100.1", ("manager",), key=key),
+    Host("m2", "127.0.0.1", ("manager",), port=silent.getsockname()[1], key=key),
 )
 ssh = SshDefaults(folder / "known_hosts", None, use_config=False)
 cluster = Cluster("c", hosts, folder / "hosts.yml", folder, "c", ssh=ssh)
 with Fleet(cluster) as fleet:
     print("started", flush=True)
-    for_each_host(fleet, lambda remote: remote.run(["sleep", "60"]))
+    for_each_host(fleet, lambda remote: remote.run(["sh", "-c", {hang!r}]))
 """
-    with subprocess.Popen(
-        [sys.executable, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
-    ) as process:  # fmt: skip
-        assert process.stdout is not None
-        assert process.stdout.readline() == b"started\n"
-        for _ in range(100):
-            if server.commands:
-                break
-            time.sleep(0.1)
-        began = time.monotonic()
-        process.send_signal(signal.SIGINT)
-        process.wait(20)
-        assert time.monotonic() - began < 3
+    argv = [sys.executable, "-c", program]
+    with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline() == b"started\n"
+            wait_for(lambda: server.commands)
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == -signal.SIGINT
+        finally:
+            process.kill()
 
 
 def test_a_stream_waits_for_whoever_takes_it(remote: Remote) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import threading
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from http.server import ThreadingHTTPServer
@@ -50,7 +49,7 @@ def test_a_stream_without_forwarding_is_not_disturbed_either(
     """The program that carries it is a command as any."""
     server.shell, server.forwarding = CHATTY, False
     with ThreadingHTTPServer(("127.0.0.1", 0), PathEcho) as web:
-        threading.Thread(target=web.serve_forever, daemon=True).start()
+        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setattr(http_channel, "PORT", web.server_port)
         assert b"/v1/x" in remote.http.request("GET", "/v1/x", None, {}).body
         remote.reset()
@@ -95,28 +94,27 @@ def test_the_shells_that_let_nobody_in(server: Sshd, remote: Remote, shell: str)
 
 
 @pytest.mark.parametrize(
-    ("command", "told"), [("echo wait; sleep 20", r"within 0 s; it says: wait"), ("yes no", r"; it says: no no .*…$")]
+    ("command", "timeout", "told"),
+    [("echo wait; {hang}", 2, r"within 2 s; it says: wait"), ("yes no", 60, r"; it says: no no .*…$")],
 )
 def test_a_login_that_never_comes_to_the_command_is_given_up(
-    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, command: str, told: str
+    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, hang: str, command: str, timeout: int, told: str
 ) -> None:
     """In time and in bytes, with what it said so far; the connection serves the next command."""
     for module in (exec_channel, login_shell):
-        monkeypatch.setattr(module, "PATIENCE", 0.4)
-    server.shell = forced(command)
-    began = time.monotonic()
+        monkeypatch.setattr(module, "PATIENCE", timeout)
+    server.shell = forced(command.format(hang=hang))
     with pytest.raises(HostError, match=told):
         remote.run(["true"])
-    assert time.monotonic() - began < 8
     monkeypatch.undo()
     server.shell = ("sh", "-c")
     assert remote.run(["echo", "a"]).out == b"a\n"
 
 
 def test_a_slow_login_shell_counts_for_no_command(server: Sshd, remote: Remote) -> None:
-    """A command that may be silent for half a second runs behind startup files that take longer."""
-    server.shell = ("sh", "-c", 'sleep 1; eval "$1"', "login")
-    assert remote.run(["echo", "a"], limit=Limit(0.5, 0.5)).out == b"a\n"
+    """A command that may be silent for two seconds runs behind startup files that take longer."""
+    server.shell = ("sh", "-c", 'sleep 2.2; eval "$1"', "login")
+    assert remote.run(["echo", "a"], limit=Limit(2, 2)).out == b"a\n"
 
 
 def test_an_account_that_may_not_log_in_is_told_in_the_servers_words(server: Sshd, remote: Remote) -> None:
@@ -151,33 +149,39 @@ def test_a_refused_root_is_told_of_permitrootlogin(server: Sshd, remote: Remote)
     assert "PermitRootLogin" in failed.value.hint
 
 
-@pytest.mark.parametrize(("decides", "opens"), [(2.5, 0), (0, 2.5)])
-def test_a_slow_login_works(
-    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, decides: float, opens: float
-) -> None:
+@pytest.fixture
+def _short_channel_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow 1 s for opening a channel, but keep a generous limit for the SSH handshake."""
+    for module in (connection, connect):
+        monkeypatch.setattr(module, "TIMEOUT", 1.0)
+    create = connect._connection
+    monkeypatch.setattr(connect, "_connection", lambda found, *rest: create(replace(found, connect_timeout=30), *rest))
+
+
+@pytest.mark.usefixtures("_short_channel_timeout")
+@pytest.mark.parametrize(("decides", "opens"), [(1.5, 0), (0, 1.5)])
+def test_a_slow_login_works(server: Sshd, remote: Remote, decides: float, opens: float) -> None:
     """sshd takes longer than a channel may: before it lets somebody in (UseDNS, PAM), or after (a motd)."""
-    monkeypatch.setattr(connection, "TIMEOUT", 1.0)
-    monkeypatch.setattr(connect, "TIMEOUT", 1.0)
     server.decides, server.opens = decides, opens
     assert remote.run(["echo", "a"]).out == b"a\n"
-    server.opens = 2.5
+    server.opens = 30
     with pytest.raises(HostError, match="did not answer in time"):  # later channels of a connection do not log in
         remote.run(["echo", "a"])
 
 
+@pytest.mark.usefixtures("_short_channel_timeout")
 @pytest.mark.parametrize(
     ("decides", "opens", "told", "cause"),
     [
-        (4, 0, "did not say within 2 s whether it lets root in", "UseDNS, PAM"),
-        (0, 4, "let root in, but opened no session within 2 s", "PAM, a motd"),
+        (30, 0, "did not say within 2 s whether it lets root in", "UseDNS, PAM"),
+        (0, 30, "let root in, but opened no session within 2 s", "PAM, a motd"),
     ],
 )
 def test_a_login_that_is_too_slow_names_the_step(
     server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, decides: float, opens: float, told: str, cause: str
 ) -> None:
     """How long it was waited for, what may take so long, and the setting that waits longer."""
-    monkeypatch.setattr(connect, "LOGIN", 2.0)
-    monkeypatch.setattr(connect, "TIMEOUT", 1.0)
+    monkeypatch.setattr(connect, "_timeouts", lambda _: {"banner_timeout": 30, "auth_timeout": 2.0})
     server.decides, server.opens = decides, opens
     with pytest.raises(HostError) as failed:
         remote.run(["true"])
@@ -186,13 +190,12 @@ def test_a_login_that_is_too_slow_names_the_step(
     assert "ConnectTimeout in ssh_config" in failed.value.hint
 
 
+@pytest.mark.usefixtures("_short_channel_timeout")
 @pytest.mark.parametrize("ask", ["run", "trust"])
-def test_a_jump_host_may_be_slow_too(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ask: str) -> None:
+def test_a_jump_host_may_be_slow_too(server: Sshd, tmp_path: Path, ask: str) -> None:
     """It goes on to the next host only when its own login is through."""
     with sshd() as jump:
-        jump.opens = 2.5
-        for module in (connection, connect):
-            monkeypatch.setattr(module, "TIMEOUT", 1.0)
+        jump.opens = 1.5
         direct = remote_of(server, tmp_path)
         (tmp_path / "known_hosts").write_text(server.known_hosts_line + jump.known_hosts_line)
         host = replace(direct.host, gateway=f"root@127.0.0.1:{jump.port}")

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import threading
-import time
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace as Given
-from typing import Any
 
 import pytest
 
@@ -16,14 +14,7 @@ from fabfile.edge.deploy import apply
 from fabfile.edge.ssh import http_channel
 from tests.support.inprocess_sshd import PathEcho
 from tests.support.loopback_sshd import Sshd, remote_of, sshd
-
-
-def wait_lost(remote: Any) -> None:
-    for _ in range(100):
-        if remote.is_lost:
-            return
-        time.sleep(0.05)
-    raise AssertionError("the connection is still there")
+from tests.support.polling import wait_for
 
 
 def test_the_next_command_opens_it_anew(tmp_path: Path) -> None:
@@ -34,7 +25,7 @@ def test_the_next_command_opens_it_anew(tmp_path: Path) -> None:
             assert remote.run(["echo", "a"]).out == b"a\n"
             server.drop()
             if seen:
-                wait_lost(remote)
+                wait_for(lambda: remote.is_lost)
             assert remote.run(["echo", "b"]).out == b"b\n"
         assert server.logins == 3
         assert remote.reopened == 2
@@ -75,7 +66,7 @@ def test_a_host_that_is_gone_is_not_dialled_at_every_use(tmp_path: Path) -> None
     with sshd() as server:
         remote = remote_of(server, tmp_path)
         remote.run(["true"])
-    wait_lost(remote)
+    wait_for(lambda: remote.is_lost)
     with pytest.raises(HostError) as first:
         remote.run(["true"])
     with pytest.raises(HostError) as second:
@@ -108,7 +99,7 @@ def test_a_question_to_consul_is_asked_again(tmp_path: Path, monkeypatch: pytest
         do_PUT = do_GET  # noqa: N815
 
     web = ThreadingHTTPServer(("127.0.0.1", 0), DropsOnce)
-    threading.Thread(target=web.serve_forever, daemon=True).start()
+    threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
     monkeypatch.setattr(http_channel, "PORT", web.server_port)
     with sshd() as server:
         remote = remote_of(server, tmp_path)

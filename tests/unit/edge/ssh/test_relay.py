@@ -21,7 +21,7 @@ from tests.support.loopback_sshd import Sshd, remote_of
 @pytest.fixture
 def web(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     with ThreadingHTTPServer(("127.0.0.1", 0), PathEcho) as found:
-        threading.Thread(target=found.serve_forever, daemon=True).start()
+        threading.Thread(target=found.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setattr(http_channel, "PORT", found.server_port)
         yield found.server_port
         found.shutdown()

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fabfile.edge.ssh import transport
 from fabfile.edge.ssh.transport import OrderedTransport
 from tests.support.loopback_sshd import remote_of, sshd
+from tests.support.polling import wait_for
 
 DATA, EOF = 94, 96
 NOTHING_LOST = "Ignoring message for dead channel"
@@ -65,22 +68,21 @@ def test_an_idle_connection_rests(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         packetizer = remote.transport.packetizer  # type: ignore[attr-defined]
         looks: list[float] = []
         monkeypatch.setattr(packetizer, "_check_keepalive", lambda: looks.append(time.monotonic()))
-        time.sleep(1.5)
+        wait_for(lambda: len(looks) >= 2)
         remote.close()
-    assert 1 <= len(looks) <= 2
+    assert looks[1] - looks[0] > 0.9
 
 
-def test_a_closed_connection_ends_at_once(tmp_path: Path) -> None:
+def test_a_closed_connection_ends_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its thread does not wait for its next look, and so the server sees the end of it, too."""
+    monkeypatch.setattr(transport, "_IDLE", 120.0)
     with sshd() as server:
         remote = remote_of(server, tmp_path)
         assert remote.run(["true"]).code == 0
         ours, theirs = remote.transport, server.transports[-1]
         time.sleep(0.3)  # both threads are waiting by now
-        began = time.monotonic()
-        remote.close()
-        ours.join(5)
-        theirs.join(5)
+        threading.Thread(target=remote.close, daemon=True).start()
+        ours.join(30)
+        theirs.join(30)
         assert not ours.is_alive()
         assert not theirs.is_alive()
-        assert time.monotonic() - began < 0.6

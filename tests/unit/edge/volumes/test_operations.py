@@ -21,6 +21,7 @@ from fabfile.core.judge.volumes import Home
 from fabfile.core.state.volume_seal import SIZE
 from fabfile.edge.volumes import at_rest, operations
 from tests.support import odd_files
+from tests.support.polling import wait_for
 from tests.support.script_host import tree
 from tests.support.volume_hosts import VolumeHosts, can_mount, volume_hosts
 
@@ -75,9 +76,8 @@ def test_nothing_is_copied_before_the_service_has_gone(hosts: VolumeHosts) -> No
     orders(hosts, {"db": SPEC})
 
     def stop() -> None:
-        while not (hosts.home("data") or {}).get("hold"):
-            time.sleep(0.01)
-        time.sleep(1)
+        wait_for(lambda: "w1: db is ordered there" in hosts.said)
+        assert (hosts.home("data") or {}).get("hold")
         assert hosts.names("w2") == []
         hosts.folder("w1", "data/last").write_text("words")
         orders(hosts, {})
