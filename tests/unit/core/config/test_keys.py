@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -24,8 +25,9 @@ SHIPPED = [ROOT / "hosts.yml", ROOT / "services.yml", *sorted((ROOT / "docs/exam
 Validate = Callable[[Any], Any]
 
 
-def schema_of(path: Path) -> Validate:
-    made = services_schema() if path.name == "services.yml" else hosts_schema()
+@cache  # compiling the services schema takes over a second
+def validator(file_name: str) -> Validate:
+    made = services_schema() if file_name == "services.yml" else hosts_schema()
     return fastjsonschema.compile(made)  # type: ignore[no-any-return]
 
 
@@ -68,7 +70,7 @@ def test_shipped_files_fit_the_schema_that_they_name(path: Path) -> None:
     first = path.read_text().splitlines()[0]
     named = path.parent / first.removeprefix("# yaml-language-server: $schema=")
     assert json.loads(named.read_text()) == (services_schema() if path.name == "services.yml" else hosts_schema())
-    schema_of(path)(yaml.safe_load(path.read_text()))
+    validator(path.name)(yaml.safe_load(path.read_text()))
 
 
 @pytest.mark.parametrize(
@@ -95,7 +97,7 @@ def test_shipped_files_fit_the_schema_that_they_name(path: Path) -> None:
 def test_what_the_schema_refuses_the_checker_refuses(text: str) -> None:
     """An editor never marks what the toolkit takes."""
     with pytest.raises(fastjsonschema.JsonSchemaException):
-        schema_of(Path("services.yml"))(yaml.safe_load(text))
+        validator("services.yml")(yaml.safe_load(text))
     with pytest.raises(InputError):
         services.parse(text, Path("services.yml"))
 
@@ -118,6 +120,6 @@ def test_what_the_schema_refuses_the_checker_refuses(text: str) -> None:
 def test_what_the_schema_of_hosts_refuses_the_checker_refuses(text: str) -> None:
     """The same of hosts.yml."""
     with pytest.raises(fastjsonschema.JsonSchemaException):
-        schema_of(Path("hosts.yml"))(yaml.safe_load(text))
+        validator("hosts.yml")(yaml.safe_load(text))
     with pytest.raises(InputError):
         inventory.parse(text, Path("hosts.yml"), state_root=Path("/s"), home=Path("/h"))
