@@ -26,7 +26,7 @@ HOSTS = AT_ONCE + 8
 PAUSE = 0.3  # seconds for which the server keeps each connection
 
 
-class Door:
+class SlowPort:
     """A port at which connections wait, and are closed before any login. most: of them at a time."""
 
     def __init__(self, port: int, expected: int) -> None:
@@ -50,9 +50,9 @@ class Door:
 
 
 @contextmanager
-def door(expected: int = AT_ONCE // 2) -> Iterator[Door]:
+def slow_port(expected: int = AT_ONCE // 2) -> Iterator[SlowPort]:
     with closing(socket.create_server(("0.0.0.0", 0), backlog=256)) as server:
-        found = Door(server.getsockname()[1], expected)
+        found = SlowPort(server.getsockname()[1], expected)
 
         def serve() -> None:
             with suppress(OSError):
@@ -80,21 +80,21 @@ def hosts_at(port: int, *addresses: str, gateway: str | None = None) -> list[Hos
 
 def test_hosts_at_addresses_of_their_own_are_connected_to_together(tmp_path: Path) -> None:
     """They share no sshd: more than one sshd takes are under way at a time."""
-    with door(AT_ONCE) as found:
+    with slow_port(AT_ONCE) as found:
         assert connect_all(hosts_at(found.port, *(f"127.0.9.{n}" for n in range(1, HOSTS + 1))), tmp_path) == HOSTS
     assert found.most > AT_ONCE
 
 
 def test_hosts_at_one_address_take_turns(tmp_path: Path) -> None:
     """As behind one router: one address, many ports or one."""
-    with door() as found:
+    with slow_port() as found:
         assert connect_all(hosts_at(found.port, "127.0.9.101"), tmp_path) == HOSTS
     assert AT_ONCE / 2 < found.most <= AT_ONCE
 
 
 def test_hosts_behind_one_jump_host_take_turns_there(tmp_path: Path) -> None:
     """Whatever their own addresses are."""
-    with door() as found:
+    with slow_port() as found:
         gateway = f"root@127.0.9.102:{found.port}"
         assert connect_all(hosts_at(22, *(f"192.0.2.{n}" for n in range(1, HOSTS + 1)), gateway=gateway), tmp_path) == HOSTS
     assert AT_ONCE / 2 < found.most <= AT_ONCE
@@ -104,7 +104,7 @@ def test_no_more_threads_than_the_limit(tmp_path: Path) -> None:
     """Whatever the number of hosts, only so many are worked on at a time; all of them are, in the end."""
     hosts = [Host(f"h{n}", "192.0.2.1", ("worker",)) for n in range(3 * LIMIT)]
     cluster = Cluster("c", tuple(hosts), tmp_path / "hosts.yml", tmp_path, "c")
-    counted = Door(0, LIMIT // 2)
+    counted = SlowPort(0, LIMIT // 2)
     with closing(socket.socket()) as unused:
         done, faults = for_each_host(Fleet(cluster), lambda _: counted.keep(unused))
     assert (len(done), faults) == (len(hosts), [])

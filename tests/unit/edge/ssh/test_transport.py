@@ -79,10 +79,10 @@ def test_a_closed_connection_ends_at_once(tmp_path: Path, monkeypatch: pytest.Mo
     with sshd() as server:
         remote = remote_of(server, tmp_path)
         assert remote.run(["true"]).code == 0
-        ours, theirs = remote.transport, server.transports[-1]
+        client, peer = remote.transport, server.transports[-1]
         time.sleep(0.3)  # both threads are waiting by now
         threading.Thread(target=remote.close, daemon=True).start()
-        ours.join(30)
-        theirs.join(30)
-        assert not ours.is_alive()
-        assert not theirs.is_alive()
+        client.join(30)
+        peer.join(30)
+        assert not client.is_alive()
+        assert not peer.is_alive()
