@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 import time
@@ -57,11 +58,12 @@ def publish_event(browser: Any, running: Running, epoch: int) -> None:
     until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
 
 
-def wait_for_more_output(browser: Any, running: Running, epoch: int) -> None:
-    """Wait until the page has received new output from the running command."""
+def print_a_line(browser: Any, running: Running, fifo: Path, epoch: int) -> None:
+    """Make the running command print a line, and wait until the page has received it."""
     runs = running.runs
     assert runs is not None
     before = runs.last
+    fifo.write_bytes(b"x")
     until(lambda: runs.last is not before)
     # Each update sends events before output, so the second event arrives after the output.
     publish_event(browser, running, epoch)
@@ -159,9 +161,11 @@ def test_the_log_of_one_unit_is_chosen_by_keyboard(browser: Any, run_dashboard: 
     browser.find_element(By.ID, "panel-close").click()
 
 
-def test_a_log_can_be_read_while_a_command_runs(browser: Any, run_dashboard: Start) -> None:
+def test_a_log_can_be_read_while_a_command_runs(browser: Any, run_dashboard: Start, tmp_path: Path) -> None:
     """And the command is found again, with the way to stop it, by whoever wants to start another one."""
-    talks = "import time\nfor n in range(60_000): print(n, flush=True); time.sleep(0.01)"
+    # Prints a line per byte from the FIFO. Continuous output would saturate the browser on a busy machine.
+    os.mkfifo(fifo := tmp_path / "lines")
+    talks = f"import os\nfifo = os.open({str(fifo)!r}, os.O_RDWR)\nwhile os.read(fifo, 1): print('line', flush=True)"
     running = run_dashboard(program=[sys.executable, "-c", talks])
     show(browser, running)
     browser.find_element(By.ID, "restart-web").send_keys(Keys.ENTER)
@@ -169,12 +173,12 @@ def test_a_log_can_be_read_while_a_command_runs(browser: Any, run_dashboard: Sta
     browser.find_element(By.ID, "panel-close").click()
     browser.find_element(By.ID, "log-service-api").send_keys(Keys.ENTER)
     until(lambda: "service api" in text(browser, "#output"))
-    wait_for_more_output(browser, running, 8)
+    print_a_line(browser, running, fifo, 8)
     assert text(browser, "#panel-title") == "Logs of service api"
     browser.find_element(By.ID, "panel-close").click()
     browser.find_element(By.ID, "restart-api").send_keys(Keys.ENTER)
     until(lambda: "still runs" in text(browser, "#outcome"))
-    wait_for_more_output(browser, running, 10)
+    print_a_line(browser, running, fifo, 10)
     assert "still runs" in text(browser, "#outcome")  # the command's next lines leave it there
     assert text(browser, "#panel-title") == "inv service.restart web"
     browser.find_element(By.ID, "stop").click()
