@@ -551,7 +551,7 @@ def crashes(request: pytest.FixtureRequest, tmp_path: Path) -> Crashes:
     return Crashes(request.param, tmp_path)
 
 
-@pytest.mark.long  # 50 deploys; the next test samples the same property
+@pytest.mark.slow  # 50 deploys; the next test samples the same property
 @pytest.mark.parametrize("crashes", SHELLS[:1], indirect=True)
 def test_killed_before_any_command_the_host_is_old_or_new(crashes: Crashes) -> None:
     """A kill before each command in turn, with copies half done, leaves whole files, and the host recovers."""

@@ -37,7 +37,7 @@ OS_RELEASE = 'PRETTY_NAME="Debian GNU/Linux 12 (bookworm)"\nNAME="Debian GNU/Lin
 # /bin/sh is dash on all supported hosts, so the second run under bash belongs to the full tier.
 SHELLS = [
     pytest.param(name, marks=[pytest.mark.skipif(shutil.which(name) is None, reason=f"{name} is not installed"), *marks])
-    for name, marks in (("dash", []), ("bash", [pytest.mark.long]))
+    for name, marks in (("dash", []), ("bash", [pytest.mark.slow]))
 ]
 
 

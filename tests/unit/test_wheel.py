@@ -89,7 +89,7 @@ def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
     assert {name for name in wanted if "__pycache__" not in name} == there
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nexus_is_a_program_of_its_own(environment: Path, tmp_path: Path) -> None:
     """It says its version, lists the commands, and explains one of them, in a folder with nothing in it."""
     assert nexus(environment, tmp_path, "--version").stdout == f"Nexus Ops {VERSION}\n"
@@ -97,7 +97,7 @@ def test_nexus_is_a_program_of_its_own(environment: Path, tmp_path: Path) -> Non
     assert re.search(r"^  chaos\.kill-service ", nexus(environment, tmp_path).stdout, re.MULTILINE)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nexus_has_the_same_commands_as_inv(environment: Path, tmp_path: Path) -> None:
     """The very same tasks, whichever way they are started."""
     inv = [sys.executable, "-m", "invoke", "--search-root", str(ROOT), "--list", "--list-format=flat"]
@@ -108,7 +108,7 @@ def test_nexus_has_the_same_commands_as_inv(environment: Path, tmp_path: Path) -
     assert len(names[0]) > 40
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nexus_names_itself_in_hints(environment: Path, tmp_path: Path) -> None:
     """Whoever typed nexus is not told to type inv."""
     done = nexus(environment, tmp_path, "deply")
@@ -116,7 +116,7 @@ def test_nexus_names_itself_in_hints(environment: Path, tmp_path: Path) -> None:
     assert done.stderr.splitlines() == ["error: deply: there is no such command; did you mean deploy?", "hint: nexus --list"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nothing_of_the_current_folder_is_run(environment: Path, tmp_path: Path) -> None:
     """Python files beside hosts.yml are not imported, whatever they are called."""
     for name in ("tasks", "fabfile", "random", "json", "invoke", "nexus_ops", "bench"):
@@ -126,7 +126,7 @@ def test_nothing_of_the_current_folder_is_run(environment: Path, tmp_path: Path)
     assert not (tmp_path / "ran").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_what_needs_a_checkout_says_so(environment: Path, tmp_path: Path) -> None:
     """Tests, docs and benchmarks are no part of an installed copy."""
     for words in (["test"], ["docs"], ["bench.scale", "--yes"]):
@@ -135,7 +135,7 @@ def test_what_needs_a_checkout_says_so(environment: Path, tmp_path: Path) -> Non
         assert "part of a checkout of the project" in done.stderr, done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("shell", "words"), [("bash", "complete -F"), ("zsh", "compctl"), ("fish", "complete ")])
 def test_completion_scripts_are_there(shell: str, words: str, environment: Path, tmp_path: Path) -> None:
     """Invoke makes the script of each shell, for the name nexus."""
@@ -144,7 +144,7 @@ def test_completion_scripts_are_there(shell: str, words: str, environment: Path,
     assert "nexus" in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_is_rendered_from_the_installed_copy(environment: Path, tmp_path: Path) -> None:
     """Templates, the agents' sources and the scripts are found inside the package."""
     argv = [str(environment / "bin/python"), "-I", "-c", RENDER, str(tmp_path)]

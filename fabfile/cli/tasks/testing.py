@@ -22,8 +22,12 @@ from ..console.options import comma_list
 from ..console.output import say, table
 
 SIMULATION = "simulation"
-PROPERTIES = "properties"
-_UNIT_PATHS = ("tests/unit", "tests/shell", "tests/sim")
+EXTENDED = "extended"
+_UNIT_PATHS = ("tests/sim", "tests/shell", "tests/unit")  # the slowest files first, so that the workers finish together
+# Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
+_PARALLEL = ("-n", str(min((os.cpu_count() or 1) + 1, 8)), "--dist", "loadfile")
+# Programs without which some tests are skipped, and their Debian packages.
+_TEST_PROGRAMS = {"nft": "nftables", "chromium": "chromium", "chromedriver": "chromium-driver"}
 _SIMULATION_SECONDS = 1200
 _NO_TESTS_SELECTED = 5  # pytest's exit code
 
@@ -53,7 +57,7 @@ class Result:
 def parts() -> list[str]:
     """Return the parts of the full tier: one per directory of tests in tests/e2e, and two that need no lab."""
     features = {module.parent.name for module in (ROOT / "tests/e2e").glob("*/test_*.py")}
-    return [*sorted(features), PROPERTIES, SIMULATION]
+    return [*sorted(features), EXTENDED, SIMULATION]
 
 
 def default_steps(*, unit: bool, only: str) -> list[Step]:
@@ -61,10 +65,8 @@ def default_steps(*, unit: bool, only: str) -> list[Step]:
 
     `only` is a pytest -k expression. With one, the linter and the type checker do not run.
     """
-    # Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
-    workers = min((os.cpu_count() or 1) + 1, 8)
     steps = [] if only else [Step("lint", ("ruff", "check", ".")), Step("types", ("mypy",), background=True)]
-    steps.append(_pytest("unit", only, *_UNIT_PATHS, "-n", str(workers), "--dist", "loadfile"))
+    steps.append(_pytest("unit", only, *_UNIT_PATHS, *_PARALLEL, "-m", "not slow"))
     if not unit:
         steps.append(_pytest("smoke", only, "tests/e2e", "-m", "smoke", "--verbose", "--durations=15"))
     return steps
@@ -77,7 +79,7 @@ def full_steps(names: Sequence[str], only: str) -> list[Step]:
         raise InputError([f"--full {shown(name)}: unknown part" for name in unknown], f"choose from: {', '.join(known)}")
     without_lab = {
         SIMULATION: ("tests/sim", "--nights", str(_SIMULATION_SECONDS)),
-        PROPERTIES: (*_UNIT_PATHS, "-m", "hypothesis", "--hypothesis-profile", "explore"),
+        EXTENDED: (*_UNIT_PATHS, *_PARALLEL, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
     }
     return [
         _pytest(name, only, *without_lab.get(name, (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", "--durations=10")))
@@ -104,7 +106,8 @@ def _run(step: Step, output: int | None = None) -> Result:
     if output is None:
         say(f"test: {step.name}")
     started = time.monotonic()
-    code = subprocess.call([sys.executable, "-m", *step.arguments], cwd=ROOT, stdout=output, stderr=output)
+    env = {**os.environ, "PYTHONHASHSEED": "0"}  # the order of sets is the same in every run and every worker
+    code = subprocess.call([sys.executable, "-m", *step.arguments], cwd=ROOT, env=env, stdout=output, stderr=output)
     return Result(step.name, code, time.monotonic() - started)
 
 
@@ -122,12 +125,14 @@ def _run_together(background: Step, foreground: Step) -> list[Result]:
     return results
 
 
-def _ensure_nft() -> None:
-    """Install nftables where possible: the firewall tests are skipped without it."""
-    from ...lab import debian_packages as packages
+def _install_test_programs() -> None:
+    """Install missing programs where apt can be used. Parallel tests cannot do it, because apt allows one process."""
+    from ...lab import debian_packages
 
-    if shutil.which("nft", path=f"{os.environ.get('PATH', '')}:/usr/sbin") is None and packages.can_install():
-        packages.install(["nftables"], lambda text: say(f"test: {text}"))
+    path = f"{os.environ.get('PATH', '')}:/usr/sbin"
+    missing = [package for program, package in _TEST_PROGRAMS.items() if shutil.which(program, path=path) is None]
+    if missing and debian_packages.can_install():
+        debian_packages.install(missing, lambda text: say(f"test: {text}"))
 
 
 def _summary_row(result: Result) -> list[str]:
@@ -157,7 +162,8 @@ def test(c: Context, unit: bool = False, full: str | bool = "", only: str = "", 
         steps = full_steps(parts() if full is True else comma_list("--full", full), only)
     else:
         steps = default_steps(unit=unit, only=only)
-    _ensure_nft()
+    if seed < 0:
+        _install_test_programs()
     results = run_steps(steps, keep_going=bool(full))
     print()
     table(["step", "result", "time"], [_summary_row(result) for result in results])

@@ -37,7 +37,7 @@ STARTS = [(entry, buffered) for entry in ENTRIES for buffered in (True, False)]
 @pytest.mark.parametrize(
     ("words", "entry", "buffered"),
     [
-        pytest.param(words, *start, marks=[] if row == column % len(COMMANDS) else [pytest.mark.long])
+        pytest.param(words, *start, marks=[] if row == column % len(COMMANDS) else [pytest.mark.slow])
         for row, words in enumerate(COMMANDS)
         for column, start in enumerate(STARTS)
     ],

@@ -159,7 +159,7 @@ def test_a_dead_server_is_taken_out(servers: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    "way", [pytest.param("dead", marks=pytest.mark.long), "broken", pytest.param("farewell", marks=pytest.mark.long)]
+    "way", [pytest.param("dead", marks=pytest.mark.slow), "broken", pytest.param("farewell", marks=pytest.mark.slow)]
 )
 def test_a_fresh_server_takes_an_old_ones_name(way: str, servers: dict[str, Any], tmp_path: Path) -> None:
     """Without its data, under the id that follows from its name: installed anew after its death, and elsewhere after a

@@ -22,7 +22,7 @@ def test_a_new_connection_leaves_the_shared_configuration_alone() -> None:
     assert config._config is merged
 
 
-@pytest.mark.long  # a stress test of the property that the previous test checks directly
+@pytest.mark.slow  # a stress test of the property that the previous test checks directly
 def test_many_threads_connect_with_one_configuration(tmp_path: Path) -> None:
     """Thousands of times, with threads that switch as often as they can: no connection finds it empty."""
     hosts = tuple(Host(f"h{n}", f"192.0.2.{n}", ("worker",)) for n in range(1, 200))

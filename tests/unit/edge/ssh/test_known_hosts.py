@@ -131,7 +131,7 @@ def test_hashed_names_are_found(tmp_path: Path) -> None:
     assert pinned_fingerprints(file, "a.test") == []
 
 
-@pytest.mark.long  # a benchmark of CPU time
+@pytest.mark.slow  # a benchmark of CPU time
 def test_a_file_of_many_lines_is_read_in_time() -> None:
     """100,000 lines, half of them hashed."""
     line = "|1|F1E1KeoE/eEWhi10WpGv4OdiO6Y=|3988QV0VE8wmZL7suNrYQLITLCg="
