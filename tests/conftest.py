@@ -20,17 +20,34 @@ settings.load_profile("repeatable")  # --hypothesis-profile is applied after thi
 
 REMOVED_VARIABLES = (
     # Terminal and desktop
-    "COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "COLORTERM", "TTY_COMPATIBLE", "TTY_INTERACTIVE",
-    "DISPLAY", "WAYLAND_DISPLAY",
+    "COLUMNS",
+    "LINES",
+    "NO_COLOR",
+    "FORCE_COLOR",
+    "COLORTERM",
+    "TTY_COMPATIBLE",
+    "TTY_INTERACTIVE",
+    "DISPLAY",
+    "WAYLAND_DISPLAY",
     # Locale, in addition to LC_*
-    "LANGUAGE", "PYTHONIOENCODING",
+    "LANGUAGE",
+    "PYTHONIOENCODING",
     # The developer's credentials, SSH session and cluster
-    "SSH_AUTH_SOCK", "SSH_ASKPASS", "SSH_CONNECTION", "SSH_CLIENT", "SUDO_USER",
-    "NEXUS_HOSTS", "NEXUS_STATE", "NEXUS_SUDO_PASSWORD_FILE",
+    "SSH_AUTH_SOCK",
+    "SSH_ASKPASS",
+    "SSH_CONNECTION",
+    "SSH_CLIENT",
+    "SUDO_USER",
+    "NEXUS_HOSTS",
+    "NEXUS_STATE",
+    "NEXUS_SUDO_PASSWORD_FILE",
     # Changes the operator name in the audit log
-    "GITHUB_ACTIONS", "GITHUB_ACTOR",
+    "GITHUB_ACTIONS",
+    "GITHUB_ACTOR",
     # Set by Git for hooks. Tests that create a repository would modify this one instead.
-    "GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE",
+    "GIT_DIR",
+    "GIT_INDEX_FILE",
+    "GIT_WORK_TREE",
     # Without a bytecode cache, each of several hundred subprocesses compiles the whole project.
     "PYTHONDONTWRITEBYTECODE",
 )

@@ -228,7 +228,8 @@ def between(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[tr
 def test_another_firewall_lets_in_what_ours_does(between: tuple[traffic.Host, str]) -> None:
     """Neighbours and the host's own containers reach a service as if only our rules were there; strangers nothing."""
     host, load = between
-    assert not any(host.reaches(who, traffic.SERVICE) for who in traffic.WAYS)
+    assert all(host.blocks(who, traffic.SERVICE) for who in traffic.WAYS)
     traffic.enter(host.inside, "sh", "-c", load)
-    assert {who for who in traffic.WAYS if host.reaches(who, traffic.SERVICE)} == traffic.WAYS.keys() - {"stranger"}
-    assert not any(host.reaches(who, traffic.OTHER) for who in traffic.WAYS)
+    assert all(host.reaches(who, traffic.SERVICE) for who in traffic.WAYS.keys() - {"stranger"})
+    assert host.blocks("stranger", traffic.SERVICE)
+    assert all(host.blocks(who, traffic.OTHER) for who in traffic.WAYS)
