@@ -8,6 +8,9 @@ export PATH
 
 main() {
   state=$1
+  exec 7<"$0"
+  flock 7                                        # the timer and apply.sh may both run this script
+  touch "$state/firewall.undone" || :            # for an apply.sh that has not loaded the new rules yet
   rm -f "$state/stamps/nexus-firewall.service"   # the next plan, and who comes to disarm this, see that the rules go
   nft delete table inet nexus 2>/dev/null || :
   if [ -s "$state/firewall.ruleset" ]; then nft -f "$state/firewall.ruleset"; fi

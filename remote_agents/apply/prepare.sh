@@ -38,9 +38,10 @@ EOF
 }
 
 # New firewall rules can shut the operator out. So a timer that undoes them runs, and is seen to run, before anything
-# changes. Only a new connection from outside stops it (edge/deploy/firewall_undo.py).
+# changes. Only a new SSH login extends or stops it (edge/deploy/firewall_undo.py).
 arm_firewall_undo() {
   grep -q "^unit${tab}nexus-firewall.service" "$dir/actions" && [ -z "$root" ] || return 0
+  rm -f "$state/firewall.undone"
   if grep -q "^unit${tab}nexus-firewall.service${tab}stop" "$dir/actions"; then   # no rules shut nobody out
     rm -f "$state/firewall.armed"
     systemctl stop nexus-firewall-undo.timer 2>/dev/null || :
@@ -53,6 +54,7 @@ arm_firewall_undo() {
   nft list table inet nexus >"$state/firewall.ruleset" 2>/dev/null || : >"$state/firewall.ruleset"
   cp "$dir/firewall-undo.sh" "$state/firewall-undo.sh"
   systemctl stop nexus-firewall-undo.timer 2>/dev/null || :
+  rm -f "$state/firewall.undone"             # again: the previous timer may have fired since
   systemctl reset-failed nexus-firewall-undo.service 2>/dev/null || :   # else systemd would not give its name again
   systemd-run --quiet --unit=nexus-firewall-undo --on-active=45 --timer-property=AccuracySec=100ms \
     /bin/sh "$state/firewall-undo.sh" "$state" || fail "the firewall's own undo could not be armed; nothing was changed"
@@ -60,6 +62,13 @@ arm_firewall_undo() {
     fail "the firewall's own undo is not armed; nothing was changed"
   : >"$state/firewall.armed"                 # for a boot, which takes the timer away
   say "step arm the firewall's undo (45 s)"
+}
+
+# On a slow host whose operator is gone, the timer can fire before the new rules are loaded. Nothing would undo them then.
+repeat_early_firewall_undo() {
+  [ -e "$state/firewall.undone" ] || return 0
+  /bin/sh "$state/firewall-undo.sh" "$state" </dev/null || :
+  say "step undo the firewall rules: no SSH login confirmed them in time"
 }
 
 prepare() {

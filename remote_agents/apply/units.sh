@@ -58,6 +58,7 @@ run_verbs() {
   while IFS=$tab read -r unit verb; do
     case "$unit $failed_units " in " "* | *" $unit "*) continue ;; esac
     if run_verb "$unit" "$verb" 2>"$state/.err"; then say "step $verb $unit"; else unit_failed "$unit"; fi
+    if [ "$unit" = nexus-firewall.service ]; then repeat_early_firewall_undo; fi
   done <<EOF
 $verbs
 EOF

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.parametrize("shell", SHELLS)
 # As systemd does: the name of a unit that has failed is not given again until that is forgotten.
 SYSTEMCTL = """case "$*" in
   "reset-failed "*) rm -f {0}/failed ;;
+  try-restart*) echo "$*" >>{0}/log ;;
   is-active*) [ -e {0}/armed ] ;;
 esac"""
 SYSTEMD_RUN = "[ ! -e {0}/failed ] || {{ echo 'already loaded' >&2; exit 1; }}; : >{0}/armed"
@@ -39,7 +40,7 @@ def run(shell: str, folder: Path, step: str) -> str:
     text = (
         f"PATH={folder}/bin:{PATH} root= tab='\t' dir={folder} state={folder}/state; mkdir -p $state\n"
         'say() { echo "$*"; }; fail() { say "failed $*"; exit 3; }; ctl() { systemctl "$@"; }\n'
-        f". {SCRIPTS}/apply/prepare.sh; . {SCRIPTS}/apply/faults.sh\n{step}\n"
+        f". {SCRIPTS}/apply/prepare.sh; . {SCRIPTS}/apply/faults.sh; . {SCRIPTS}/apply/units.sh\n{step}\n"
     )
     done = subprocess.run([shell, "-euc", text], capture_output=True, text=True, timeout=30, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -89,3 +90,35 @@ def test_an_undo_under_way_is_not_disarmed_half_done(shell: str, folder: Path) -
         "nft delete table inet nexus", "disarmed 1", f"nft -f {folder}/firewall.ruleset", "the old rules",
     ]  # fmt: skip
     assert (folder / "firewall.nft").read_text() == "the old file\n"
+
+
+def install_real_undo(folder: Path) -> None:
+    """Put the real undo script into the payload, with `folder` in place of /etc/nexus."""
+    script = script_file("firewall-undo", folder, folder / "bin")
+    script.write_text(script.read_text().replace("/etc/nexus/", f"{folder}/"))
+
+
+@pytest.mark.parametrize("fired", [True, False])
+def test_rules_loaded_after_the_timer_fired_are_undone(shell: str, folder: Path, payload: None, fired: bool) -> None:
+    """A slow host whose operator was killed must not keep rules that no login has confirmed."""
+    install_real_undo(folder)
+    (folder / "state/stamps").mkdir(parents=True)
+    (folder / "state/firewall.undone").touch()  # left by an earlier deploy
+    run(shell, folder, "arm_firewall_undo")
+    (folder / "state/firewall.before").write_text("old rules")
+    if fired:
+        run(shell, folder, 'sh "$state/firewall-undo.sh" "$state"')
+    (folder / "firewall.nft").write_text("new rules")
+    (folder / "manifest").write_text("unit\tnexus-firewall.service\t1\t1\tr\tl\n")
+    rows = 'rows() { sed -n "s/^$1$tab//p" "$2"; }'
+    run(shell, folder, f"{rows}; generation=$dir no_block= failed_units=; run_verbs")
+    assert (folder / "firewall.nft").read_text() == ("old rules" if fired else "new rules")
+    assert (folder / "state/stamps/nexus-firewall.service").exists() is not fired
+
+
+def test_a_login_restarts_the_timer_unless_it_has_fired(shell: str, folder: Path, payload: None) -> None:
+    install_real_undo(folder)
+    extend = firewall_undo._EXTEND.replace("/var/lib/nexus", f"{folder}/state")
+    run(shell, folder, f'arm_firewall_undo; {extend}; sh "$state/firewall-undo.sh" "$state"; {extend}')
+    restarts = [line for line in (folder / "log").read_text().splitlines() if not line.startswith("nft ")]
+    assert restarts == ["try-restart nexus-firewall-undo.timer"]

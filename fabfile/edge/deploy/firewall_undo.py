@@ -1,8 +1,14 @@
-"""Disarms the undo of new firewall rules, over a new connection, which proves that the rules let SSH in."""
+"""Extend and disarm the timer that undoes new firewall rules.
+
+Both happen only over a new SSH login. An established connection passes any rules, so it proves nothing.
+"""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
 
 from ...core.errors import ApplyError, HostError
 from ...core.model.cluster import Cluster
@@ -10,6 +16,7 @@ from ...core.state.plan import HostPlan, Verb
 from ..ssh.connection import Remote
 
 PATIENCE = 30.0  # seconds; less than the 45 after which apply.sh's timer restores the old rules
+EXTEND_INTERVAL = 10.0  # seconds between logins; a slow login, or one that fails, still fits into the timer's 45
 UNIT = "nexus-firewall.service"
 # An undo that is under way has taken the stamp away first, and needs its files. `armed` goes before the timer: without that,
 # it tells of a boot.
@@ -18,6 +25,40 @@ _DISARM = (
     "{ systemctl stop nexus-firewall-undo.timer 2>/dev/null; "
     'rm -f "$s/firewall.before" "$s/firewall.ruleset" "$s/firewall-undo.sh"; }'
 )
+# Restarting the timer resets its 45 seconds. try-restart does not start a timer that has been stopped.
+_EXTEND = "test -e /var/lib/nexus/firewall.undone || systemctl try-restart nexus-firewall-undo.timer"
+
+
+@contextmanager
+def extended(cluster: Cluster, remote: Remote) -> Iterator[Callable[[str], None]]:
+    """Keep extending the timer while the block applies a plan, for as long as new logins succeed.
+
+    Yields a function to call with each step of apply.sh. Logins begin EXTEND_INTERVAL seconds after the step that arms
+    the timer, so a fast host sees none. If this process dies, the extensions stop and the timer fires.
+    """
+    finished = Event()
+
+    def keep_extending() -> None:
+        while not finished.wait(EXTEND_INTERVAL):
+            login = Remote(cluster, remote.host)
+            try:
+                with suppress(HostError):  # the timer keeps running, and `disarm` reports a lockout
+                    login.run(["sh", "-c", _EXTEND])
+            finally:
+                login.close()
+
+    thread = Thread(target=keep_extending, daemon=True)
+
+    def on_step(step: str) -> None:
+        if step.startswith("arm "):
+            thread.start()
+
+    try:
+        yield on_step
+    finally:
+        finished.set()
+    if thread.is_alive():
+        thread.join()  # a restart that is still in flight could cancel the stop in `disarm`
 
 
 def disarm(cluster: Cluster, remote: Remote, plan: HostPlan) -> None:
@@ -32,7 +73,7 @@ def disarm(cluster: Cluster, remote: Remote, plan: HostPlan) -> None:
         new_connection = Remote(cluster, remote.host)
         try:
             # lost in the midst of it: whether it was disarmed, the same question tells once more
-            result = new_connection.run(["sh", "-c", _DISARM], timeout=10, repeat=True)
+            result = new_connection.run(["sh", "-c", _DISARM], repeat=True)
             if result.lost:
                 raise HostError(remote.host.name, result.err)
             break
@@ -47,4 +88,8 @@ def disarm(cluster: Cluster, remote: Remote, plan: HostPlan) -> None:
         finally:
             new_connection.close()
     if result.code:
-        raise ApplyError(remote.host.name, "the firewall's undo ran before it was disarmed", "deploy again")
+        raise ApplyError(
+            remote.host.name,
+            "the firewall's undo ran before it was disarmed: no new SSH login succeeded for 45 s",
+            "check admin_from and the SSH port in hosts.yml, then deploy again",
+        )

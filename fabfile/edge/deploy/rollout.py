@@ -164,7 +164,13 @@ def _apply(fleet: Fleet, draft: Draft, wave: Wave, who: str, progress: ProgressL
             progress.step(name, f"uploading {size / 1e6:.1f} MB")
         if name in draft.moving and plan.restarts("consul.service"):
             leave_old_address(remote, lambda text: progress.step(name, text))
-        apply_plan(remote, plan, who, lambda text: progress.step(name, text))
+        with firewall_undo.extended(draft.cluster, remote) as notify_undo:
+
+            def on_step(text: str) -> None:
+                notify_undo(text)
+                progress.step(name, text)
+
+            apply_plan(remote, plan, who, on_step)
         firewall_undo.disarm(draft.cluster, remote, plan)
 
     def done(remote: Remote, result: HostError | None) -> None:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from threading import Semaphore
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from fabfile.core.errors import ApplyError, HostError
 from fabfile.core.state.manifest import Manifest, Unit
 from fabfile.core.state.plan import HostPlan, diff
-from fabfile.edge.deploy import firewall_undo
+from fabfile.core.state.waves import Wave
+from fabfile.edge.deploy import firewall_undo, rollout
 from fabfile.edge.ssh.exec_channel import Result
 from tests.support.samples import CLUSTER, bare_facts
 
@@ -53,3 +57,46 @@ def test_rules_that_let_nobody_in_are_named(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(firewall_undo, "PATIENCE", -1.0)
     with pytest.raises(ApplyError, match="lets no new SSH connection in"):
         disarm(monkeypatch, REFUSED)
+
+
+def test_a_slow_apply_extends_the_timer_over_new_logins(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each extension is a new login, a failed login is not fatal, and the timer is disarmed last."""
+    logins: list[list[str]] = []
+    attempts = Semaphore(0)
+
+    def login(*_: object) -> SimpleNamespace:
+        commands: list[str] = []
+        logins.append(commands)
+
+        def run(argv: list[str], **_: object) -> Result:
+            commands.append(argv[-1])
+            attempts.release()
+            if len(logins) == 1:
+                raise REFUSED
+            return DISARMED
+
+        return SimpleNamespace(run=run, close=lambda: commands.append("close"))
+
+    def slow_apply(_remote: object, _plan: object, _who: str, on_step: Callable[[str], None]) -> None:
+        on_step("arm the firewall's undo (45 s)")
+        for _ in range(3):
+            assert attempts.acquire(timeout=60)
+
+    monkeypatch.setattr(firewall_undo, "EXTEND_INTERVAL", 0.001)
+    monkeypatch.setattr(firewall_undo, "Remote", login)
+    monkeypatch.setattr(rollout, "apply_plan", slow_apply)
+    fleet: Any = {"w1": SimpleNamespace(host=CLUSTER.host("w1"))}  # has no `run`: the open connection must not be used
+    draft: Any = SimpleNamespace(cluster=CLUSTER, plans={"w1": PLAN}, moving={})
+    rollout._apply(fleet, draft, Wave("workers", ("w1",)), "ann", Mock())
+    *extensions, last = logins
+    assert len(extensions) >= 3
+    assert all(commands == [firewall_undo._EXTEND, "close"] for commands in extensions)
+    assert last == [firewall_undo._DISARM, "close"]
+
+
+def test_no_login_is_made_unless_the_timer_was_armed(monkeypatch: pytest.MonkeyPatch) -> None:
+    thread = Mock()
+    monkeypatch.setattr(firewall_undo, "Thread", lambda **_: thread)
+    with firewall_undo.extended(CLUSTER, Mock()) as on_step:
+        on_step("put /etc/consul.d/consul.hcl")
+    thread.start.assert_not_called()
