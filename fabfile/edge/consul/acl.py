@@ -10,6 +10,7 @@ from dataclasses import replace
 from itertools import cycle
 from typing import Any, TypeVar
 
+from ...core.deadline import ProgressDeadline
 from ...core.errors import ApplyError, NexusError
 from ...core.foreign import understood
 from ...core.judge import acl
@@ -155,15 +156,15 @@ def _bootstrap_again(servers: Sequence[Remote], index: str) -> str:
 def _retry_until_ready(servers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
     """Tries one server after the other, again and again while there is no leader or the ACL system still starts.
 
-    ApplyError after PATIENCE seconds, with the last reason.
+    Raises ApplyError, with the last reason, when no new reason has appeared for PATIENCE seconds.
     """
-    until = time.monotonic() + PATIENCE
+    deadline = ProgressDeadline(PATIENCE, time.monotonic())
     for server in cycle(servers):
         try:
             return attempt(server)
         except NexusError as error:
-            if time.monotonic() > until:
-                reason = error.body if isinstance(error, ConsulApiError) else str(error)
+            reason = error.body if isinstance(error, ConsulApiError) else str(error)
+            if deadline.expired(reason, time.monotonic()):
                 raise ApplyError(
                     server.host.name, f"Consul's ACL system is not ready: {reason.strip()}",
                     "deploy again; on the host: journalctl -u consul",

@@ -70,12 +70,12 @@ def wait_until_settled(
 ) -> bool:  # fmt: skip
     """Waits until these services (None: all) are as wanted, and reports each change to `say`.
 
-    seconds: how long to wait, not counting the pull of images
+    seconds: how long to wait for the next instance to become ready, not counting image pulls
     is_current: whether the health that was read is already about the newest services.yml
     False when time is up, or when all that is missing crashes in a loop, or lacks an image that cannot be pulled.
     """
     until, reported = time.monotonic() + seconds, ""
-    looping_since = float("inf")
+    looping_since, most_ready = float("inf"), None
     looks = readings(lambda: services_health(managers(fleet)))
     while True:
         now = next(looks)
@@ -91,6 +91,9 @@ def wait_until_settled(
             return False
         if any(s.releasing or any(i.state == "pulling" for i in s.instances) for s in mine):
             until = time.monotonic() + seconds  # the worker agent has a limit for a pull, and for a release
+        ready = sum(i.passing and i.current for s in mine for i in s.instances)
+        if most_ready is None or ready > most_ready:  # only a new maximum counts: an instance that flaps is not progress
+            until, most_ready = time.monotonic() + seconds, ready
         looping_since = min(looping_since, time.monotonic()) if _only_loops_left(mine) else float("inf")
         if time.monotonic() > min(until, looping_since + CRASH_LOOP_PATIENCE):
             for reason in (reason for s in mine if not s.settled for reason in s.reasons()):

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
+from ...core.deadline import ProgressDeadline
 from ...core.errors import ApplyError, HostError, NexusError
 from ...core.foreign import understood
 from ...core.model.cluster import Cluster, Host
@@ -28,9 +29,10 @@ def wait_for_unit(
 ) -> None:
     """Polls until `missing` returns "".
 
-    After `patience` seconds: ApplyError with what is missing and the unit's last log lines. hint: empty for a deploy's
+    Raises ApplyError, with the unit's last log lines, when `missing` has reported nothing new for `patience` seconds.
+    An empty `hint` selects the hint for a deploy.
     """
-    deadline = time.monotonic() + patience
+    deadline = ProgressDeadline(patience, time.monotonic())
     while True:
         try:
             with understood(host, "Consul's answer"):
@@ -39,7 +41,7 @@ def wait_for_unit(
             lacking = error.first_line
         if not lacking:
             return
-        if time.monotonic() > deadline:
+        if deadline.expired(lacking, time.monotonic()):
             raise ApplyError(host, f"{unit} is not well after {patience:.0f} s: {lacking}",
                              hint or f"mend the cause and deploy again, or go back: inv rollback --hosts {host}",
                              unit_log(remote, unit))  # fmt: skip

@@ -34,7 +34,8 @@ class Result:
 class Limit:
     """How long a command may take, and how much it may say; more is given up.
 
-    silence: seconds without output; whole: seconds in all; size: bytes of its output. Watched output is not kept.
+    silence: seconds in which it neither writes output nor accepts input; whole: seconds in all; size: bytes of its output.
+    Watched output is not kept.
     """
 
     silence: float
@@ -68,7 +69,7 @@ def run_command(
 
     err = _Tail()
     out = _Output(limit, on_line, err, on_chunk)
-    feeder = Thread(target=_feed, args=(channel, stdin), daemon=True)
+    feeder = Thread(target=_feed, args=(channel, stdin, out.note_input), daemon=True)
     drain = Thread(target=err.read, args=(channel,), daemon=True)
     try:
         channel.exec_command(announced(command))
@@ -103,7 +104,12 @@ class _Output:
         self._limit, self._on_line, self._err, self._on_chunk = limit, on_line, err, on_chunk
         self._until = time.monotonic() + PATIENCE
         self._preface, self._pending = Preface(), b""
+        self._input_at = -math.inf
         self.kept = bytearray()
+
+    def note_input(self) -> None:
+        """Record that the host accepted input: a command is silent during a slow upload, but it is making progress."""
+        self._input_at = time.monotonic()
 
     @property
     def begun(self) -> bool:
@@ -131,6 +137,8 @@ class _Output:
             except TimeoutError:
                 if not self.begun:
                     raise self.not_run(None) from None
+                if time.monotonic() - self._input_at < self._limit.silence:
+                    continue
                 if self.wait:  # GaveUp where it was not silence, but the whole time
                     raise
             if not chunk:
@@ -191,10 +199,11 @@ def has_ended(transport: Transport, within: float = 0.2) -> bool:
     return not transport.is_active()
 
 
-def _feed(channel: Channel, stdin: Iterable[bytes]) -> None:
+def _feed(channel: Channel, stdin: Iterable[bytes], on_sent: Callable[[], None]) -> None:
     from paramiko import SSHException
 
     with suppress(OSError, EOFError, SSHException):  # the command stopped reading, or the connection is lost
         for chunk in stdin:
             channel.sendall(chunk)
+            on_sent()
         channel.shutdown_write()

@@ -99,3 +99,23 @@ def test_a_renamed_service_is_waited_for_while_the_old_one_stops() -> None:
     handover.turn({}, {}, ["db"])
     note = handover.lacking({"volumes": [{"source": "data", "shared": False}]})
     assert [Instance("w1", "waiting", False, True, text).stuck for text in (note, "no secrets")] == [False, True]
+
+
+@pytest.mark.parametrize(("ready", "settles"), [([0, 1, 2, 3, 4], True), ([0, 1, 0, 1, 4], False)], ids=["slow", "flapping"])
+def test_the_timeout_restarts_when_one_more_instance_is_ready(
+    monkeypatch: pytest.MonkeyPatch, ready: list[int], settles: bool
+) -> None:
+    """The readings are 50 s apart, and the timeout is 60 s."""
+    now = [0]
+
+    def sleep(_: float) -> None:
+        now[0] += 50
+
+    def look(_: object) -> ServicesHealth:
+        instances = tuple(Instance(f"w{n}", "running", n < ready[now[0] // 50], True) for n in range(4))
+        return ServicesHealth((ServiceHealth("web", 4, instances),))
+
+    monkeypatch.setattr(service_operations, "time", Mock(monotonic=lambda: now[0], sleep=sleep))
+    monkeypatch.setattr(service_operations, "managers", lambda _: [])
+    monkeypatch.setattr(service_operations, "services_health", look)
+    assert wait_until_settled(Mock(), None, 60, lambda _: None, lambda _: True) is settles

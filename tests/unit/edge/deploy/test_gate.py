@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.core.errors import ApplyError
 from fabfile.core.model.cluster import Cluster, Host
 from fabfile.core.state.plan import HostPlan, diff
 from fabfile.core.state.waves import Wave
@@ -224,3 +225,30 @@ def test_a_server_that_has_just_restarted_gets_a_second_look(monkeypatch: pytest
     found = gate.settled_quorum_of([server("m1", answers)])
     assert found is not None
     assert ("m2" in found.well) == (then == "well")
+
+
+@pytest.mark.parametrize(
+    ("states", "gives_up_at"),
+    [
+        (["connection refused", "no leader", "1 of 3 servers", "2 of 3 servers", ""], None),
+        (["connection refused", "no leader", "connection refused", "no leader", ""], 150),
+        ([f"{n} entries behind" for n in range(100)], 650),
+    ],
+    ids=["progress", "crash loop", "endless"],
+)
+def test_a_gate_waits_while_the_host_makes_progress(
+    monkeypatch: pytest.MonkeyPatch, states: list[str], gives_up_at: int | None
+) -> None:
+    """Each state lasts 50 s, and the gate's timeout is 60 s."""
+    now = [0]
+
+    def sleep(_: float) -> None:
+        now[0] += 50
+
+    monkeypatch.setattr(gate, "time", SimpleNamespace(monotonic=lambda: now[0], sleep=sleep))
+    failed_at = None
+    try:
+        gate.wait_for_unit(lambda: states[now[0] // 50], "m1", "consul.service", server("m1", {}))
+    except ApplyError:
+        failed_at = now[0]
+    assert failed_at == gives_up_at
