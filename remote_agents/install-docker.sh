@@ -2,6 +2,7 @@
 # Installs a container engine from the host's own package sources, where there is none, and the engine's client, where that
 # is missing: the services' units call it. Docker publishes ports past other firewall rules; ours
 # (templates/firewall/nexus.nft.j2) open them to the cluster only.
+# Also installs AppArmor's parser if the kernel enforces AppArmor: Docker needs it, but its package only recommends it.
 #
 # usage: install-docker.sh ROOT       ROOT is "" on a real host
 set -eu
@@ -19,15 +20,18 @@ has() { command -v "$1" >/dev/null 2>&1; }
 
 @fetch_lists.sh@
 
+@lacks_apparmor_parser.sh@
+
 update_lists() {
   fetch_lists
   [ -z "$said" ] || printf '%s\n' "$said" >&2 # the source that does not answer may be another one than docker.io's
 }
 
 # A unit that cannot start yet must not fail the installation: `check_client` starts it, and says why it cannot.
+# apt's output is the sign of progress that keeps a slow installation from timing out.
 install_packages() {
   note_packages "$@"
-  apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" >/dev/null
+  apt-get install -y -q --no-install-recommends -o DPkg::Lock::Timeout=300 "$@"
 }
 
 # Beforehand, in apt's own words, which packages will be new here, and which folders of theirs: clean.sh takes away no others.
@@ -84,13 +88,26 @@ check_client() {
   done
 }
 
+add_apparmor_parser() {
+  install_packages --reinstall apparmor
+  if lacks_apparmor_parser; then fail "AppArmor is enabled, but the package apparmor did not provide apparmor_parser"; fi
+}
+
 main() {
   root=$1
   state=$root/var/lib/nexus
   client=$root/usr/bin/docker # the path that the units call
-  if has dockerd && [ -x "$client" ]; then return 0; fi
+  if has dockerd && [ -x "$client" ]; then
+    lacks_apparmor_parser || return 0
+    has apt-get || fail "AppArmor is enabled, so Docker needs apparmor_parser: install it, then deploy again"
+    update_lists
+    add_apparmor_parser
+    echo "installed apparmor"
+    return
+  fi
   has apt-get || fail "this is no Debian or Ubuntu: install Docker with its client $client here yourself, then deploy again"
   update_lists
+  if lacks_apparmor_parser; then add_apparmor_parser; fi   # first: dockerd loads its profile when it starts
   # shellcheck disable=SC2046  # no word, or one
   if has dockerd; then add_client; else install_packages docker.io $(client_package); fi
   check_client

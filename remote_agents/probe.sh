@@ -267,6 +267,8 @@ var/lib/nexus/store/$sum"; fi
   done <"$state/previous/manifest"
 }
 
+@lacks_apparmor_parser.sh@
+
 # The address and port of this SSH connection, what else filters packets here, and the container engine.
 access() {
   # shellcheck disable=SC2086  # four words: client address, client port, own address, own port
@@ -275,7 +277,13 @@ access() {
   if [ -f "$root/etc/ufw/ufw.conf" ] && grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf"; then say "ufw active"; fi
   if command -v dockerd >/dev/null 2>&1; then
     # the path that the services' units call; on Debian 13 the client is a package of its own
-    if [ -x "$root/usr/bin/docker" ]; then say "docker ready"; else say "docker clientless"; fi
+    if [ ! -x "$root/usr/bin/docker" ]; then
+      say "docker clientless"
+    elif lacks_apparmor_parser; then
+      say "docker no-apparmor-parser"
+    else
+      say "docker ready"
+    fi
   fi
 }
 

@@ -94,7 +94,10 @@ others_in_containerd() {
 remove_engine() {
   engine=$state/engine
   if ! grep -qsx 'package docker.io' "$engine"; then
-    if grep -qs '^package ' "$engine"; then say "left Docker's client: we have added it to the Docker that was here"; fi
+    if grep -s '^package ' "$engine" | grep -qvx 'package apparmor'; then
+      say "left Docker's client: we have added it to the Docker that was here"
+    fi
+    if came_with_us 'package apparmor'; then say "left the package apparmor: the Docker that was already installed needs it"; fi
     rest_engine
     return
   fi

@@ -393,6 +393,15 @@ CTR = """case "$*" in
 esac"""
 
 
+def test_apparmor_stays_with_the_docker_that_was_already_installed(shell: str, root: Path, tmp_path: Path) -> None:
+    deploy(shell, root, generation(1), tmp_path / "in")
+    (state_of(root) / "engine").write_text("package apparmor\n")
+    programs(root, docker=DOCKER.format(others=":"), dpkg="")
+    left = run(shell, root, "clean", "keep").every("left")
+    assert "the package apparmor: the Docker that was already installed needs it" in left
+    assert not any("client" in line for line in left)
+
+
 @pytest.mark.parametrize("came", ["with us, unused", "with us", "before"])
 def test_a_containerd_that_others_use_stays(shell: str, came: str, root: Path, tmp_path: Path) -> None:
     """With its data, for kubeadm needs no Docker. One that was here before stays in any case, and so do its settings."""

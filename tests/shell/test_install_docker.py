@@ -23,6 +23,7 @@ case $1 in
   install)
     [ {code} = 0 ] || {{ echo 'E: Unable to locate package docker.io' >&2; exit {code}; }}
     for package; do [ ! -e {folder}/package/$package ] || cp {folder}/package/$package {client}; done
+    [ "$package" != apparmor ] || [ ! -e {folder}/parser ] || cp {folder}/parser {folder}/root/sbin/apparmor_parser
     ;;
   download) : >docker.io_20.deb ;;
 esac"""
@@ -195,3 +196,43 @@ def test_elsewhere_than_debian_it_says_what_to_do(shell: str, tmp_path: Path) ->
     done = install(shell, tmp_path)
     assert done.returncode == 1
     assert "install Docker with its client" in done.stderr
+
+
+def enable_apparmor(folder: Path, enabled: str = "Y") -> None:
+    """Give the host an AppArmor kernel without the parser. The package apparmor provides one."""
+    prepare(folder)
+    for directory in ("sys/kernel/security/apparmor", "sys/module/apparmor/parameters", "sbin"):
+        (folder / "root" / directory).mkdir(parents=True)
+    (folder / "root/sys/module/apparmor/parameters/enabled").write_text(f"{enabled}\n")
+    (folder / "parser").touch(mode=0o755)
+
+
+def installed(folder: Path) -> list[str]:
+    return [line.split()[-1] for line in called(folder) if line.startswith("install ")]
+
+
+@pytest.mark.parametrize(("enabled", "packages"), [("Y", ["apparmor", "docker.io"]), ("N", ["docker.io"])])
+def test_the_parser_is_installed_first_if_apparmor_is_enabled(
+    shell: str, tmp_path: Path, enabled: str, packages: list[str]
+) -> None:
+    enable_apparmor(tmp_path, enabled)
+    assert install(shell, tmp_path, apt_get=apt(tmp_path)).returncode == 0
+    assert installed(tmp_path) == packages
+
+
+def test_an_existing_docker_gets_only_the_parser(shell: str, tmp_path: Path) -> None:
+    enable_apparmor(tmp_path)
+    shutil.copy(tmp_path / "package/docker.io", client(tmp_path))
+    assert install(shell, tmp_path, dockerd=":", apt_get=apt(tmp_path)).returncode == 0
+    assert installed(tmp_path) == ["apparmor"]
+    assert "package apparmor" in (tmp_path / "root/var/lib/nexus/engine").read_text().splitlines()
+
+
+@pytest.mark.parametrize("has_apt", [True, False])
+def test_a_parser_that_cannot_be_installed_is_an_error(shell: str, tmp_path: Path, has_apt: bool) -> None:
+    enable_apparmor(tmp_path)
+    (tmp_path / "parser").unlink()
+    shutil.copy(tmp_path / "package/docker.io", client(tmp_path))
+    done = install(shell, tmp_path, dockerd=":", **({"apt_get": apt(tmp_path)} if has_apt else {}))
+    assert done.returncode == 1
+    assert "apparmor_parser" in done.stderr

@@ -334,6 +334,17 @@ def test_an_engine_without_the_client_that_units_call_is_told(shell: str, root: 
     assert probe(shell, root, programs=place.parent).docker == "ready"
 
 
+def test_docker_is_not_ready_with_apparmor_and_no_parser(shell: str, root: Path, tmp_path: Path) -> None:
+    programs = put(tmp_path, "bin/dockerd", b"", 0o755).parent
+    put(root, "/usr/bin/docker", b"", 0o755)
+    put(root, "/sys/module/apparmor/parameters/enabled", b"Y\n")
+    assert probe(shell, root, programs=programs).docker == "ready"  # no securityfs, as in a container
+    (root / "sys/kernel/security/apparmor").mkdir(parents=True)
+    assert probe(shell, root, programs=programs).docker == "no-apparmor-parser"
+    put(root, "/sbin/apparmor_parser", b"", 0o755)
+    assert probe(shell, root, programs=programs).docker == "ready"
+
+
 def test_what_drills_left_is_told_by_their_own_script(shell: str, root: Path) -> None:
     """The host's copy of the fault script knows the form of its folder."""
     assert probe(shell, root, HCL).faults == ()

@@ -59,10 +59,13 @@ def plan_lines(draft: Draft, diffs: bool) -> Iterator[str]:
 def engine_lines(draft: Draft) -> Iterator[str]:
     """What is missing of the container engine, and where."""
     clientless = [name for name in draft.engines if draft.facts[name].docker == "clientless"]
-    if without := [name for name in draft.engines if name not in clientless]:
+    no_parser = [name for name in draft.engines if draft.facts[name].docker == "no-apparmor-parser"]
+    if without := [name for name in draft.engines if name not in (*clientless, *no_parser)]:
         yield f"+ package docker.io on {', '.join(without)}"
     if clientless:
         yield f"+ the client /usr/bin/docker on {', '.join(clientless)}: Docker is there, but services cannot call it"
+    if no_parser:
+        yield f"+ package apparmor on {', '.join(no_parser)}: AppArmor is enabled, and Docker needs apparmor_parser"
 
 
 def release_lines(draft: Draft) -> Iterator[str]:

@@ -134,6 +134,12 @@ def _no_migration(seen: Seen) -> Iterator[Case]:
             yield Case((host.name,))
 
 
+def _no_apparmor_parser(seen: Seen) -> Iterator[Case]:
+    for host in seen.health.cluster.having("worker"):
+        if host.name in seen.facts and seen.facts[host.name].docker == "no-apparmor-parser":
+            yield Case((host.name,))
+
+
 def _reboot(seen: Seen) -> Iterator[Case]:
     for name, vitals in seen.vitals.items():
         if why := vitals.reboot_reason:
@@ -193,6 +199,9 @@ CHECKS: tuple[Check[Seen], ...] = (
     Check("sysctl", "the load balancers' kernel setting is in force", Harm.RISK,
           "net.ipv4.tcp_migrate_req is 0: a reload of Caddy may cut new connections",
           on_hosts("sysctl net.ipv4.tcp_migrate_req=1"), _no_migration),
+    Check("AppArmor", "Docker can load its AppArmor profile", Harm.RISK,
+          "AppArmor is enabled but apparmor_parser is missing: Docker may fail to start containers",
+          on_hosts("apt-get install apparmor"), _no_apparmor_parser),
     Check("reboot", "no update waits for a reboot", Harm.RISK, "a reboot is due: {why}",
           "inv host.reboot {hosts} --if-required", _reboot),
 )  # fmt: skip

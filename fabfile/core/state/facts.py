@@ -16,7 +16,8 @@ _ARCHES: Mapping[str, Arch] = {
     "armv7l": "armv7", "armv8l": "armv7",
 }  # fmt: skip
 # clientless: dockerd is there, and not the client that the services' units call
-Docker = Literal["none", "clientless", "ready"]
+# no-apparmor-parser: the kernel enforces AppArmor and apparmor_parser is missing, so no container can start
+Docker = Literal["none", "clientless", "no-apparmor-parser", "ready"]
 # Bridges and tunnels of container engines and VPNs: other hosts should not use their addresses by default.
 _INNER_DEVICE = re.compile(r"^(docker|br-|veth|virbr|cni|flannel|cali|lxc|lxd|podman|wg|tun|tap|dummy)")
 

@@ -10,6 +10,7 @@ import ipaddress
 import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import get_args
 
 from ..config.fault import shown
 from ..errors import HostError
@@ -23,7 +24,7 @@ _ADDRESS = re.compile(r"\d+: (\S+) +inet ([0-9.]+)")  # a line of `ip -o addr`
 _LATEST = 253_000_000_000  # unix s, in the year 9987: later ones have no date
 _UNIT = re.compile(r"(\S+\.(?:service|timer)) +(\S+) +(\S+) +(\S+)")  # a line of `systemctl list-units --plain`
 
-_DOCKER: Mapping[str, Docker] = {"none": "none", "clientless": "clientless", "ready": "ready"}
+_DOCKER: Mapping[str, Docker] = {state: state for state in get_args(Docker)}
 
 
 def parse(host: str, output: bytes) -> Facts:

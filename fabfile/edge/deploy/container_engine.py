@@ -9,7 +9,7 @@ from ..ssh.connection import Remote
 from .progress import ProgressListener
 from .wave_work import work_on_wave
 
-LIMIT = 900.0  # seconds: packages over a slow line, and waiting for another apt
+LIMIT = 900.0  # seconds without output: one large package over a slow line, or waiting for another apt
 
 
 def install(remotes: Sequence[Remote], progress: ProgressListener) -> None:

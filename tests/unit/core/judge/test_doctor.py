@@ -195,6 +195,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ({"vitals": {"w1": replace(VITALS, units={"docker.service": ("failed", 5.0)})}}, "host's unit", "broken", "w1: docker"),
     ({"vitals": {"m1": replace(VITALS, snapshot=(NOW - 9000, NOW - DAY))}}, "snapshots", "broken", "m1: no new snapshot is"),
     ({"consul": looked("/etc/x was edited", "a.service is masked")}, "changed by hand", "risk", "w1: a.service is masked"),
+    ({"facts": {"w1": replace(FACTS, docker="no-apparmor-parser")}}, "AppArmor", "risk", "w1: AppArmor is enabled but"),
     ({"vitals": {"lb1": replace(VITALS, no_migration=True)}}, "sysctl", "risk", "lb1: net.ipv4.tcp_migrate_req is 0"),
     ({"vitals": {"m1": replace(VITALS, snapshot=(NOW, NOW), clear_snapshots=2)}}, "clear snapshots", "risk", "m1: snap"),
     ({"consul": looked(ago=3 * DAY)}, "daily check", "risk", "w1: no daily check for two days"),

@@ -73,7 +73,7 @@ def engines(docker: Docker, services: Services = BOXED) -> tuple[str, ...]:
     return hosts_without_engine(services, CLUSTER.hosts, facts)
 
 
-@pytest.mark.parametrize("docker", ["none", "clientless"])
+@pytest.mark.parametrize("docker", ["none", "clientless", "no-apparmor-parser"])
 def test_a_host_that_may_get_an_image_needs_an_engine_with_its_client(docker: Docker) -> None:
     """Of the workers only w1 has the label; without images nobody needs one."""
     assert engines(docker) == ("w1",)

@@ -49,6 +49,14 @@ def test_the_plan_tells_a_missing_engine_from_a_missing_client() -> None:
     assert plan_json(draft)["engines"] == ["w1", "mw1"]
 
 
+def test_the_plan_names_a_missing_apparmor_parser() -> None:
+    facts = {"w1": bare_facts(docker="no-apparmor-parser")}
+    draft = Draft(CLUSTER, facts, (), ADDRESSES, {}, {}, SECRETS, {}, (), False, engines=("w1",))
+    text = "\n".join(plan_lines(draft, diffs=False))
+    assert "  + package apparmor on w1:" in text
+    assert "docker.io" not in text
+
+
 def test_the_plan_says_what_is_brought_where() -> None:
     """A host that only lacks a source has something to do."""
     release = Release("web", "ab" * 32, size=12_000_000)
