@@ -34,12 +34,13 @@ def bootstrap(engine: Engine, what: str, command: Sequence[str], folder: Path, c
     if failed or sink.returncode != 0:
         if image:  # the tar may have ended early, and Docker accepts half a system
             engine.run("rmi", image)
-        reason = sink.stderr.strip() if sink.returncode else _reason(log)
+        reason = sink.stderr.strip() if sink.returncode else failure_reason(log)
         raise NexusError(f"the {what} could not be built: {reason}", f"read {log}")
     engine.run("tag", image, wanted)
 
 
-def _reason(log: Path) -> str:
+def failure_reason(log: Path) -> str:
+    """The line of a build log that best explains why the build failed."""
     lines = log.read_text(errors="replace").strip().splitlines()
     errors = [line for line in lines if line.startswith("E:")]
     return (errors or lines[-1:] or ["no reason given"])[0]  # the first error causes the later ones

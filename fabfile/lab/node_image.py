@@ -92,6 +92,11 @@ def prune(engine: Engine) -> None:
 
 def bootstrap_command(suite: str, source: str = "") -> list[str]:
     """mmdebstrap's command line, which writes the root file system as a tar. Without a `source`: the machine's own."""
+    return ["mmdebstrap", "--format=tar", *bootstrap_options(), suite, "-", *([source] if source else [])]
+
+
+def bootstrap_options() -> list[str]:
+    """The node recipe as mmdebstrap options. Its hooks expect the directory node/ as the working directory."""
     files = " ".join(_IMAGE_FILES)
     hooks = (
         f'mkdir "$1{_WORK}"',
@@ -100,11 +105,12 @@ def bootstrap_command(suite: str, source: str = "") -> list[str]:
         f'rm -r "$1{_WORK}"',
     )
     return [
-        "mmdebstrap", "--variant=minbase", "--format=tar", f"--include={','.join(PACKAGES)}", f"--include={_CLIENT}",
+        "--variant=minbase",
+        f"--include={','.join(PACKAGES)}",
+        f"--include={_CLIENT}",
         *(f"--dpkgopt=path-exclude={path}" for path in _EXCLUDED),
         *(f"--customize-hook={hook}" for hook in hooks),
-        suite, "-", *([source] if source else []),
-    ]  # fmt: skip
+    ]
 
 
 def dockerfile(number: str = "12") -> str:

@@ -45,7 +45,7 @@ def up(say: Say, root: Path = STATE, wanted: Releases | None = None) -> tuple[No
     Installs and starts what is missing, repairs stopped or removed nodes, and returns when all answer by SSH.
     wanted: which Debian they run; None: as they are. A node of another release is replaced, with all that is on it.
     """
-    with _exclusive(root, say):
+    with exclusive(root, say):
         docker = engine.ensure(root, say)
         plugin.ensure(docker, root, say)
         wanted = wanted or releases_there(root) or Releases()
@@ -63,7 +63,7 @@ def up(say: Say, root: Path = STATE, wanted: Releases | None = None) -> tuple[No
 
 def down(say: Say, root: Path = STATE) -> None:
     """Removes nodes, volumes, network and known_hosts; stops the engine if `up` started it. Keeps the image."""
-    with _exclusive(root, say):
+    with exclusive(root, say):
         for path in (keys.known_hosts_file(root), compose.compose_file(root)):
             path.unlink(missing_ok=True)
         if docker := engine.find(root):
@@ -95,7 +95,7 @@ def compose_command(root: Path = STATE) -> list[str]:
 
 
 @contextmanager
-def _exclusive(root: Path, say: Say) -> Iterator[None]:
+def exclusive(root: Path, say: Say) -> Iterator[None]:
     """Only one lab.up or lab.down runs at a time; a second one waits."""
     root.mkdir(parents=True, exist_ok=True)
     for private in (root.parent, root):  # `.nexus` holds secrets of clusters too

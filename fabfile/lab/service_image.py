@@ -12,7 +12,7 @@ from .nodes import STATE
 
 IMAGE = "nexus-lab/boxed:1"
 WORKERS = ("m1", "w1", "w2")
-_BUILD = f"""set -eu
+BUILD_SCRIPT = f"""set -eu
 systemctl start docker
 docker image inspect {IMAGE} >/dev/null 2>&1 && exit 0
 d=$(mktemp -d)
@@ -39,7 +39,7 @@ def ensure(nodes: Iterable[str] = WORKERS, root: Path = STATE) -> None:
         raise NexusError("the lab does not run", "start it: inv lab.up")
 
     def build(node: str) -> None:
-        docker.run("exec", "--interactive", compose.container(node), "sh", "-s", stdin=_BUILD, timeout=120)
+        docker.run("exec", "--interactive", compose.container(node), "sh", "-s", stdin=BUILD_SCRIPT, timeout=120)
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(build, nodes))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import shlex
 import shutil
 import sys
 
@@ -10,7 +11,7 @@ from invoke.context import Context
 
 from ...core.errors import NexusError, Refused
 from ..console.command import command
-from ..console.output import confirm, print_json, show_errors, table
+from ..console.output import confirm, print_json, show_errors, table, with_program
 
 
 def _say(text: str) -> None:
@@ -18,12 +19,18 @@ def _say(text: str) -> None:
 
 
 @command(help={"debian": "the Debian of all nodes: 12 or 13 (default: as they are; a new lab has this machine's own system)",
-               "spare_debian": "the spare's alone; what is on it goes"})  # fmt: skip
-def up(c: Context, debian: str = "", spare_debian: str = "", yes: bool = False, debug: bool = False) -> None:
+               "spare_debian": "the spare's alone; what is on it goes",
+               "vm": "also start a virtual machine with its own kernel (needs Debian on amd64)"})  # fmt: skip
+def up(
+    c: Context, debian: str = "", spare_debian: str = "", vm: bool = False, yes: bool = False, debug: bool = False
+) -> None:
     """Start the lab, or repair it; changes nothing in a complete lab."""
     from ...lab import debian_packages, nodes, releases, shipped_secret
     from ...lab import service_image as images
+    from ...lab import vm as machine
 
+    if vm:
+        machine.check_supported()  # refuse before anything is started
     releases.check("--debian", debian)
     releases.check("--spare-debian", spare_debian)
     there = nodes.releases_there()
@@ -47,13 +54,18 @@ def up(c: Context, debian: str = "", spare_debian: str = "", yes: bool = False, 
         _say(f"warning: the secret {shipped_secret.NAME} is not set: the shipped services.yml wants it")
     other = "" if wanted.spare == wanted.nodes else f", {releases.words(wanted.spare)},"
     _say(f"up: m1 m2 m3 w1 w2 lb1, and spare (127.0.7.7){other} to grow by")
+    if vm:
+        machine.up(_say)
+        _say(f"up: {machine.NAME} ({machine.ADDRESS}:{machine.SSH_PORT}), a separate one-host cluster with all roles")
+        _say(with_program(f"deploy it with: NEXUS_HOSTS={shlex.quote(str(machine.inventory()))} inv deploy --hosts all"))
 
 
 @command()
 def down(c: Context, debug: bool = False) -> None:
-    """Remove the lab's nodes and all that is on them, and stop Docker if lab.up started it."""
-    from ...lab import nodes
+    """Remove the lab's nodes and virtual machine with all their data, and stop Docker if lab.up started it."""
+    from ...lab import nodes, vm
 
+    vm.down(_say)
     nodes.down(_say)
     shutil.rmtree(nodes.STATE.parent / "lab", ignore_errors=True)  # the cluster of hosts.yml is gone with its hosts
     _say("down")
@@ -62,9 +74,11 @@ def down(c: Context, debug: bool = False) -> None:
 @command()
 def status(c: Context, json: bool = False, debug: bool = False) -> None:
     """Show the lab's nodes and their addresses."""
-    from ...lab import nodes
+    from ...lab import nodes, vm
 
-    node_list = nodes.status()
+    node_list = list(nodes.status())
+    if machine := vm.status():
+        node_list.append(machine)
     if json:
         print_json([dataclasses.asdict(node) for node in node_list])
         return

@@ -1,0 +1,217 @@
+"""The lab's virtual machine: one host with its own kernel, cgroup v2, AppArmor and a real boot.
+
+QEMU runs it from the cached image (vm_image.py) and writes changes to a temporary overlay that disappears when QEMU
+exits. The guest cannot open connections to the outside. Only SSH and HTTPS are forwarded, from a loopback address.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import platform
+import shutil
+import signal
+import socket
+import subprocess
+import tarfile
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from ..core.errors import NexusError, Refused
+from . import debian_packages as packages
+from . import keys, nodes, vm_image
+from .debian_packages import Say
+from .nodes import NodeStatus
+
+NAME = "vm"
+STATE = nodes.STATE.with_name("lab-vm")
+ADDRESS = "127.0.8.1"
+SSH_PORT, HTTPS_PORT = 2222, 8443
+_QEMU = "qemu-system-x86_64"
+_BOOT_TIMEOUT = 300.0  # seconds without new console output; an emulated boot takes 35 s in total on an idle machine
+_STOP_TIMEOUT = 30.0  # seconds
+_INVENTORY = f"""\
+# The lab's virtual machine as a one-host cluster. Created by `inv lab.up --vm`, removed by `inv lab.down`.
+# Put a services.yml next to this file to run services. The load balancer is at https://{ADDRESS}:{HTTPS_PORT}.
+cluster: {NAME}
+
+defaults:
+  user: root
+  key: id_ed25519
+  known_hosts: known_hosts
+  ssh_config: none
+
+hosts:
+  {NAME}: {{ssh: {ADDRESS}, port: {SSH_PORT}, roles: [manager, worker, loadbalancer]}}
+"""
+
+
+def inventory(root: Path = STATE) -> Path:
+    """The path of the machine's hosts.yml."""
+    return root / "hosts.yml"
+
+
+def console_log(root: Path = STATE) -> Path:
+    """The file that receives the machine's serial console."""
+    return root / "console.log"
+
+
+def check_supported() -> str:
+    """Return the Debian suite that the machine will run. Raises Refused if this computer cannot run it."""
+    release = packages.os_release()
+    hint = "the container nodes work without it: inv lab.up"
+    if platform.machine() != "x86_64":
+        raise Refused(f"the virtual machine requires an amd64 computer; this one is {platform.machine()}", hint)
+    if release.get("ID") != "debian" or not (suite := release.get("VERSION_CODENAME")):
+        system = release.get("PRETTY_NAME") or platform.system()
+        raise Refused(f"the virtual machine can only be built on a Debian release; this is {system}", hint)
+    if not shutil.which(_QEMU) and not packages.can_install():
+        raise Refused(f"the virtual machine requires {_QEMU}", "run as root, or: sudo apt-get install qemu-system-x86")
+    vm_image.check_buildable(suite)
+    return suite
+
+
+def up(say: Say, root: Path = STATE) -> None:
+    """Start the machine unless it is running, and wait for SSH. Safe to re-run if interrupted."""
+    suite = check_supported()
+    with nodes.exclusive(root.with_name(nodes.STATE.name), say):
+        if running_pid(root) is None:
+            if not shutil.which(_QEMU):
+                packages.install(["qemu-system-x86"], say)
+            image = vm_image.ensure(suite, say)
+            prepare_state(root)
+            _start(image, root, say)
+        _wait_for_ssh(root)
+
+
+def down(say: Say, root: Path = STATE) -> None:
+    """Stop the machine and remove its keys, inventory and cluster state. Keeps the cached image."""
+    if not root.exists():
+        return
+    with nodes.exclusive(root.with_name(nodes.STATE.name), say):
+        if (pid := running_pid(root)) is not None:
+            say("removing the virtual machine")
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
+            deadline = time.monotonic() + _STOP_TIMEOUT
+            while running_pid(root) is not None:
+                if time.monotonic() > deadline:
+                    raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
+                time.sleep(0.05)
+        shutil.rmtree(root, ignore_errors=True)
+
+
+def status(root: Path = STATE) -> NodeStatus | None:
+    """The machine's status, or None if it has not been created."""
+    if not inventory(root).exists():
+        return None
+    return NodeStatus(NAME, "running" if running_pid(root) else "exited", f"{ADDRESS}:{SSH_PORT}", vm_image.ADDRESS)
+
+
+def running_pid(root: Path = STATE) -> int | None:
+    """The PID of the QEMU process that was started for this state directory, or None."""
+    try:
+        pid = int(_pid_file(root).read_text())
+        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")  # empty for a zombie
+    except (OSError, ValueError):
+        return None
+    # The PID may have been reused, so the process must also name this PID file.
+    return pid if os.path.basename(argv[0]) == _QEMU.encode() and os.fsencode(_pid_file(root)) in argv else None
+
+
+def prepare_state(root: Path) -> None:
+    """Write the keys and the inventory for a machine with a blank disk. Keeps files that the user added.
+
+    The host key is generated here and passed to the guest on a disk, so pinning it does not rely on the network.
+    """
+    shutil.rmtree(root / ".nexus", ignore_errors=True)  # the state of a cluster that vanished with the previous overlay
+    host = root / "host-key"
+    root.mkdir(mode=0o700, exist_ok=True)
+    host.mkdir(exist_ok=True)
+    host_key = keys.ensure_key(host)
+    files = {
+        "etc/ssh/ssh_host_ed25519_key": keys.key_file(host).read_text(),
+        "root/.ssh/authorized_keys": f"{keys.ensure_key(root)}\n",
+    }
+    _write_tar(root / "keys.tar", files)
+    keys.write(keys.known_hosts_file(root), f"[{ADDRESS}]:{SSH_PORT} {host_key}\n")
+    if not inventory(root).exists():
+        keys.write(inventory(root), _INVENTORY)
+
+
+def qemu_command(image: Path, root: Path, accelerator: str) -> list[str]:
+    """QEMU's command line. `accelerator` is "kvm" or "tcg" (emulation)."""
+    ports = {SSH_PORT: 22, HTTPS_PORT: 443}
+    forwards = (f"hostfwd=tcp:{ADDRESS}:{outer}-{vm_image.ADDRESS}:{inner}" for outer, inner in ports.items())
+    return [
+        *(_QEMU, "-nodefaults", "-display", "none", "-daemonize", "-pidfile", str(_pid_file(root))),
+        *("-accel", accelerator, "-smp", "1", "-m", "1024"),
+        *("-kernel", str(image / vm_image.KERNEL), "-initrd", str(image / vm_image.INITRD)),
+        *("-append", "root=/dev/vda rw console=ttyS0"),
+        *("-drive", f"file={_escape(image / vm_image.DISK)},format=raw,if=virtio,snapshot=on"),
+        *("-drive", f"file={_escape(root / 'keys.tar')},format=raw,if=virtio,readonly=on"),
+        *("-netdev", f"user,id=net,net={vm_image.NETWORK},ipv6=off,restrict=on,{','.join(forwards)}"),
+        *("-device", "virtio-net-pci,netdev=net,romfile=", "-device", "virtio-rng-pci"),
+        *("-serial", f"file:{console_log(root)}"),
+    ]
+
+
+def _pid_file(root: Path) -> Path:
+    return root / "qemu.pid"
+
+
+def _escape(path: Path) -> str:
+    return str(path).replace(",", ",,")  # a single comma separates QEMU's options
+
+
+def _write_tar(path: Path, files: Mapping[str, str]) -> None:
+    with tarfile.open(path, "w") as archive:
+        for name, text in files.items():
+            member = tarfile.TarInfo(name)
+            member.size, member.mode = len(text.encode()), 0o600
+            archive.addfile(member, io.BytesIO(text.encode()))
+
+
+def _start(image: Path, root: Path, say: Say) -> None:
+    def start(accelerator: str) -> subprocess.CompletedProcess[str]:
+        command = qemu_command(image, root, accelerator)
+        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+
+    # /dev/kvm can exist and still be unusable, for example while another hypervisor is running.
+    if os.access("/dev/kvm", os.R_OK | os.W_OK) and start("kvm").returncode == 0:
+        say("booting the virtual machine with KVM")
+        return
+    done = start("tcg")
+    if done.returncode != 0:
+        raise NexusError(
+            f"the virtual machine did not start: {done.stderr.strip()}",
+            f"check that ports {SSH_PORT} and {HTTPS_PORT} of {ADDRESS} are free: ss -ltnp",
+        )
+    say("booting the virtual machine (about a minute: KVM is not available, so the CPU is emulated)")
+
+
+def _wait_for_ssh(root: Path) -> None:
+    log = console_log(root)
+    size, changed_at = -1, time.monotonic()
+    while not _ssh_answers():
+        if running_pid(root) is None:
+            raise NexusError("the virtual machine exited while booting", f"read {log}")
+        if (new_size := log.stat().st_size) != size:
+            size, changed_at = new_size, time.monotonic()
+        if time.monotonic() - changed_at > _BOOT_TIMEOUT:
+            raise NexusError(
+                f"the virtual machine does not answer SSH, and its console has been idle for {_BOOT_TIMEOUT:.0f} s",
+                f"read {log}; to start over: inv lab.down",
+            )
+        time.sleep(0.5)
+
+
+def _ssh_answers() -> bool:
+    """QEMU accepts connections before the guest listens, so only the banner counts."""
+    try:
+        with socket.create_connection((ADDRESS, SSH_PORT), timeout=5) as link:
+            return link.recv(4) == b"SSH-"
+    except OSError:
+        return False

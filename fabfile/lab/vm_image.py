@@ -1,0 +1,122 @@
+"""Build and cache the disk image of the lab's virtual machine: the node recipe plus a kernel. Docker is not needed."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from ..core.errors import NexusError, Refused
+from ..edge.artifacts.resolve import cache_dir
+from . import debian_packages as packages
+from . import node_image
+from .bootstrap import failure_reason
+from .debian_packages import Say
+
+# The guest's network, from the range reserved for tests (RFC 2544). It exists only inside QEMU.
+NETWORK = "198.18.200.0/24"
+ADDRESS = "198.18.200.15"
+GATEWAY = "198.18.200.2"
+KERNEL, INITRD, DISK = "vmlinuz", "initrd.img", "disk.img"
+_TOOLS = {"mmdebstrap": "mmdebstrap", "mkfs.ext4": "e2fsprogs"}  # program -> Debian package
+_SETUP = Path(__file__).parent / "node" / "vm-setup.sh"
+_DISK_SIZE = "4G"  # a sparse file; about 1 GB is used
+
+
+def bootstrap_options() -> list[str]:
+    """The recipe as mmdebstrap options."""
+    return [
+        *node_image.bootstrap_options(),
+        "--include=linux-image-cloud-amd64,udev",
+        f'--customize-hook=sh {_SETUP.name} "$1" {ADDRESS}/24 {GATEWAY}',
+    ]
+
+
+def location(suite: str) -> Path:
+    """The image's directory in the user's cache. The name is a hash of all inputs, so a changed recipe is rebuilt."""
+    recipe = "\0".join((node_image.tag(), *bootstrap_options(), _SETUP.read_text(), _DISK_SIZE))
+    return cache_dir(os.environ) / "lab-vm" / f"{suite}-{hashlib.sha256(recipe.encode()).hexdigest()[:12]}"
+
+
+def check_buildable(suite: str) -> None:
+    """Raise Refused if the image is not cached and this user cannot build it."""
+    if not location(suite).is_dir() and os.geteuid() != 0:
+        raise Refused("building the virtual machine's disk image requires root", "run as root: inv lab.up --vm")
+
+
+def ensure(suite: str, say: Say) -> Path:
+    """Return the directory that holds KERNEL, INITRD and DISK, building it if necessary.
+
+    The directory appears by rename once it is complete, so an interrupted build is never used.
+    """
+    image = location(suite)
+    if image.is_dir():
+        return image
+    check_buildable(suite)
+    with _build_lock(image.parent, say) as lock:
+        if image.is_dir():
+            return image
+        if missing := [package for program, package in _TOOLS.items() if not shutil.which(program)]:
+            packages.install(missing, say)
+        say("building the virtual machine's disk image (once; about two minutes)")
+        began = time.monotonic()
+        # Remove interrupted builds and images of other recipes. A running machine keeps its files open.
+        _remove([path for path in image.parent.iterdir() if path.is_dir()])
+        work = image.with_name("partial")
+        work.mkdir()
+        try:
+            _build(suite, work, image.with_name("build.log"), lock)
+            work.rename(image)
+        finally:
+            _remove([work])
+        say(f"disk image ready in {time.monotonic() - began:.0f} s: {image}")
+    return image
+
+
+@contextmanager
+def _build_lock(directory: Path, say: Say) -> Iterator[int]:
+    directory.mkdir(parents=True, exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            say("waiting for another build of the disk image")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield lock.fileno()
+
+
+def _build(suite: str, work: Path, log: Path, lock: int) -> None:
+    root = work / "root"
+
+    def run(*command: str) -> None:
+        with log.open("ab") as output:
+            # The child inherits the lock: if this process is killed, the next build waits for the orphan to exit.
+            done = subprocess.run(
+                command,
+                cwd=_SETUP.parent,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                pass_fds=[lock],
+                check=False,
+            )
+        if done.returncode != 0:
+            raise NexusError(f"cannot build the virtual machine's disk image: {failure_reason(log)}", f"read {log}")
+
+    log.unlink(missing_ok=True)
+    # In its own mount namespace, a killed build cannot leave /dev or /proc mounted below the cache.
+    run("mmdebstrap", "--mode=unshare", "--format=directory", *bootstrap_options(), suite, str(root))
+    for name in (KERNEL, INITRD):
+        shutil.copyfile(max((root / "boot").glob(f"{name}-*")), work / name)
+    run("mkfs.ext4", "-q", "-d", str(root), str(work / DISK), _DISK_SIZE)
+    _remove([root])
+
+
+def _remove(directories: Sequence[Path]) -> None:
+    subprocess.run(["rm", "-rf", "--one-file-system", "--", *map(str, directories)], check=False)
