@@ -156,7 +156,7 @@ def _bootstrap_again(servers: Sequence[Remote], index: str) -> str:
 def _retry_until_ready(servers: Sequence[Remote], attempt: Callable[[Remote], T]) -> T:
     """Tries one server after the other, again and again while there is no leader or the ACL system still starts.
 
-    Raises ApplyError, with the last reason, when no new reason has appeared for PATIENCE seconds.
+    Raises ApplyError, with the last reason, when no new reason appears within the timeout.
     """
     deadline = ProgressDeadline(PATIENCE, time.monotonic())
     for server in cycle(servers):

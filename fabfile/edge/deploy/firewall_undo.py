@@ -16,7 +16,7 @@ from ...core.state.plan import HostPlan, Verb
 from ..ssh.connection import Remote
 
 PATIENCE = 30.0  # seconds; less than the 45 after which apply.sh's timer restores the old rules
-EXTEND_INTERVAL = 10.0  # seconds between logins; a slow login, or one that fails, still fits into the timer's 45
+EXTEND_INTERVAL = 10.0  # seconds from the start of one login to the next: on a slow host a login alone takes 20
 UNIT = "nexus-firewall.service"
 # An undo that is under way has taken the stamp away first, and needs its files. `armed` goes before the timer: without that,
 # it tells of a boot.
@@ -39,7 +39,9 @@ def extended(cluster: Cluster, remote: Remote) -> Iterator[Callable[[str], None]
     finished = Event()
 
     def keep_extending() -> None:
-        while not finished.wait(EXTEND_INTERVAL):
+        next_login = time.monotonic() + EXTEND_INTERVAL
+        while not finished.wait(max(0.0, next_login - time.monotonic())):
+            next_login = time.monotonic() + EXTEND_INTERVAL
             login = Remote(cluster, remote.host)
             try:
                 with suppress(HostError):  # the timer keeps running, and `disarm` reports a lockout

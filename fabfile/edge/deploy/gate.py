@@ -29,7 +29,7 @@ def wait_for_unit(
 ) -> None:
     """Polls until `missing` returns "".
 
-    Raises ApplyError, with the unit's last log lines, when `missing` has reported nothing new for `patience` seconds.
+    Raises ApplyError, with the unit's last log lines, when `missing` reports nothing new within the timeout.
     An empty `hint` selects the hint for a deploy.
     """
     deadline = ProgressDeadline(patience, time.monotonic())
