@@ -10,6 +10,10 @@ from .runtime import Event, Thread
 
 WAIT = 5  # seconds: a long query to a server that died hides for its whole length that the lock is free
 RETRY_DELAY = 0.5  # seconds after a failure
+# Until the first deploy has created the tokens, Consul refuses all of a host's watches. Retrying them twice a second
+# saturates a slow CPU and starves that deploy. The small factor barely delays a fast host.
+REFUSED_BACKOFF = 1.1
+MAX_RETRY_DELAY = 5.0  # seconds
 
 
 class Watch(Thread):
@@ -26,13 +30,15 @@ class Watch(Thread):
 
     def run(self) -> None:
         pause = Event()
-        index = 0
+        index, delay = 0, RETRY_DELAY
         while True:
             try:
                 new_index, value = self._consul.get(f"{self._path}index={index}&wait={WAIT}s", WAIT + 2.0)
-            except ConsulError:
-                pause.wait(RETRY_DELAY)
+            except ConsulError as error:
+                delay = min(delay * REFUSED_BACKOFF, MAX_RETRY_DELAY) if error.code == 403 else RETRY_DELAY
+                pause.wait(delay)
                 continue
+            delay = RETRY_DELAY
             if new_index != index or index == 0:
                 self._on_change(value)
             # the index goes back after a restored snapshot: then start over, as Consul's documentation demands
