@@ -13,7 +13,8 @@ from ..ssh.command_fault import command_fault
 from ..ssh.connection import Remote
 from ..ssh.exec_channel import Limit
 
-LIMIT = Limit(silence=180, whole=7200)  # an upload over a slow line takes its time
+# The silence limit applies to each step. It must exceed a unit's TimeoutStartSec (300) plus the time to stop it.
+LIMIT = Limit(silence=420, whole=7200)
 _CHUNK = 1 << 17
 _ENDS = 90  # seconds in which the host may end a change by itself, after the connection was lost
 
