@@ -147,9 +147,11 @@ def qemu_command(image: Path, root: Path, accelerator: str) -> list[str]:
     forwards = (f"hostfwd=tcp:{ADDRESS}:{outer}-{vm_image.ADDRESS}:{inner}" for outer, inner in ports.items())
     return [
         *(_QEMU, "-nodefaults", "-display", "none", "-daemonize", "-pidfile", str(_pid_file(root))),
-        *("-accel", accelerator, "-smp", "1", "-m", "1024"),
+        # One emulated CPU is not enough for all roles: the primary keeps losing its 3-second lease.
+        *("-accel", accelerator, "-smp", "2", "-m", "1024"),
         *("-kernel", str(image / vm_image.KERNEL), "-initrd", str(image / vm_image.INITRD)),
-        *("-append", "root=/dev/vda rw console=ttyS0"),
+        # Without address randomization, the emulator can reuse translated code across processes.
+        *("-append", "root=/dev/vda rw console=ttyS0 norandmaps"),
         *("-drive", f"file={_escape(image / vm_image.DISK)},format=raw,if=virtio,snapshot=on"),
         *("-drive", f"file={_escape(root / 'keys.tar')},format=raw,if=virtio,readonly=on"),
         *("-netdev", f"user,id=net,net={vm_image.NETWORK},ipv6=off,restrict=on,{','.join(forwards)}"),

@@ -1,0 +1,112 @@
+"""Fixtures for the tests that run on the lab's virtual machine. They need no Docker and no container nodes.
+
+NEXUS_LAB_KEEP=1 leaves the machine running afterwards. A run always begins with a blank machine.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from fabfile.core.errors import Refused
+from fabfile.lab import keys, vm
+from fabfile.lab.service_image import BUILD_SCRIPT, IMAGE
+from tests.e2e.support.lab import KEEP, Lab, eventually
+
+LIMIT = 1200  # seconds for any one command or condition; an emulated CPU on a busy machine is very slow
+SERVICES = f"""\
+services:
+  plain:
+    command: [busybox, httpd, -f, -p, "8082", -h, /etc]
+    port: 8082
+    check: {{http: /hostname, interval: 10s, timeout: 10s, start_period: 5m}}
+    domain: plain.lab.test
+    memory: 48M
+  boxed:
+    image: {IMAGE}
+    port: 8081
+    check: {{http: /health, interval: 10s, timeout: 10s, start_period: 5m}}
+    domain: boxed.lab.test
+    memory: 64M
+"""
+
+
+class VirtualMachine(Lab):
+    """The one-host cluster on the virtual machine."""
+
+    def ssh(self, command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Run a shell command as root with OpenSSH, independently of the toolkit."""
+        options = (f"UserKnownHostsFile={keys.known_hosts_file(vm.STATE)}", "StrictHostKeyChecking=yes", "BatchMode=yes")
+        argv = ["ssh", "-F", "none", "-i", str(keys.key_file(vm.STATE)), "-p", str(vm.SSH_PORT)]
+        argv += [*(f"-o{option}" for option in options), f"root@{vm.ADDRESS}", command]
+        return subprocess.run(argv, input=stdin, text=True, capture_output=True, timeout=LIMIT, check=False)
+
+    def run(self, host: str, command: str, check: bool = True, stdin: str = "") -> str:
+        assert host == vm.NAME
+        done = self.ssh(command, stdin)
+        assert not check or done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    @property
+    def state(self) -> Path:
+        return self.inventory.parent / ".nexus" / vm.NAME
+
+    def deploy(self) -> str:
+        return self.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
+
+    def wait_until_healthy(self) -> None:
+        eventually(lambda: self.status()["healthy"], LIMIT, lambda: self.status()["problems"])
+
+
+@dataclass(frozen=True)
+class FirstDeploy:
+    """The output of the first deploy, and what Docker did with a container before it."""
+
+    container_before: subprocess.CompletedProcess[str]
+    output: str
+
+
+def _say(text: str) -> None:
+    print(f"lab: {text}", file=sys.stderr, flush=True)
+
+
+@pytest.fixture(scope="session")
+def machine() -> Iterator[VirtualMachine]:
+    """A newly booted machine. Docker is running and has the image of `boxed`; nothing is deployed."""
+    try:
+        vm.check_supported()
+    except Refused as refusal:
+        pytest.skip(refusal.message)
+    vm.down(_say)
+    try:
+        vm.up(_say)
+        with vm.inventory().open("a") as inventory:
+            for program in ("consul", "caddy"):
+                if binary := os.environ.get(f"NEXUS_TEST_{program.upper()}"):
+                    inventory.write(f"\n{program}: {{binary: {binary}}}\n")
+        vm.inventory().with_name("services.yml").write_text(SERVICES)
+        booted = VirtualMachine(vm.inventory())
+        booted.run(vm.NAME, "sh -s", stdin=BUILD_SCRIPT)
+        yield booted
+    finally:
+        if not KEEP:
+            vm.down(_say)
+
+
+@pytest.fixture(scope="session")
+def first_deploy(machine: VirtualMachine) -> FirstDeploy:
+    return FirstDeploy(machine.ssh(f"docker run --rm {IMAGE} /bin/busybox true"), machine.deploy())
+
+
+@pytest.fixture
+def cluster(machine: VirtualMachine, first_deploy: FirstDeploy) -> VirtualMachine:
+    """The deployed, healthy cluster with its services, whatever the previous test left behind."""
+    machine.deploy()
+    machine.wait_until_healthy()
+    return machine

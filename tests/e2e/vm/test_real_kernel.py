@@ -1,0 +1,99 @@
+"""What only a real kernel shows: cgroup v2, AppArmor and a boot. Under emulation the host is also very slow."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+from fabfile.lab import vm
+from tests.e2e.support.lab import eventually
+from tests.e2e.vm.conftest import LIMIT, FirstDeploy, VirtualMachine
+
+UNITS = ("consul", "caddy", "nexus-firewall", "nexus-orchestrator", "nexus-worker", "nexus-balancer")
+RULES = "nft list table inet nexus"
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+CONTAINER_PID = "docker inspect --format '{{.State.Pid}}' nexus-svc-boxed"
+COMMAND_PID = "systemctl show --property MainPID --value nexus-svc-plain"
+# `tail` buffers its input until it sees a newline, and /dev/zero has none.
+ALLOCATE_100_MB = "busybox head -c 100000000 /dev/zero | busybox tail -n 1 >/dev/null"
+
+
+def fetch(domain: str, path: str) -> str:
+    """The body of a response from the load balancer, or "" if the request fails."""
+    place = f"{domain}:{vm.HTTPS_PORT}"
+    argv = ["curl", "--silent", "--fail", "--insecure", "--noproxy", "*", "--max-time", "60"]
+    argv += ["--resolve", f"{place}:{vm.ADDRESS}", f"https://{place}{path}"]
+    return subprocess.run(argv, text=True, capture_output=True, check=False).stdout
+
+
+def wait_until_served() -> None:
+    eventually(lambda: fetch("plain.lab.test", "/hostname") == "vm\n", LIMIT)
+    eventually(lambda: fetch("boxed.lab.test", "/") == "hello from a container\n", LIMIT)
+
+
+def cgroup_of(cluster: VirtualMachine, pid_command: str) -> str:
+    """The cgroup v2 directory of the process whose PID the command prints."""
+    [line] = cluster.run("vm", f"cat /proc/$({pid_command})/cgroup").splitlines()
+    assert line.startswith("0::/")
+    return f"/sys/fs/cgroup{line.removeprefix('0::')}"
+
+
+def test_first_deploy_with_all_roles(first_deploy: FirstDeploy, cluster: VirtualMachine) -> None:
+    assert "deployed: 1 of 1 hosts changed, verified" in first_deploy.output
+    assert cluster.run("vm", f"systemctl is-active {' '.join(UNITS)}").split() == ["active"] * len(UNITS)
+    assert "dport" in cluster.run("vm", RULES)
+    assert cluster.ssh("systemctl is-active nexus-firewall-undo.timer").stdout == "inactive\n"
+    assert cluster.inv("plan", timeout=LIMIT).returncode == 0
+    wait_until_served()
+
+
+def test_deploy_installs_the_parser_and_containers_are_confined(first_deploy: FirstDeploy, cluster: VirtualMachine) -> None:
+    assert first_deploy.container_before.returncode != 0
+    assert "apparmor_parser" in first_deploy.container_before.stderr
+    assert "+ package apparmor on vm" in first_deploy.output
+    assert cluster.run("vm", f"cat /proc/$({CONTAINER_PID})/attr/current").strip() == "docker-default (enforce)"
+
+
+def test_cgroup_v2_enforces_the_memory_limits(cluster: VirtualMachine) -> None:
+    for pid_command, megabytes in ((COMMAND_PID, 48), (CONTAINER_PID, 64)):
+        cgroup = cgroup_of(cluster, pid_command)
+        assert int(cluster.run("vm", f"cat {cgroup}/memory.max")) == megabytes << 20
+        exceeded = cluster.ssh(f"echo $$ >{cgroup}/cgroup.procs && {ALLOCATE_100_MB}")
+        assert exceeded.returncode != 0
+        kills = cluster.run("vm", "journalctl --dmesg --grep oom-kill: --output cat")
+        assert f"oom_memcg={cgroup.removeprefix('/sys/fs/cgroup')}," in kills
+
+
+def test_everything_comes_back_after_a_reboot(cluster: VirtualMachine) -> None:
+    boot_id, rules = cluster.run("vm", BOOT_ID), cluster.run("vm", RULES)
+    cluster.inv_ok("host.reboot", "vm", "--allow-downtime", "--yes", timeout=LIMIT)
+    assert cluster.run("vm", BOOT_ID) != boot_id
+    assert cluster.run("vm", RULES) == rules
+    cluster.wait_until_healthy()
+    wait_until_served()
+    assert cluster.run("vm", "systemctl list-units --failed --no-legend") == ""
+    assert cluster.inv("plan", timeout=LIMIT).returncode == 0
+
+
+def test_a_drill_kills_a_service_and_it_recovers(cluster: VirtualMachine) -> None:
+    pid = cluster.run("vm", COMMAND_PID)
+    options = ("--target", "service:plain", "--force", "the only instance", "--rate", "2", "--yes", "--json")
+    done = cluster.inv("chaos.kill-service", *options, timeout=LIMIT)
+    record = json.loads(done.stdout)
+    # The verdict depends on the recovery time, which says nothing on an emulated CPU. Either way the drill must complete.
+    assert record["verdict"] in ("PASS", "FAIL"), done.stderr
+    assert {event["kind"] for event in record["timeline"]} >= {"fault", "recovered", "healed"}, done.stderr
+    assert record["two_primaries"] == []
+    assert cluster.run("vm", COMMAND_PID) not in (pid, "0\n")
+    cluster.wait_until_healthy()
+    wait_until_served()
+
+
+def test_destroy_removes_the_cluster(cluster: VirtualMachine) -> None:
+    output = cluster.inv_ok("destroy", "--cluster", "vm", "--volumes", "--yes", timeout=LIMIT)
+    assert "Docker's client" not in output
+    units = cluster.run("vm", "systemctl list-units --no-legend --plain 'nexus-*' 'consul*' 'caddy*'")
+    assert units == ""
+    assert cluster.run("vm", "find /etc /var/lib /usr/local -name 'nexus*' ! -name 'nexus-lab*' -o -name 'consul*'") == ""
+    assert "nexus" not in cluster.run("vm", "nft list tables")
+    assert cluster.run("vm", "docker ps --all --quiet") == ""
