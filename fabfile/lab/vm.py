@@ -28,13 +28,14 @@ from .nodes import NodeStatus
 NAME = "vm"
 STATE = nodes.STATE.with_name("lab-vm")
 ADDRESS = "127.0.8.1"
-SSH_PORT, HTTPS_PORT = 2222, 8443
+SSH_PORT = 2222
+HTTPS_PORT = 443  # drills send their load to this port of a load balancer's SSH address
 _QEMU = "qemu-system-x86_64"
 _BOOT_TIMEOUT = 300.0  # seconds without new console output; an emulated boot takes 35 s in total on an idle machine
 _STOP_TIMEOUT = 30.0  # seconds
 _INVENTORY = f"""\
 # The lab's virtual machine as a one-host cluster. Created by `inv lab.up --vm`, removed by `inv lab.down`.
-# Put a services.yml next to this file to run services. The load balancer is at https://{ADDRESS}:{HTTPS_PORT}.
+# Put a services.yml next to this file to run services. The load balancer is at https://{ADDRESS}.
 cluster: {NAME}
 
 defaults:
@@ -67,9 +68,8 @@ def check_supported() -> str:
     if release.get("ID") != "debian" or not (suite := release.get("VERSION_CODENAME")):
         system = release.get("PRETTY_NAME") or platform.system()
         raise Refused(f"the virtual machine can only be built on a Debian release; this is {system}", hint)
-    if not shutil.which(_QEMU) and not packages.can_install():
-        raise Refused(f"the virtual machine requires {_QEMU}", "run as root, or: sudo apt-get install qemu-system-x86")
-    vm_image.check_buildable(suite)
+    if os.geteuid() != 0:
+        raise Refused(f"the virtual machine requires root to build its disk and to listen on port {HTTPS_PORT}", hint)
     return suite
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from ..core.errors import NexusError, Refused
+from ..core.errors import NexusError
 from ..edge.artifacts.resolve import cache_dir
 from . import debian_packages as packages
 from . import node_image
@@ -44,21 +44,14 @@ def location(suite: str) -> Path:
     return cache_dir(os.environ) / "lab-vm" / f"{suite}-{hashlib.sha256(recipe.encode()).hexdigest()[:12]}"
 
 
-def check_buildable(suite: str) -> None:
-    """Raise Refused if the image is not cached and this user cannot build it."""
-    if not location(suite).is_dir() and os.geteuid() != 0:
-        raise Refused("building the virtual machine's disk image requires root", "run as root: inv lab.up --vm")
-
-
 def ensure(suite: str, say: Say) -> Path:
-    """Return the directory that holds KERNEL, INITRD and DISK, building it if necessary.
+    """Return the directory that holds KERNEL, INITRD and DISK, building it if necessary (as root).
 
     The directory appears by rename once it is complete, so an interrupted build is never used.
     """
     image = location(suite)
     if image.is_dir():
         return image
-    check_buildable(suite)
     with _build_lock(image.parent, say) as lock:
         if image.is_dir():
             return image

@@ -20,7 +20,7 @@ def _say(text: str) -> None:
 
 @command(help={"debian": "the Debian of all nodes: 12 or 13 (default: as they are; a new lab has this machine's own system)",
                "spare_debian": "the spare's alone; what is on it goes",
-               "vm": "also start a virtual machine with its own kernel (needs Debian on amd64)"})  # fmt: skip
+               "vm": "also start a virtual machine with its own kernel (requires root and Debian on amd64)"})  # fmt: skip
 def up(
     c: Context, debian: str = "", spare_debian: str = "", vm: bool = False, yes: bool = False, debug: bool = False
 ) -> None:

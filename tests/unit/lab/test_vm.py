@@ -29,19 +29,17 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("arch", "release", "qemu", "reason"),
+    ("arch", "release", "reason"),
     [
-        ("aarch64", DEBIAN, "qemu", "requires an amd64 computer"),
-        ("x86_64", {"ID": "fedora", "PRETTY_NAME": "Fedora 40"}, "qemu", "this is Fedora 40"),
-        ("x86_64", DEBIAN, None, "requires qemu-system-x86_64"),
-        ("x86_64", DEBIAN, "qemu", "requires root"),
+        ("aarch64", DEBIAN, "requires an amd64 computer"),
+        ("x86_64", {"ID": "fedora", "PRETTY_NAME": "Fedora 40"}, "this is Fedora 40"),
+        ("x86_64", DEBIAN, "requires root"),
     ],
 )
 def test_an_unsuitable_computer_is_refused_before_any_change(
-    root: Path, monkeypatch: pytest.MonkeyPatch, arch: str, release: dict[str, str], qemu: str | None, reason: str
+    root: Path, monkeypatch: pytest.MonkeyPatch, arch: str, release: dict[str, str], reason: str
 ) -> None:
     monkeypatch.setattr("platform.machine", lambda: arch)
-    monkeypatch.setattr("shutil.which", lambda _: qemu)
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.setattr(debian_packages, "os_release", lambda: release)
     with pytest.raises(Refused, match=reason):
@@ -121,7 +119,6 @@ def test_a_failed_build_is_not_cached_and_a_complete_one_is_reused(root: Path, m
         (programs / name).chmod(0o755)
 
     monkeypatch.setenv("PATH", f"{programs}:/usr/bin:/bin")
-    monkeypatch.setattr("os.geteuid", lambda: 0)
     install("mmdebstrap", 'for to; do :; done; mkdir -p "$to/boot"; touch "$to/boot/vmlinuz-6" "$to/boot/initrd.img-6"')
     install("mkfs.ext4", "echo 'No space left on device'; exit 1")
     with pytest.raises(NexusError, match="No space left on device"):
