@@ -74,6 +74,8 @@ def _turn_help_around(program: Program) -> None:
 def _name_optional_word(program: Program) -> None:
     """`host.replace w1 10.0.0.9` becomes `host.replace w1 --address 10.0.0.9`: Invoke knows no word that may be left out."""
     words: list[str] = program.core.unparsed
+    if _OPTIONAL_WORDS.keys().isdisjoint(words):
+        return  # building the parser contexts of all commands is slow
     contexts = {context.name: context for context in program.collection.to_contexts()}
     for command, (wanted, option) in _OPTIONAL_WORDS.items():
         if command not in words:
