@@ -128,5 +128,8 @@ def restored_lab(lab: Lab) -> Iterator[Lab]:
 @pytest.fixture(autouse=True)
 def _healthy_cluster(request: pytest.FixtureRequest) -> None:
     """Start every test from a cluster that was checked to be healthy."""
-    if _starting_points(request.node) - {"fresh_lab"}:
-        request.getfixturevalue("baseline").check_health()
+    if used := _starting_points(request.node) - {"fresh_lab"}:
+        baseline = request.getfixturevalue("baseline")
+        if baseline.destroyed:
+            baseline.cluster(request.path.parent.name, services="services_lab" in used)
+        baseline.check_health()

@@ -1,6 +1,6 @@
 """The default tier's scenarios: each main operation once, on one shared cluster.
 
-Every scenario leaves the cluster as it found it. Variants and failure cases belong to the full tier.
+The scenarios pass in any order, and are fastest in this one. Variants and failure cases belong to the full tier.
 """
 
 from __future__ import annotations
@@ -48,9 +48,16 @@ def greetings() -> set[bytes]:
 
 @pytest.fixture
 def cluster(services_lab: Lab) -> Lab:
-    """The cluster, once the load balancer serves hello."""
+    """The cluster on its original hosts, once the load balancer serves hello."""
+    if "127.0.7.7" in services_lab.inventory.read_text():
+        replace_w1(services_lab, "w1", "127.0.7.4")
     eventually(lambda: serves(b"hello"))
     return services_lab
+
+
+def replace_w1(lab: Lab, node: str, address: str) -> None:
+    service_image.ensure([node])
+    lab.inv_ok("host.replace", "w1", address, "--yes", "--fingerprint", fingerprint(lab, node), timeout=300)
 
 
 def serves(greeting: bytes) -> bool:
@@ -190,31 +197,6 @@ def test_volume_moves_with_its_service(cluster: Lab) -> None:
             eventually(lambda name=name, host=host: volume.removed(cluster, name, host))
 
 
-def test_replaced_worker_keeps_its_name_and_loses_no_request(cluster: Lab) -> None:
-    """Only the address changes in hosts.yml. The old machine is cleaned, and its token is revoked."""
-
-    def replace_w1(node: str, address: str) -> None:
-        service_image.ensure([node])
-        cluster.inv_ok("host.replace", "w1", address, "--yes", "--fingerprint", fingerprint(cluster, node), timeout=300)
-
-    before = cluster.inventory.read_text()
-    token = cluster.secrets()["tokens"]["worker/w1"]["accessor"]
-    with no_failed_request():
-        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in cluster.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
-        replace_w1("spare", "127.0.7.7")
-        try:
-            assert cluster.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
-            assert address_of(cluster, "w1") == "198.18.7.17"
-            assert cluster.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
-            assert "198.18.7.14" not in cluster.run("m1", "nft list table inet nexus")
-            assert token not in cluster.consul("m1", "acl token list")
-            assert "there is nothing to replace" in cluster.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
-        finally:
-            replace_w1("w1", "127.0.7.4")
-    assert cluster.inventory.read_text() == before
-    assert address_of(cluster, "w1") == "198.18.7.14"
-
-
 def test_snapshot_restore_loses_no_request(cluster: Lab, tmp_path: Path) -> None:
     """Keys return to their saved values, the epoch keeps growing, and no instance restarts."""
     file = str(tmp_path / "lab.snap")
@@ -243,19 +225,27 @@ def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
     assert call(cluster, "w1", "", ("GET", "kv/nexus/placement/w1/orders", ""))[0] == 403
 
 
-def test_destroy_removes_everything_and_a_new_cluster_can_be_deployed(cluster: Lab) -> None:
-    """The old secrets are saved, and the new cluster has different ones."""
-    management_token = cluster.secrets()["management"]
+def test_replaced_worker_keeps_its_name_and_loses_no_request(cluster: Lab) -> None:
+    """Only the address changes in hosts.yml. The old machine is cleaned, and its token is revoked."""
+    before = cluster.inventory.read_text()
+    token = cluster.secrets()["tokens"]["worker/w1"]["accessor"]
+    with no_failed_request():
+        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in cluster.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
+        replace_w1(cluster, "spare", "127.0.7.7")
+    assert cluster.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
+    assert address_of(cluster, "w1") == "198.18.7.17"
+    assert cluster.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
+    assert "198.18.7.14" not in cluster.run("m1", "nft list table inet nexus")
+    assert token not in cluster.consul("m1", "acl token list")
+    assert "there is nothing to replace" in cluster.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
+
+
+def test_destroy_removes_everything_and_saves_the_secrets(services_lab: Lab, baseline: Baseline) -> None:
+    baseline.destroyed = True
+    services_lab.inv_ok("destroy", "--yes", "--cluster", "lab")
     managed = "/var/lib/nexus* /etc/nexus /etc/consul.d /usr/local/bin/consul /etc/systemd/system/{,*/}nexus*"
-    try:
-        cluster.inv_ok("destroy", "--yes", "--cluster", "lab")
-        for host in HOSTS:
-            left = cluster.run(host, f"bash -c 'ls -d {managed}'", check=False).split()
-            assert [path for path in left if "nexus-lab-" not in path] == []  # the node image has a unit of its own
-            assert "nexus" not in cluster.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
-        assert list(cluster.state.glob("before-destroy-*/secrets.json"))
-    finally:
-        service_image.ensure()
-        assert "verified" in cluster.deploy()
-    assert cluster.secrets()["management"] != management_token
-    cluster.wait_healthy()
+    for host in (*HOSTS, compose.SPARE):
+        left = services_lab.run(host, f"bash -c 'ls -d {managed}'", check=False).split()
+        assert [path for path in left if "nexus-lab-" not in path] == []  # the node image has a unit of its own
+        assert "nexus" not in services_lab.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
+    assert list(services_lab.state.glob("before-destroy-*/secrets.json"))

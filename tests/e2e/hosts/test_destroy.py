@@ -71,3 +71,13 @@ def test_a_killed_destroy_is_resumed(lab: Lab, spare: set[str]) -> None:
         lab.inv_ok("destroy", "--hosts", "w3", *YES)
         wait_until_idle(lab)
         assert sorted(state(lab) ^ spare) == []
+
+
+def test_a_destroyed_cluster_can_be_deployed_again_with_new_secrets(lab: Lab) -> None:
+    management_token = lab.secrets()["management"]
+    try:
+        lab.inv_ok("destroy", *YES)
+    finally:
+        assert "verified" in lab.deploy()
+    assert lab.secrets()["management"] != management_token
+    lab.wait_healthy()

@@ -130,3 +130,13 @@ def test_a_manager_is_added_and_taken_out(services_lab: Lab) -> None:
         lab.inv("host.remove", "m4", "--yes", timeout=300)
     assert lab.inventory.read_text() == before
     assert voters(lab) == {"m1", "m2", "m3"}
+
+
+def test_a_replaced_machine_can_take_its_name_back(calm: Lab) -> None:
+    before = calm.inventory.read_text()
+    with Load(HELLO, rate=10) as load:
+        _replace(calm, "w1", "127.0.7.7")
+        _replace(calm, "w1", "127.0.7.4")
+    assert calm.inventory.read_text() == before
+    assert address_of(calm, "w1") == "198.18.7.14"
+    assert load.failed() == []

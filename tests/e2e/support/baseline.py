@@ -57,6 +57,7 @@ class Baseline:
         lab: the handle that all tests share.
         settings: lines to append to hosts.yml.
         first_deploy: the output of the most recent deploy to new nodes.
+        destroyed: set by a test that removes the cluster, so that a later test gets a new one.
         versions: the Consul and Caddy versions that were seen on the hosts.
     """
 
@@ -64,6 +65,7 @@ class Baseline:
     settings: str
     first_deploy: str = ""
     versions: set[str] = field(default_factory=set)
+    destroyed: bool = False
     _used: bool = False  # pytest-docker has just created the nodes
     _contents: tuple[str, bool] | None = None  # (feature, has services) of a reusable cluster
 
@@ -77,7 +79,7 @@ class Baseline:
         if self._used:
             down = [*nodes.compose_command(), "down", "--volumes", "--timeout", "0"]
             subprocess.run(down, check=True, capture_output=True)
-        self._used = True
+        self._used, self.destroyed = True, False
         shutil.rmtree(self.lab.inventory.parent)
         self.lab.inventory.parent.mkdir(mode=0o700)
         self._start_nodes()
@@ -90,7 +92,7 @@ class Baseline:
         runs alone or after others. So does a module without services after one with them, which leave accounts and a
         running Docker behind.
         """
-        if self._contents in ((feature, False), (feature, services)):
+        if not self.destroyed and self._contents in ((feature, False), (feature, services)):
             self._start_nodes()
             self._deploy(services)
         else:
