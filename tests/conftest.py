@@ -64,10 +64,23 @@ def pytest_configure() -> None:
     time.tzset()
     sys.dont_write_bytecode = False
     os.umask(0o022)
+    gc.set_threshold(50_000)  # with the default of 700, collecting tests spends much of its time on garbage collection
     if settings().derandomize:
         # Hypothesis mixes literals from all imported project modules into its examples, so they would depend on which
         # tests ran before. Finding the literals also takes several seconds per process. There is no public setting.
         providers.is_local_module_file = lambda _path: False
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m deselects tests
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark all but the first case of each `slow_variants` test as slow."""
+    seen = set()
+    for item in items:
+        if item.get_closest_marker("slow_variants") and not item.get_closest_marker("slow"):
+            name = item.nodeid.partition("[")[0]
+            if name in seen:
+                item.add_marker(pytest.mark.slow)
+            seen.add(name)
 
 
 def pytest_collection_finish() -> None:

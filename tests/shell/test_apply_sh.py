@@ -237,6 +237,7 @@ def test_another_base_is_refused(shell: str, root: Path, old: Manifest, new: Man
     assert "deploy again" in done.failed
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("which", ["plain", "gzip", "wrong sum in gzip", "absent"])
 def test_a_damaged_blob_is_refused(shell: str, which: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
@@ -637,6 +638,7 @@ def test_a_kept_manifest_is_never_half(crashes: Crashes) -> None:
     assert facts.manifest.id == facts.current
 
 
+@pytest.mark.slow_variants
 @ONE_SHELL
 @pytest.mark.parametrize("then", ["refused", "killed while copying", "killed before its own journal"])
 def test_a_boot_ends_a_torn_commit_whatever_came_between(crashes: Crashes, then: str) -> None:

@@ -147,6 +147,7 @@ def test_another_clusters_host_is_left_alone(shell: str, root: Path, tmp_path: P
     assert tree(root, ["var/lib/nexus/.apply.lock"]) == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("verb", ["keep", "delete"])
 def test_volumes_go_only_when_told(shell: str, verb: str, root: Path, tmp_path: Path) -> None:
     """What is mounted stays in any case; what only began to arrive goes; a whole copy without its name is a volume."""
@@ -250,6 +251,7 @@ def test_a_payload_that_touched_nothing_names_nothing_of_ours(shell: str, root: 
     assert tree(root) == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("roles", ["worker", "loadbalancer"])
 def test_lost_records_and_a_caddy(shell: str, roles: str, root: Path, tmp_path: Path) -> None:
     """It is ours only where host.json says that this is a load balancer."""
@@ -370,6 +372,7 @@ def test_of_docker_only_what_is_ours_goes(shell: str, root: Path, tmp_path: Path
     ]  # fmt: skip
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("others", [":", "echo 12ab"])
 def test_docker_goes_where_it_came_with_us(shell: str, others: str, root: Path, tmp_path: Path) -> None:
     """Unless somebody else has come to use it: then it stays, with a word."""
@@ -402,6 +405,7 @@ def test_apparmor_stays_with_the_docker_that_was_already_installed(shell: str, r
     assert not any("client" in line for line in left)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("came", ["with us, unused", "with us", "before"])
 def test_a_containerd_that_others_use_stays(shell: str, came: str, root: Path, tmp_path: Path) -> None:
     """With its data, for kubeadm needs no Docker. One that was here before stays in any case, and so do its settings."""
@@ -524,6 +528,7 @@ def test_a_first_deploy_cut_off_in_its_commit_leaves_nothing(shell: str, root: P
     assert tree(root) == before
 
 
+@pytest.mark.slow
 def test_killed_at_any_command_the_next_run_ends_it(shell: str, root: Path, tmp_path: Path) -> None:
     """What was the host's own before is never taken for ours, wherever the run before broke off."""
     before = tree(root)

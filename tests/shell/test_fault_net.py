@@ -147,6 +147,7 @@ def net(shell: str, tmp_path: Path) -> Iterator[Net]:
 WELL = {"tcp": True, "ssh": True, "other": True, "echo": True, "arrived": 1}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("words", "found"),
     [
@@ -250,6 +251,7 @@ def test_names_are_not_answered_or_denied(net: Net, how: str, answer: str) -> No
         server.kill()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("to", "found"),
     [

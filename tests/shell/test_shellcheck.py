@@ -83,6 +83,7 @@ def test_shellcheck_is_content_with_the_script(path: Path) -> None:
     assert shellcheck(text_of(path)) == ("", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", named(PARTS))
 def test_shellcheck_is_content_with_the_part(path: Path) -> None:
     """shellcheck finds nothing in the part that is wrong whatever the other parts hold."""

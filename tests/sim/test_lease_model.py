@@ -42,6 +42,7 @@ def test_half_a_second_less_of_lock_delay_breaks_it() -> None:
     ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("lease", "act"), [(1, 1), (2, 1), (1, 2)])
 def test_the_formula_is_tight_for_small_timers(lease: int, act: int) -> None:
     """L + A <= D holds, and one half second beyond does not."""

@@ -37,6 +37,7 @@ def first_broken(mutant: Mutant) -> Night | None:
     return None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: m.name)
 def test_every_mutant_is_found(mutant: Mutant, interpreter: ProcessPoolExecutor) -> None:
     """One of the first nights breaks a promise that this fault breaks."""
@@ -45,6 +46,7 @@ def test_every_mutant_is_found(mutant: Mutant, interpreter: ProcessPoolExecutor)
     assert done.broken[0][0] in mutant.promises, f"{done.broken}\n{done.text()}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.faults], ids=lambda m: m.name)
 def test_the_nights_made_for_a_mutant_pass_without_it(mutant: Mutant, simulate: Simulate) -> None:
     """What finds the mutant is the mutant, not the night."""

@@ -43,6 +43,7 @@ def passing(cluster: Cluster, service: str) -> set[str]:
     return {c["Node"] for c in checks if c["ServiceID"] == f"nexus-svc-{service}" and c["Status"] == "passing"} - dead
 
 
+@pytest.mark.slow
 def test_a_dead_host_and_its_return_are_followed(cluster: Cluster) -> None:
     """Within two seconds of each change in Consul, every file has exactly the passing instances."""
     assert led_to(cluster, "web") == [set(WORKERS)] * 8
@@ -60,6 +61,7 @@ def test_a_dead_host_and_its_return_are_followed(cluster: Cluster) -> None:
     assert led_to(cluster, "web") == [set(WORKERS)] * 8
 
 
+@pytest.mark.slow
 def test_without_managers_the_last_word_stays(cluster: Cluster) -> None:
     """Also while they come back one by one, with an old state on their disks, and after a restart of the worker agent."""
     cluster.hosts["w3"].power_off()

@@ -43,6 +43,7 @@ def short_history(seed: int) -> str:
     return night.run(seed, workers=seed == 3, length=40.0, balancer=seed == 3).text()
 
 
+@pytest.mark.slow
 def test_a_seed_replays_its_night(simulate: Simulate) -> None:
     """The same seed gives the same history, to the last line, after other nights and in another process."""
     with many.interpreters(1) as pool:

@@ -24,6 +24,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("seed", SEEDS if is_full_run(metafunc.config) else SEEDS[:1])
 
 
+@pytest.mark.slow
 def test_a_restore_breaks_no_promise(seed: int, simulate: Simulate) -> None:
     """No epoch comes twice, no order of an old one counts, data stay where they are, and all is whole in the end."""
     found = simulate(night.run, seed, faults(seed, "restore-snapshot"))
@@ -31,6 +32,7 @@ def test_a_restore_breaks_no_promise(seed: int, simulate: Simulate) -> None:
     assert "restores a snapshot" in found.text()
 
 
+@pytest.mark.slow
 def test_one_under_running_orchestrators_does(simulate: Simulate) -> None:
     """Of the whole old state: epochs come twice, jobs run twice. That is why they stop first, and why facts stay."""
     seeds = sorted(SEEDS, key=lambda seed: seed != 2)  # seed 2 is known to expose it

@@ -42,6 +42,7 @@ def lists_of_faults(draw: st.DrawFn) -> list[Fault]:
     return draw(st.lists(st.sampled_from(kinds).flatmap(fault), max_size=12))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", KEPT)
 def test_nights_that_once_failed(name: str, simulate: Simulate) -> None:
     """What broke a promise once does not break it again."""
@@ -50,6 +51,7 @@ def test_nights_that_once_failed(name: str, simulate: Simulate) -> None:
     assert done.broken == [], many.failure(done)
 
 
+@pytest.mark.slow
 def test_drawn_faults_break_no_promise(request: pytest.FixtureRequest, simulate: Simulate) -> None:
     """A list that does is printed as short as it can be made: it then belongs into KEPT."""
 
@@ -73,6 +75,7 @@ def broken_without_fence(faults: list[Fault]) -> list[tuple[str, str]]:
         return night.run(0, faults, workers=False, length=LENGTH).broken
 
 
+@pytest.mark.slow
 def test_a_failing_list_is_shrunk_to_what_matters(simulate: Simulate) -> None:
     """Without the fence, a freeze between the check and the write is enough, and all else is left out."""
 

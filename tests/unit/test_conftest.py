@@ -44,6 +44,7 @@ def test_hypothesis():
 """
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("options", "profile"), [(["-n", "1"], "repeatable"), (["--hypothesis-profile", "explore"], "explore")]
 )

@@ -79,6 +79,7 @@ def nexus(environment: Path, folder: Path, *words: str) -> subprocess.CompletedP
     return subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True, check=False, timeout=60)
 
 
+@pytest.mark.slow
 def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
     """pyproject.toml names each package; whatever is not Python and is read at run time is there as well."""
     with zipfile.ZipFile(wheel) as archive:

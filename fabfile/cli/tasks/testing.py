@@ -25,7 +25,7 @@ SIMULATION = "simulation"
 EXTENDED = "extended"
 _UNIT_PATHS = ("tests/sim", "tests/shell", "tests/unit")  # the slowest files first, so that the workers finish together
 # Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
-_PARALLEL = ("-n", str(min((os.cpu_count() or 1) + 1, 8)), "--dist", "loadfile")
+_PARALLEL = ("-n", str(min(2 * (os.cpu_count() or 1), 8)), "--dist", "loadfile", "--no-loadscope-reorder")
 # Programs without which some tests are skipped, and their Debian packages.
 _TEST_PROGRAMS = {"nft": "nftables", "chromium": "chromium", "chromedriver": "chromium-driver"}
 _SIMULATION_SECONDS = 1200

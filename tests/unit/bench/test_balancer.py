@@ -215,6 +215,7 @@ def load_until(enough: int) -> balancer.LoadDuring:
     return measure
 
 
+@pytest.mark.slow
 def test_each_balancer_answers_each_number_of_connections(balancers: Mapping[str, int]) -> None:
     """Each phase happens under each load, nothing is lost where nothing goes wrong, and the table has every load."""
     happened, prepared, said = list[str](), list[str](), list[str]()

@@ -21,6 +21,7 @@ def test_other():
 """
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("value", "options", "code", "row", "outcome"),
     [

@@ -34,6 +34,7 @@ STARTS = [(entry, buffered) for entry in ENTRIES for buffered in (True, False)]
 
 
 # The default tier runs each command once, each with another entry point and buffering. The full tier runs all combinations.
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("words", "entry", "buffered"),
     [
@@ -56,6 +57,7 @@ def test_a_reader_that_is_gone_is_no_fault(entry: list[str], words: tuple[str, .
     assert done.returncode == 141
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("channels", ["stdout", "both"])
 @pytest.mark.parametrize("words", ["3", "300000"])
 def test_a_plan_that_nobody_reads_ends_quietly(words: str, channels: str) -> None:
@@ -72,6 +74,7 @@ def test_a_plan_that_nobody_reads_ends_quietly(words: str, channels: str) -> Non
     assert (read.returncode, read.stdout, read.stderr) == (2, b"word word word \n", b"")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("entry", ENTRIES)
 @pytest.mark.parametrize("unbuffered", ["1", ""])
 @pytest.mark.parametrize("words", [("chaos.list", "--json"), ("service.keys",)])

@@ -88,6 +88,7 @@ def typed(folder: Path, capsys: pytest.CaptureFixture[str]) -> Callable[..., tup
     return run
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("words", "flag"),
     [

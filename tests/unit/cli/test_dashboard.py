@@ -39,6 +39,7 @@ def test_a_port_that_cannot_be_is_refused(typed: Typed, tmp_path: Path, port: st
     assert (code, out, f"--port{':' * (port == 'taken')} {word}" in said, "hint: " in said) == (1, "", True, True)
 
 
+@pytest.mark.slow
 def test_the_page_shows_the_hosts_until_ctrl_c(tmp_path: Path) -> None:
     """The link is all that stdout has. This machine was never deployed, and nothing new listens but at the loopback."""
     with sshd() as server:

@@ -94,6 +94,7 @@ def test_all_is_as_before_and_the_secrets_are_kept(site: Site, typed: Typed) -> 
     assert (code, err.splitlines()[1:]) == (0, ["nothing of ours is there"])
 
 
+@pytest.mark.slow
 def test_a_host_that_does_not_answer_is_for_the_next_run(site: Site, typed: Typed) -> None:
     """It is named, the exit code is 1, and the state folder stays for it."""
     root = site.roots.pop("w1")
@@ -107,6 +108,7 @@ def test_a_host_that_does_not_answer_is_for_the_next_run(site: Site, typed: Type
     assert [host["state"] for host in json.loads(out)["hosts"]] == ["nothing", "clean", "nothing"]
 
 
+@pytest.mark.slow
 def test_one_host_leaves_the_others_first(site: Site, typed: Typed) -> None:
     """Its Consul is stopped before all else; the cluster's state stays. The only manager is refused."""
     assert typed("destroy", "--hosts", "m1", *YES)[0] == 1
@@ -118,6 +120,7 @@ def test_one_host_leaves_the_others_first(site: Site, typed: Typed) -> None:
     assert (site.state / "cluster.json").is_file()
 
 
+@pytest.mark.slow
 def test_a_dead_manager_does_not_keep_another_host(site: Site, typed: Typed) -> None:
     """It is of the rest of the cluster, and cannot be locked."""
     (site.folder / "hosts.yml").write_text(HOSTS + "  m2: {ssh: 192.0.2.4, roles: [manager]}\n")
@@ -125,6 +128,7 @@ def test_a_dead_manager_does_not_keep_another_host(site: Site, typed: Typed) -> 
     assert (code, site.clean()) == (0, ["w1"]), err
 
 
+@pytest.mark.slow
 def test_a_drills_fault_is_undone_while_the_hosts_consul_is_there(site: Site, typed: Typed) -> None:
     """The cluster goes on with it otherwise. Where it cannot be undone, the host has not left yet."""
     fault = site.roots["w1"] / "var/lib/nexus/faults/a1"
@@ -139,6 +143,7 @@ def test_a_drills_fault_is_undone_while_the_hosts_consul_is_there(site: Site, ty
     assert "what a drill has left cannot be undone, and nothing was changed: Consul does not answer here" in err
 
 
+@pytest.mark.slow
 def test_a_lost_connection_is_a_host_that_is_not_clean_yet(site: Site, typed: Typed) -> None:
     """Though it went on by itself: the next run finds that out."""
     site.cut.add("w1")
@@ -150,6 +155,7 @@ def test_a_lost_connection_is_a_host_that_is_not_clean_yet(site: Site, typed: Ty
     assert site.clean() == ["m1", "w1", "b1"]
 
 
+@pytest.mark.slow
 def test_without_a_state_folder_the_hosts_say_whose_they_are(site: Site, typed: Typed) -> None:
     """It was lost, and a cluster whose secrets are gone can only be built anew."""
     (site.state / "cluster.json").unlink()
@@ -157,6 +163,7 @@ def test_without_a_state_folder_the_hosts_say_whose_they_are(site: Site, typed: 
     assert (code, site.clean()) == (0, ["m1", "w1", "b1"]), err
 
 
+@pytest.mark.slow
 def test_a_stale_state_folder_is_refused_while_consul_tells(
     site: Site, typed: Typed, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -86,6 +86,7 @@ def test_a_shell_reads_what_is_piped_in(env: dict[str, str]) -> None:
     assert (done.returncode, done.stdout.splitlines()[-1]) == (5, "42")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("words", "told"), [
     ("host.shell all", "error: all: names 2 hosts, and a shell is on one"),
     ("host.exec all", "error: host.exec: no program given"), ("host.exec", "error: host.exec: HOSTS is missing"),

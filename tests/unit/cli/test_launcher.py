@@ -62,6 +62,7 @@ def inv(
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_help_and_list_work_and_the_launcher_is_silent(copy: Path, tmp_path: Path) -> None:
     """With .venv in place, invoke answers from any folder, and the launcher adds no word and no file."""
     make_ready(copy)
@@ -107,6 +108,7 @@ for module in pkgutil.walk_packages(fabfile.__path__, "fabfile."):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beside", ["hosts.yml", "inv"])
 def test_no_python_file_of_the_current_folder_is_run(copy: Path, tmp_path: Path, beside: str) -> None:
     """Not beside hosts.yml, and not in the checkout itself, whatever it is called; not by way of PYTHONPATH either."""
@@ -125,6 +127,7 @@ def test_no_python_file_of_the_current_folder_is_run(copy: Path, tmp_path: Path,
     assert not (folder / "ran").exists(), (folder / "ran").read_text()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("text", ["a: [", "run: 7\n", "tasks: {executor_class: os.Nothing}\n", "\0"])
 def test_settings_of_invoke_do_not_count(copy: Path, tmp_path: Path, text: str) -> None:
     """Neither the home folder's nor the current one's nor variables: no task needs one, and a broken one stops nothing."""
@@ -200,6 +203,7 @@ def test_a_changed_lock_makes_the_environment_anew(copy: Path, bare: Path) -> No
     assert not (copy / ".venv/old").exists()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("home", ["/dev/null", "here", "~"])
 def test_a_home_that_is_no_folder_is_told(copy: Path, home: str) -> None:
     """Invoke looks for its own settings there first, and would show a traceback; so both doors look before it does."""

@@ -80,6 +80,7 @@ def test_filters_reach_each_host(folder: Path) -> None:
     assert {"--unit=nexus-svc-web.service", "--priority=warning", "--until=-300s", "--lines=100"} <= set(asked.split())
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("words", "error"), [
     (["--priority", "bad"], "--priority bad: is none of emerg, alert, crit, err, warning"),
     (["--follow", "--until", "5m"], "--until: new lines come after it"),

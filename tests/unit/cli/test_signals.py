@@ -49,6 +49,7 @@ def shell_sees(number: signal.Signals) -> int:
     return -number if number is signal.SIGINT else 128 + number
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
 @pytest.mark.parametrize(
     ("file", "words"), [
@@ -131,6 +132,7 @@ def test_an_early_ctrl_c_ends_it_without_a_word(module: str) -> None:
     assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("pause", [0.001, 0.02, 0.2])
 def test_ctrl_c_thrice_is_as_once(folder: Path, pause: float) -> None:
     """The file is put back, and that is told."""

@@ -49,6 +49,7 @@ def hosts(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         yield found
 
 
+@pytest.mark.slow
 def test_saved_shown_and_restored(hosts: VolumeHosts, typed: Typed, consul: RealConsul) -> None:
     """The plan says what comes back and what goes; nobody there to name the cluster: nothing is touched."""
     consul.call("PUT", "/v1/kv/mine", 1)

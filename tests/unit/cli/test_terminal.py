@@ -102,6 +102,7 @@ def run(*words: str, **options: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(argv, env=env, capture_output=True, text=True, check=False, timeout=60, **options)  # type: ignore
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "words", [("speak",), ("speak", "--way", "error", "--debug"), ("speak", "--way", "bug"), (HOSTILE[:-10],)]
 )

@@ -125,6 +125,7 @@ def test_data_are_adopted_after_a_question(hosts: VolumeHosts, typed: Typed) -> 
     assert tree(hosts.folder("w1", "data")) == before
 
 
+@pytest.mark.slow
 def test_saved_removed_and_restored(
     hosts: VolumeHosts, typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ def test_a_command_asks_and_a_no_changes_nothing(tmp_path: Path) -> None:
     assert "not confirmed; nothing was changed" in ended.output
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("ask", "question", "answer", "code"),
     [

@@ -162,6 +162,7 @@ def changes(running: Running) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 def test_streams_and_downloads_outlive_reloads(running: Running, version: str) -> None:
     """A WebSocket that is in use and one that is idle go on, from 2.7 on; an older Caddy ends both. A download goes on.
     What is logged as an error is known as harmless."""
@@ -190,6 +191,7 @@ def errors(log: Path) -> list[LogLine]:
             if '"level":"error"' in line and "unknown object ID 'nothing'" not in line]  # fmt: skip
 
 
+@pytest.mark.slow_variants
 def test_kept_connections_are_gone_when_caddy_reloads(running: Running) -> None:
     """Users who keep theirs have none left by then, for the last answers said so; after the reload they keep them again."""
     users = KeptConnections(running.target, context_for(running.target))

@@ -132,6 +132,7 @@ def test_browsers_keep_what_is_equal_and_nothing_else(host: Host) -> None:
     assert host.ask("/same", headers={"If-None-Match": same.headers["Etag"]}).status == 304
 
 
+@pytest.mark.slow_variants
 def test_a_new_version_needs_no_reload_and_the_last_three_stay(host: Host) -> None:
     """For pages that are still open; the newest first. One that is brought and not yet published is there as the last."""
     versions = [host.bring({"index.html": f"{n}", f"{n}.js": f"{n}"}) for n in range(2)]
@@ -147,6 +148,7 @@ def test_a_new_version_needs_no_reload_and_the_last_three_stay(host: Host) -> No
     assert host.balancer.publisher._config_id == running
 
 
+@pytest.mark.slow
 def test_no_request_fails_while_versions_change(host: Host) -> None:
     """Neither for what both have, nor for what only the one before has.
 

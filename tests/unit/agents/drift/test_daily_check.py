@@ -87,6 +87,7 @@ def change(**values: str) -> Callable[[HostOfTests], object]:
     return lambda host: host.units.update({"consul.service": {**UNIT, **values}})
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(("hurt", "line"), [
     (lambda h: h.path(CONFIG).write_text("new = 1\n"), f"{CONFIG} was edited"),
     (lambda h: h.path(CONFIG).unlink(), f"{CONFIG} is gone"),

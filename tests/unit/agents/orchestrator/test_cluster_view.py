@@ -752,6 +752,7 @@ def test_old_events_go_batch_by_batch(tmp_path: Path) -> None:
 BIG = {f"s{n}": {**spec(), "env": {"A": "x" * 30_000}} for n in range(20)}
 
 
+@pytest.mark.slow
 def test_a_transaction_takes_as_many_orders_as_it_has_room_for() -> None:
     """Orders that are too large together are written in parts of one action at least, and no action is lost or repeated."""
     actions = tuple(Action("place", s, f"w{n}", "r1", "why") for n in range(3) for s in BIG)

@@ -370,6 +370,7 @@ GOOD_HOSTS = st.dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_arbitrary_text_is_an_input_error_or_a_cluster(text: str) -> None:
     """No text raises anything but InputError."""
@@ -389,6 +390,7 @@ def test_arbitrary_structures_are_input_errors_or_clusters(tree: Any) -> None:
                 raise AssertionError(unprintable) from None
 
 
+@pytest.mark.slow
 @given(GOOD_HOSTS)
 def test_a_good_inventory_comes_back_as_it_was_written(hosts: dict[str, dict[str, Any]]) -> None:
     """Each host keeps its place, name and values, in block and flow style, quoted or not, and fits the schema."""

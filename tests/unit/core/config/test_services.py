@@ -611,6 +611,7 @@ GOOD = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_arbitrary_text_is_an_input_error_or_services(text: str) -> None:
     """No text raises anything but InputError."""

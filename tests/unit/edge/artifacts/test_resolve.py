@@ -443,6 +443,7 @@ def test_cache_dir() -> None:
     assert artifacts.cache_dir({**env, "XDG_CACHE_HOME": "b"}) == Path("/c/.cache/nexus-ops")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not debian.mirror_sites(), reason="no apt mirror is configured here")
 def test_debian_consul_for_real(tmp_path: Path) -> None:
     """Debian's Consul comes through the apt mirror, with its pinned sum and for the right machine."""

@@ -31,6 +31,7 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
     server.stop()
 
 
+@pytest.mark.slow
 def test_an_outdated_state_is_refused_until_it_is_in_step(consul: RealConsul, tmp_path: Path) -> None:
     """Also one that has changed something itself; and nobody is, while no server tells."""
     ann, bo = (replace(CLUSTER, source=tmp_path / "hosts.yml", state=tmp_path / who / "prod") for who in ("ann", "bo"))

@@ -113,6 +113,7 @@ def alive(server: Server) -> dict[str, bool]:
     return {m["Name"]: m["Status"] == 1 for m in json.loads(server.request("GET", "/v1/agent/members").body)}
 
 
+@pytest.mark.slow
 def test_the_raft_leader_leaves_and_then_a_dead_one(servers: dict[str, Any]) -> None:
     """Three servers become two, which elect a leader; done twice it changes nothing. Of the two a dead one cannot go."""
     leader = next(name for name, leads in voters(servers["m1"]).items() if leads)
@@ -144,6 +145,7 @@ def test_a_consul_of_the_hosts_owner_is_left_alone(monkeypatch: pytest.MonkeyPat
     assert (asked, gone) == (["grep"], ["m3"])
 
 
+@pytest.mark.slow
 def test_a_dead_server_is_taken_out(servers: dict[str, Any]) -> None:
     """Neither the quorum nor the list of members has it any more, and the keys of its agents are gone."""
     for host in ("m3", "m30"):
@@ -158,6 +160,7 @@ def test_a_dead_server_is_taken_out(servers: dict[str, Any]) -> None:
     eventually(lambda: json.loads(servers["m1"].request("GET", "/v1/kv/nexus/?keys").body) == kept)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way", [pytest.param("dead", marks=pytest.mark.slow), "broken", pytest.param("farewell", marks=pytest.mark.slow)]
 )

@@ -55,6 +55,7 @@ def exported(at: Path, secrets: Secrets = OURS, name: str = "prod") -> Path:
     return file
 
 
+@pytest.mark.slow
 def test_what_was_packed_is_unpacked(tmp_path: Path) -> None:
     """The encrypted file begins as age's do, holds no secret to read, and gives a second operator the same state."""
     here, there = filled(tmp_path / "a"), tmp_path / "b" / "prod"

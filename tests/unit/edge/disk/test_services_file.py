@@ -342,6 +342,7 @@ OWN = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(
     st.lists(OWN, min_size=1, max_size=4),
     st.data(),

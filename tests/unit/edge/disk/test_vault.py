@@ -179,6 +179,7 @@ print(State(folder).make_cluster_id(), Vault(folder).ensure(cluster_of(m1="manag
 """
 
 
+@pytest.mark.slow
 def test_two_first_runs_make_one_set(vault: Vault) -> None:
     """Runs that begin at the same moment end with the same cluster id and the same secrets, which are those on disk."""
     argv = [sys.executable, "-c", _RUN, str(vault.path.parent)]

@@ -111,6 +111,7 @@ def test_a_login_that_never_comes_to_the_command_is_given_up(
     assert remote.run(["echo", "a"]).out == b"a\n"
 
 
+@pytest.mark.slow
 def test_a_slow_login_shell_counts_for_no_command(server: Sshd, remote: Remote) -> None:
     """A command that may be silent for two seconds runs behind startup files that take longer."""
     server.shell = ("sh", "-c", 'sleep 2.2; eval "$1"', "login")
@@ -158,6 +159,7 @@ def _short_channel_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connect, "_connection", lambda found, *rest: create(replace(found, connect_timeout=30), *rest))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_channel_timeout")
 @pytest.mark.parametrize(("decides", "opens"), [(1.5, 0), (0, 1.5)])
 def test_a_slow_login_works(server: Sshd, remote: Remote, decides: float, opens: float) -> None:

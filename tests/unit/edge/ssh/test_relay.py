@@ -44,6 +44,7 @@ def test_the_api_is_reached_with_and_without_forwarding(server: Sshd, tmp_path: 
     remote.close()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("forwarding", [True, False])
 def test_a_port_where_nobody_listens_is_told(server: Sshd, tmp_path: Path, forwarding: bool) -> None:
     """With the same words on both ways."""

@@ -100,6 +100,7 @@ def test_a_service_that_does_not_go_keeps_its_volume(hosts: VolumeHosts, monkeyp
     assert (hosts.names("w1"), hosts.names("w2")) == (["data"], [])
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("lost", ["w1", "w2"])
 def test_a_lost_connection_leaves_all_as_it_was(hosts: VolumeHosts, lost: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Half a copy never becomes a home; the same command run again does the rest."""
@@ -140,6 +141,7 @@ def old_copy_not_renamed(hosts: VolumeHosts) -> str:
     return "w2"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("left", [half_a_copy, no_new_home_yet, old_copy_not_renamed])
 @pytest.mark.parametrize("then", ["w2", "w1"])
 def test_after_a_kill_it_goes_on_or_back(hosts: VolumeHosts, left: Callable[[VolumeHosts], str], then: str) -> None:
@@ -178,6 +180,7 @@ def backup(hosts: VolumeHosts, live: bool = False) -> bytes:
     return b"".join(chunks)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("live", [False, True])
 def test_a_backup_restores_what_was(hosts: VolumeHosts, live: bool) -> None:
     """Byte for byte; what was there meanwhile is kept beside it."""
@@ -195,6 +198,7 @@ def test_a_backup_restores_what_was(hosts: VolumeHosts, live: bool) -> None:
     assert hosts.home("data") == {"host": "w1", "hold": None}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kept", [20, 2_000_000, -1, -SIZE])
 def test_a_backup_that_is_not_whole_replaces_nothing(hosts: VolumeHosts, kept: int) -> None:
     """Cut anywhere, even where the archive itself is whole and only the seal is missing."""

@@ -79,6 +79,7 @@ def test_a_restore_begins_with_an_empty_volume(hosts: VolumeHosts) -> None:
     assert hosts.folder("w1", f"{kept}/base").read_text() == "newer"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("starts", [True, False])
 def test_a_restore_that_fails_puts_back_what_was_there(hosts: VolumeHosts, starts: bool) -> None:
     """Whether the service does not start, or its command does not take the backup."""
@@ -107,6 +108,7 @@ def test_a_lost_answer_leaves_no_empty_volume(hosts: VolumeHosts, monkeypatch: p
     assert hosts.home("data") == {"host": "w1", "hold": None}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("renamed", [True, False])
 @pytest.mark.parametrize("again", [True, False])
 def test_after_a_kill_a_restore_is_finished_or_undone(hosts: VolumeHosts, renamed: bool, again: bool) -> None:
