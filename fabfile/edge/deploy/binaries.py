@@ -31,7 +31,8 @@ def resolve_binaries(
         wanted["caddy"] = cluster.caddy
     builds: dict[Program, Mapping[Arch, Artifact]] = {}
     for program, binary in wanted.items():
-        arches = sorted({a for h in selected if (a := facts[h.name].arch)})
+        hosts = [h for h in selected if program == "consul" or h.has("loadbalancer")]
+        arches = sorted({a for h in hosts if (a := facts[h.name].arch)})
         builds[program] = artifacts.resolve(program, binary, arches, cache, versions.get(program), say)
     keep_versions(state, {
         program: build for program, build in builds.items()

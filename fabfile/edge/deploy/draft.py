@@ -228,7 +228,7 @@ def _plans(
         fact = facts[host.name]
         arch = fact.arch
         assert arch is not None  # noqa: S101  check_hosts has refused the others
-        wanted = desired(context, host, {program: by_arch[arch] for program, by_arch in builds.items()})
+        wanted = desired(context, host, {program: by_arch[arch] for program, by_arch in builds.items() if arch in by_arch})
         plan = rules_only(host.name, wanted, fact) if step is Step.LET_IN else diff(host.name, wanted, fact)
         if plan is not None:
             plans[host.name] = plan

@@ -46,3 +46,19 @@ def test_caddys_version_counts_once_all_balancers_have_it(tmp_path: Path, monkey
         facts = {"m1": bare_facts(), "lb1": facts_of(wanted("lb1")), "lb2": facts_of(wanted("lb1", caddy=second))}
         binaries.resolve_binaries(cluster, cluster.hosts, facts, state, lambda _: None)
         assert state.versions()["caddy"] == second
+
+
+def test_caddy_is_resolved_only_for_load_balancers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker of another architecture must not require a second `caddy.binary` file."""
+
+    def resolve(program: Any, _: Binary, arches: Any, *__: object) -> object:
+        return {arch: artifact(program, "2.11.2") for arch in arches}
+
+    monkeypatch.setattr(binaries.artifacts, "resolve", resolve)
+    cluster = cluster_of(m1="manager", w1="worker", lb1="loadbalancer")
+    facts = {"m1": bare_facts(), "w1": replace(bare_facts(), machine="aarch64"), "lb1": bare_facts()}
+    builds = binaries.resolve_binaries(cluster, cluster.hosts, facts, State(tmp_path), lambda _: None)
+    assert {program: list(by_arch) for program, by_arch in builds.items()} == {
+        "consul": ["amd64", "arm64"],
+        "caddy": ["amd64"],
+    }
