@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from tests.e2e.firewall.test_foreign_firewall import CHECK, RULES
 from tests.e2e.support.lab import Lab, eventually, hosts_of
 
 PORT = 8080  # of the service hello
+SETTING = "\nfirewall_coexist: true\n"
 OTHERS = "/etc/nexus/firewall.others"
 JUMP = "-A INPUT -m comment --comment nexus -j nexus-ops"
 REFUSE = "; ".join(f"iptables -A INPUT {rule}" for rule in RULES)
@@ -33,32 +35,34 @@ def coexisting(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
     """An inventory with the key, deployed, and a worker with an instance whose iptables refuse all but SSH."""
     host = next(name for name in hosts_of(services_lab, "hello") if name != "m1")  # no manager
     before = services_lab.inventory.read_text()
-    asking = Lab(services_lab.inventory.with_name("coexist.yml"))
-    asking.inventory.write_text(before + "\nfirewall_coexist: true\n")
+    # Not a variant: the health check before each test may deploy the shared inventory, which must keep the host reachable.
+    services_lab.inventory.write_text(before + SETTING)
     try:
         services_lab.run(host, REFUSE)
-        asking.deploy()
-        yield asking, host
+        services_lab.deploy()
+        yield services_lab, host
     finally:
+        services_lab.inventory.write_text(before)
         services_lab.run(host, "iptables -F INPUT")
         services_lab.deploy()
         eventually(lambda: services_lab.status()["problems"] == [], describe=lambda: services_lab.status()["problems"])
 
 
-def test_without_the_key_plan_only_tells(services_lab: Lab, coexisting: tuple[Lab, str]) -> None:
+def test_without_the_key_plan_only_tells(coexisting: tuple[Lab, str], tmp_path: Path) -> None:
     """Ours leave with the key, the others' rules stay; verify fails and names host and key; with it all is open again."""
     asking, host = coexisting
+    without = asking.variant(tmp_path, SETTING, "")
     theirs = [rule for rule in input_rules(asking, host) if rule != JUMP]
     assert len(theirs) == len(RULES)
-    planned = services_lab.inv("plan", "--hosts", host)
+    planned = without.inv("plan", "--hosts", host)
     assert planned.returncode == 2
     assert f"- {OTHERS}" in planned.stdout
     assert f"warning: {host}: iptables" not in planned.stdout + planned.stderr  # ours are still in front
-    services_lab.deploy()
-    assert input_rules(services_lab, host) == theirs
-    assert "nexus-ops" not in services_lab.run(host, "nft list ruleset")
-    assert not reached(services_lab, host)
-    (line,) = (line for line in services_lab.inv("verify").stdout.splitlines() if CHECK in line)
+    without.deploy()
+    assert input_rules(without, host) == theirs
+    assert "nexus-ops" not in without.run(host, "nft list ruleset")
+    assert not reached(without, host)
+    (line,) = (line for line in without.inv("verify").stdout.splitlines() if CHECK in line)
     assert line.startswith("FAIL")
     assert re.search(rf"{host} does not answer [^;]*lb1[^;]* on [^;]*{PORT} \(service hello", line), line
     assert "firewall_coexist: true in hosts.yml" in line
