@@ -29,7 +29,7 @@ class _TextArgument(Argument):
     """Keeps the value as text. `kind` stays for the help."""
 
     def set_value(self, value: Any, cast: bool = True) -> None:
-        if self.takes_value and value is not True:  # True: an option with an optional value was given without one
+        if self.takes_value:
             value, cast = TypedText(value), False
         super().set_value(value, cast)
 

@@ -26,6 +26,7 @@ def explain_parse_errors(method: Method, program: Program) -> None:
     """Lets Invoke parse the command line, and replaces its parse error, which suggests nothing."""
     _turn_help_around(program)
     _name_optional_word(program)
+    _complete_full_option(program)
     words = list(program.core.unparsed)
     try:
         method(program)
@@ -90,6 +91,18 @@ def _name_optional_word(program: Program) -> None:
                     words.insert(at, option)
                     return
             at += 2 if words[at] in flags and flags[words[at]].takes_value else 1
+
+
+def _complete_full_option(program: Program) -> None:
+    """Turn `test --full` into `test --full all`.
+
+    Invoke supports optional values, but rejects one that is also the name of a command, such as `--full deploy`.
+    """
+    words: list[str] = program.core.unparsed
+    if words[:1] == ["test"] and "--full" in words:
+        after = words.index("--full") + 1
+        if after == len(words) or words[after].startswith("-"):
+            words.insert(after, "all")
 
 
 def parse_error(message: str, command: str | None, commands: Iterable[str], options: Iterable[str]) -> InputError:

@@ -143,15 +143,14 @@ def _summary_row(result: Result) -> list[str]:
 
 @command(
     checkout_only=True,
-    optional=["full"],
     help={
         "unit": "run only the linter, the type checker and the tests that need no lab",
-        "full": "run the full tier instead (several hours), or the named parts of it: --full volumes,hosts",
+        "full": "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (several hours)",
         "only": "run only the tests that match this pytest -k expression",
         "seed": "replay one simulation run and print its history",
     },
 )
-def test(c: Context, unit: bool = False, full: str | bool = "", only: str = "", seed: int = -1) -> None:
+def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: int = -1) -> None:
     """Run the linter, type checker, unit tests and smoke tests. Replaces the lab, and removes it afterwards."""
     given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
     if len(given) > 1:
@@ -159,7 +158,7 @@ def test(c: Context, unit: bool = False, full: str | bool = "", only: str = "", 
     if seed >= 0:
         steps = [_pytest("replay", "promise", "tests/sim/test_nights.py", "-s", "-q", "--seed", str(seed))]
     elif full:
-        steps = full_steps(parts() if full is True else comma_list("--full", full), only)
+        steps = full_steps(parts() if full == "all" else comma_list("--full", full), only)
     else:
         steps = default_steps(unit=unit, only=only)
     if seed < 0:

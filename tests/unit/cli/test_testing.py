@@ -47,16 +47,21 @@ def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named
 
 @pytest.mark.parametrize(
     ("words", "expected"),
-    [(("--full", "good"), 0), (("--full", "bad,good"), 1), (("--full",), 1), (("--full", "good", "--only", "absent"), 1)],
+    [
+        (("--full", "deploy"), 0),
+        (("--full", "bad,deploy"), 1),
+        (("--full",), 1),
+        (("--full", "deploy", "--only", "absent"), 1),
+    ],
 )
 def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
     typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], expected: int
 ) -> None:
-    for part, outcome in (("good", True), ("bad", False)):
+    for part, outcome in (("deploy", True), ("bad", False)):  # a part may have the name of a command
         (tmp_path / "tests/e2e" / part).mkdir(parents=True)
         (tmp_path / "tests/e2e" / part / "test_it.py").write_text(f"def test_it(): assert {outcome}\n")
     monkeypatch.setattr(testing, "ROOT", tmp_path)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     code, out, _ = typed("test", *words)
     assert code == expected
-    assert "good" in out
+    assert "deploy" in out
