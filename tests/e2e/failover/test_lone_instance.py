@@ -36,4 +36,5 @@ def test_a_change_that_was_lost_reaches_the_servers_soon(services_lab: Lab) -> N
         assert host not in hosts_of(lab, "hello")
     finally:
         lab.run(host, "nft delete table inet cut")
-    eventually(lambda: host in hosts_of(lab, "hello"))
+    # Well below the two minutes after which Consul synchronizes the check without the agent.
+    eventually(lambda: host in hosts_of(lab, "hello"), 25)
