@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from invoke.exceptions import Exit, ParseError
+from invoke.parser.context import ParserContext
 from invoke.program import Program
 
 from ...core.config.fault import shown
@@ -83,6 +84,8 @@ def _name_optional_word(program: Program) -> None:
             continue
         if any(word in contexts and contexts[word].positional_args for word in words[: words.index(command)][-1:]):
             continue  # a name, as in `service.scale resume 3`
+        if _is_option_value(words[: words.index(command)], contexts):
+            continue  # as in `test --full deploy`
         flags, at, plain = contexts[command].flags, words.index(command) + 1, 0
         while at < len(words) and words[at] != "--" and words[at] not in contexts:  # Invoke takes several commands
             if not words[at].startswith("-"):
@@ -91,6 +94,12 @@ def _name_optional_word(program: Program) -> None:
                     words.insert(at, option)
                     return
             at += 2 if words[at] in flags and flags[words[at]].takes_value else 1
+
+
+def _is_option_value(preceding: list[str], contexts: Mapping[str, ParserContext]) -> bool:
+    """Return whether the word after `preceding` is the value of an option of the last command in `preceding`."""
+    commands = [contexts[word] for word in preceding if word in contexts]
+    return bool(commands) and preceding[-1] in commands[-1].flags and commands[-1].flags[preceding[-1]].takes_value
 
 
 def _complete_full_option(program: Program) -> None:
