@@ -153,6 +153,8 @@ def _summary_row(result: Result) -> list[str]:
 def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: int = -1) -> None:
     """Run the linter, type checker, unit tests and smoke tests. Replaces the lab, and removes it afterwards."""
     given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
+    if only and seed >= 0:
+        given.append("--only")
     if len(given) > 1:
         raise InputError([f"{' and '.join(given)} cannot be used together"], "run one at a time")
     if seed >= 0:
@@ -166,5 +168,7 @@ def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: i
     results = run_steps(steps, keep_going=bool(full))
     print()
     table(["step", "result", "time"], [_summary_row(result) for result in results])
-    if any(result.failed for result in results) or all(result.code for result in results):
+    empty = [result.code == _NO_TESTS_SELECTED for result in results]
+    # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.
+    if any(result.failed for result in results) or (all(empty) if only else any(empty)):
         raise Exit(code=1)

@@ -37,7 +37,12 @@ def test_a_failed_background_step_is_reported_with_its_output(capfd: pytest.Capt
 
 @pytest.mark.parametrize(
     ("words", "named"),
-    [(("--full", "volumes,volums"), "volums"), (("--unit", "--full"), "--unit and --full"), (("--full", "hosts,"), "empty")],
+    [
+        (("--full", "volumes,volums"), "volums"),
+        (("--unit", "--full"), "--unit and --full"),
+        (("--full", "hosts,"), "empty"),
+        (("--seed", "1", "--only", "x"), "--seed and --only"),
+    ],
 )
 def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named: str) -> None:
     code, out, err = typed("test", *words)
@@ -52,14 +57,17 @@ def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named
         (("--full", "bad,deploy"), 1),
         (("--full",), 1),
         (("--full", "deploy", "--only", "absent"), 1),
+        (("--full", "empty,deploy"), 1),
+        (("--full", "empty,deploy", "--only", "test_it"), 0),
     ],
 )
 def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
     typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], expected: int
 ) -> None:
-    for part, outcome in (("deploy", True), ("bad", False)):  # a part may have the name of a command
+    # A part may have the name of a command.
+    for part, source in (("deploy", "def test_it(): pass"), ("bad", "def test_it(): assert False"), ("empty", "")):
         (tmp_path / "tests/e2e" / part).mkdir(parents=True)
-        (tmp_path / "tests/e2e" / part / "test_it.py").write_text(f"def test_it(): assert {outcome}\n")
+        (tmp_path / "tests/e2e" / part / "test_it.py").write_text(source)
     monkeypatch.setattr(testing, "ROOT", tmp_path)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     code, out, _ = typed("test", *words)
