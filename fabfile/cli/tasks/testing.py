@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,7 @@ from ...core.resources import ROOT
 from ..console.command import command
 from ..console.options import comma_list
 from ..console.output import say, table
+from ..console.signals import Terminated
 
 SIMULATION = "simulation"
 EXTENDED = "extended"
@@ -107,7 +109,18 @@ def _run(step: Step, output: int | None = None) -> Result:
         say(f"test: {step.name}")
     started = time.monotonic()
     env = {**os.environ, "PYTHONHASHSEED": "0"}  # the order of sets is the same in every run and every worker
-    code = subprocess.call([sys.executable, "-m", *step.arguments], cwd=ROOT, env=env, stdout=output, stderr=output)
+    process = subprocess.Popen([sys.executable, "-m", *step.arguments], cwd=ROOT, env=env, stdout=output, stderr=output)
+    try:
+        code = process.wait()
+    except KeyboardInterrupt as interrupt:
+        # Let pytest remove the lab and report the failures so far. Ctrl-C has already reached it through the terminal.
+        if isinstance(interrupt, Terminated):
+            process.send_signal(signal.SIGINT)
+        say(f"test: waiting for {step.name} to clean up; press Ctrl-C again to kill it")
+        process.wait()
+        raise
+    finally:
+        process.kill()
     return Result(step.name, code, time.monotonic() - started)
 
 

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -73,3 +77,40 @@ def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
     code, out, _ = typed("test", *words)
     assert code == expected
     assert "deploy" in out
+
+
+SLOW_TEARDOWN = """
+import time
+try:
+    print("ready", flush=True)
+    time.sleep(60)
+except KeyboardInterrupt:
+    time.sleep(0.5)  # longer than subprocess.call waits before it kills its child
+    print("torn down")
+"""
+RUNNER = """
+import pathlib, signal, sys
+from fabfile.cli.console.signals import signals_raised
+from fabfile.cli.tasks import testing
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+testing.ROOT = pathlib.Path(sys.argv[1])
+with signals_raised():
+    testing.run_steps([testing.Step("first", ("slow_teardown",)), testing.Step("second", ("platform",))], keep_going=True)
+"""
+
+
+@pytest.mark.parametrize("ctrl_c", [True, False], ids=["ctrl-c", "sigterm"])
+def test_an_interrupted_step_finishes_its_teardown(tmp_path: Path, ctrl_c: bool) -> None:
+    """A killed pytest would leave the lab running and would not report the failures so far."""
+    (tmp_path / "slow_teardown.py").write_text(SLOW_TEARDOWN)
+    argv = [sys.executable, "-c", RUNNER, str(tmp_path)]
+    with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True, start_new_session=True) as runner:
+        assert runner.stdout is not None
+        assert runner.stdout.readline() == "ready\n"
+        if ctrl_c:
+            os.killpg(runner.pid, signal.SIGINT)  # a terminal signals the whole process group
+        else:
+            runner.terminate()
+        assert runner.stdout.read() == "torn down\n"
+    assert runner.returncode != 0
