@@ -12,9 +12,9 @@ from ...core.state.scripts import script
 from ..ssh.command_fault import command_fault
 from ..ssh.connection import Remote
 from ..ssh.exec_channel import Limit
+from ..ssh.units import START_TIMEOUT
 
-# The silence limit applies to each step. It must exceed a unit's TimeoutStartSec (300) plus the time to stop it.
-LIMIT = Limit(silence=420, whole=7200)
+LIMIT = Limit(silence=START_TIMEOUT, whole=7200)  # the longest silent step is the restart of a unit
 _CHUNK = 1 << 17
 _ENDS = 90  # seconds in which the host may end a change by itself, after the connection was lost
 

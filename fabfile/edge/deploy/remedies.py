@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from ...core.errors import HostError, Refused
 from ...core.judge.findings import Finding
 from ..ssh.fleet import Fleet
+from ..ssh.units import START_TIMEOUT
 from .lock import held
 
 _FIRST = "consul.service"  # the agents need it
@@ -38,7 +39,7 @@ def start_units(fleet: Fleet, findings: Iterable[Finding], say: Callable[[str], 
         try:
             remote = fleet[host]
             remote.run(["systemctl", "reset-failed", unit], repeat=True)  # else systemd may refuse: too many starts
-            done = remote.run(["systemctl", "start", unit], timeout=120, repeat=True)
+            done = remote.run(["systemctl", "start", unit], timeout=START_TIMEOUT, repeat=True)
             if done.code != 0:
                 raise HostError(host, f"{unit} does not start: {done.err.strip().partition(chr(10))[0]}",
                                 f"inv deploy --hosts {host}")  # fmt: skip

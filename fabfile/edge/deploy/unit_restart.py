@@ -32,11 +32,10 @@ from ..disk.state import State
 from ..ssh.connection import Remote
 from ..ssh.fanout import for_each_host
 from ..ssh.fleet import Fleet
-from ..ssh.units import find_unit, look_up
+from ..ssh.units import START_TIMEOUT, find_unit, look_up
 from . import gate, lock
 from .rollout import primary_of
 
-_STOPS = 300.0  # seconds that systemd may take to stop a unit and to start it
 _SETTLES = 1.0  # seconds after which a program that cannot run has ended
 _PATIENCE = 15.0  # seconds for a unit that is not ours
 
@@ -128,7 +127,7 @@ class _OneHost:
         verb = "reload-or-restart" if self._unit == FIREWALL else "restart"
         if self._failed:  # it may have used up its starts
             self._remote.run(["systemctl", "reset-failed", "--", self._unit])
-        done = self._remote.run(["systemctl", verb, "--", self._unit], timeout=_STOPS)
+        done = self._remote.run(["systemctl", verb, "--", self._unit], timeout=START_TIMEOUT)
         if done.code:
             why = (done.err.strip().splitlines() or [f"exit code {done.code}"])[0]
             log = gate.unit_log(self._remote, self._unit)

@@ -13,6 +13,8 @@ from .command_fault import command_fault
 from .connection import Remote
 from .fanout import for_each_host
 
+# Seconds to wait for systemctl to start or restart a unit. Must exceed TimeoutStartSec (300) plus the time to stop it.
+START_TIMEOUT = 420.0
 _SUFFIX = ".service"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,6 +12,7 @@ from fabfile.core.errors import Refused
 from fabfile.core.judge.findings import Finding, Harm, Remedy
 from fabfile.edge.deploy.remedies import alone, start_units
 from fabfile.edge.ssh.exec_channel import Result
+from tests.support.unit_timeouts import longest_restart
 
 
 def stopped(unit: str, *hosts: str) -> Finding:
@@ -42,3 +44,10 @@ def test_nothing_is_mended_where_nobody_can_be_reached() -> None:
     fleet: Any = {}
     with pytest.raises(Refused, match="no host can be reached"), alone(fleet, ()):
         raise AssertionError("went on")
+
+
+def test_a_slow_start_gets_as_long_as_systemd_allows() -> None:
+    run = Mock(return_value=Result(0, b"", ""))
+    fleet: Any = {"w1": SimpleNamespace(run=run)}
+    start_units(fleet, [stopped("caddy.service", "w1")], lambda _: None)
+    assert run.call_args.kwargs["timeout"] > longest_restart()

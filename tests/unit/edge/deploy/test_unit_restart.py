@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from fabfile.edge.ssh.http_channel import HttpResponse
 from tests.support.real_caddy import newest_in_cache
 from tests.support.running_caddy import running_balancer
 from tests.support.samples import cluster_of
+from tests.support.unit_timeouts import longest_restart
 
 CLUSTER = cluster_of(m1="manager", m2="manager", m3="manager", w1="worker")
 
@@ -103,6 +105,14 @@ def test_consul_restarts_one_by_one_under_the_lock(done: list[str]) -> None:
     assert restarts(done) == [f"{name} restart consul" for name in ("m1", "m3", "m2", "w1")]
     assert sorted(done[:4]) == ["m1 take", "m2 take", "m3 take", "w1 take"]
     assert sorted(done[-4:]) == ["m1 release", "m2 release", "m3 release", "w1 release"]
+
+
+def test_a_slow_restart_gets_as_long_as_systemd_allows(done: list[str]) -> None:
+    fleet = machines(done)
+    fleet["w1"].run = run = Mock(wraps=fleet["w1"].run)
+    restart(fleet, "consul")
+    [timeout] = [call.kwargs["timeout"] for call in run.call_args_list if call.args[0][1] == "restart"]
+    assert timeout > longest_restart()
 
 
 def test_a_thin_quorum_stops_it_before_anything_restarts(done: list[str]) -> None:
