@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import json
 import socket
 import time
@@ -14,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..core.errors import NexusError
+from ..edge.disk.lock import wait_for_lock
 from . import compose, daemon, engine, keys
 from . import compose_plugin as plugin
 from . import node_image as image
@@ -100,12 +100,7 @@ def exclusive(root: Path, say: Say) -> Iterator[None]:
     root.mkdir(parents=True, exist_ok=True)
     for private in (root.parent, root):  # `.nexus` holds secrets of clusters too
         private.chmod(0o700)
-    with (root / "lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            say("waiting for another lab.up or lab.down to end")
-            fcntl.flock(lock, fcntl.LOCK_EX)
+    with wait_for_lock(root / "lock", lambda: say("waiting for another lab.up or lab.down to end")):
         yield
 
 

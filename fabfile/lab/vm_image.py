@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 
 from ..core.errors import NexusError
 from ..edge.artifacts.resolve import cache_dir
+from ..edge.disk.lock import wait_for_lock
 from . import debian_packages as packages
 from . import node_image
 from .bootstrap import failure_reason
@@ -52,7 +51,8 @@ def ensure(suite: str, say: Say) -> Path:
     image = location(suite)
     if image.is_dir():
         return image
-    with _build_lock(image.parent, say) as lock:
+    image.parent.mkdir(parents=True, exist_ok=True)
+    with wait_for_lock(image.parent / "lock", lambda: say("waiting for another build of the disk image")) as lock:
         if image.is_dir():
             return image
         if missing := [package for program, package in _TOOLS.items() if not shutil.which(program)]:
@@ -70,18 +70,6 @@ def ensure(suite: str, say: Say) -> Path:
             _remove([work])
         say(f"disk image ready in {time.monotonic() - began:.0f} s: {image}")
     return image
-
-
-@contextmanager
-def _build_lock(directory: Path, say: Say) -> Iterator[int]:
-    directory.mkdir(parents=True, exist_ok=True)
-    with (directory / "lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            say("waiting for another build of the disk image")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        yield lock.fileno()
 
 
 def _build(suite: str, work: Path, log: Path, lock: int) -> None:

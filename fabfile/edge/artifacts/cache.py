@@ -9,7 +9,6 @@ runs that want the same binary, one makes it, the other waits and uses it. A fai
 from __future__ import annotations
 
 import errno
-import fcntl
 import hashlib
 import json
 import os
@@ -23,11 +22,13 @@ from pathlib import Path
 from ...core.errors import ArtifactError
 from ...core.model.cluster import Arch
 from ...core.state.artifacts import Artifact, LocalFile, Program, Source, elf_fault, version_numbers
+from ..disk.lock import wait_for_lock
 from ..disk.paths import display_path
 from ..disk.state import file_sha256
 from .fetch import Say, fetch_binary, megabytes, version_of
 
 _CHUNK = 1 << 20
+_WAITING = "another run is fetching the same binary; waiting for it"
 _LEVEL = 6  # of gzip: Consul 1.8.7 (68 MB) is 19.5 MB in 1.6 s; level 1: 22.5 MB in 0.5 s, 9: 19.3 MB in 6 s
 _NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
 
@@ -87,7 +88,7 @@ def fetch_into_cache(job: Job) -> Artifact:
     name = "-".join(job.folder.relative_to(job.cache).parts)
     try:
         job.cache.mkdir(mode=0o700, parents=True, exist_ok=True)  # root on the hosts will run what is in it
-        with _locked(job.cache / f".lock-{name}", job.say):
+        with wait_for_lock(job.cache / f".lock-{name}", lambda: job.say(_WAITING)):
             if found := find_cached(job):
                 return found
             with _work_folder(job.cache / f".work-{name}") as work:
@@ -98,17 +99,6 @@ def fetch_into_cache(job: Job) -> Artifact:
             f"{(not full and fault.filename) or job.cache}: {fault.strerror or fault}",
             f"{'make room' if full else 'check its owner and mode'}, or name another cache: NEXUS_CACHE=DIR",
         ) from fault
-
-
-@contextmanager
-def _locked(lock: Path, say: Say) -> Iterator[None]:
-    with lock.open("w") as handle:  # the file stays: else two runs could lock two files of one name
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            say("another run is fetching the same binary; waiting for it")
-            fcntl.flock(handle, fcntl.LOCK_EX)
-        yield
 
 
 @contextmanager
