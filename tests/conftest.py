@@ -111,8 +111,10 @@ def _default_signals() -> None:
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
-    """Name binary parameters after their argument.
+    """Name binary parameters and Unix times after their argument.
 
-    xdist requires all workers to collect the same test IDs, and archives contain timestamps.
+    xdist requires all workers to collect the same test IDs, and both can depend on when the module was imported.
     """
+    if isinstance(val, float) and 1e9 < val < 1e10:
+        return argname
     return argname if isinstance(val, bytes) and (len(val) > 80 or not val.isascii()) else None
