@@ -145,8 +145,6 @@ class _ResponseReader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         left = self._until - time.monotonic()
-        if self._read > SIZE:
-            raise http.client.HTTPException(f"the answer did not end after {SIZE >> 20} MiB")
         try:
             self._channel.settimeout(max(0.01, min(TIMEOUT, left)))
             data = self._channel.recv(len(buffer)) if left > 0 else None
@@ -157,5 +155,7 @@ class _ResponseReader(io.RawIOBase):
         if data is None:
             raise http.client.HTTPException(f"the answer did not end within {WHOLE:.0f} s")
         self._read += len(data)
+        if self._read > SIZE:
+            raise http.client.HTTPException(f"the answer did not end after {SIZE >> 20} MiB")
         buffer[: len(data)] = data
         return len(data)
