@@ -18,7 +18,7 @@ from fabfile.edge.ssh import sudo
 from tests.support.polling import wait_for
 
 INV = [sys.executable, "-I", str(ROOT / "tasks.py")]
-ASKS = "import sys; sys.path.insert(0, {root!r}); from fabfile.cli.console.output import *; {ask}; print('done it')"
+ASKS = "import sys; sys.path.insert(0, {root!r}); from fabfile.cli.console.output import *; {ask}; print('done', 'it')"
 
 
 def until(runs: Runs, is_so: Callable[[Run], object]) -> Run:

@@ -98,6 +98,6 @@ def test_anything_else_is_a_fault(content: bytes) -> None:
 
 def test_nothing_is_too_deep() -> None:
     """What nests without end is refused, with no traceback."""
-    for content in (b"[" * 100_000, b'{"gossip":' * 100_000, b'{"certs": ' + b"[" * 50_000 + b"]" * 50_000 + b"}"):
+    for content in (b"[" * 100_000, b'{"gossip":' * 100_000, b'{"certs": ' + b"[" * 200_000 + b"]" * 200_000 + b"}"):
         with pytest.raises(JsonFault, match="nested too deep"):
             parse(content)
