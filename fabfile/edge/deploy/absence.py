@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from ...core.deadline import ProgressDeadline
 from ...core.errors import HostError, Refused
 from ...core.judge.absence import objections
 from ...core.state.rolling import Before
@@ -19,8 +20,8 @@ from .reboot import boot_of
 from .unit_restart import has_routes
 
 Say = Callable[[str], None]
-SETTLES = 120.0  # seconds for the others to be well: instances start, Consul's members and voters come back
-RETURNS = 180.0  # seconds for a host that has started to have all its units
+SETTLES = 120.0  # seconds without progress while instances start and Consul's members and voters return
+RETURNS = 180.0  # seconds without progress while the units of a booted host start
 _PAUSE = 1.0
 
 
@@ -39,10 +40,10 @@ def look(fleet: Fleet, name: str = "") -> tuple[str, ...]:
 
 def await_reserve(fleet: Fleet, name: str, say: Say) -> None:
     """Waits until the cluster can do without the host; name: empty: until nothing is missing. Refused when it cannot."""
-    until, told = time.monotonic() + SETTLES, ""
+    deadline, told = ProgressDeadline(SETTLES, time.monotonic()), ""
     while missing := look(fleet, name):
         text = "; ".join(missing)
-        if time.monotonic() > until:
+        if deadline.expired(text, time.monotonic()):
             what = f"{name} has to stay for now" if name else "the cluster is not as it was"
             raise Refused(f"{what}: {text}", "inv doctor tells what mends it; then the same command goes on")
         if text != told:
@@ -57,9 +58,9 @@ def await_return(fleet: Fleet, remote: Remote, before: Before, say: Say) -> None
     HostError, with what it lacks. It is drained still: nobody misses it.
     """
     name, told = remote.host.name, ""
-    until = time.monotonic() + RETURNS
+    deadline = ProgressDeadline(RETURNS, time.monotonic())
     while lacking := _lacks(fleet, remote, before):
-        if time.monotonic() > until:
+        if deadline.expired(lacking, time.monotonic()):
             hint = f"mend it, then the same command goes on; {name} is drained until then, or: inv host.undrain {name}"
             raise HostError(name, f"it is up, and not in order after {RETURNS:.0f} s: {lacking}", hint)
         if lacking != told:
