@@ -27,6 +27,7 @@ services:
     port: 8082
     check: {{http: /hostname, interval: 10s, timeout: 10s, start_period: 5m}}
     domain: plain.lab.test
+    path: /hostname
     memory: 48M
   boxed:
     image: {IMAGE}
