@@ -131,10 +131,12 @@ def image_of(text: str) -> str:
 
 
 def read_pull(image: str, properties: Mapping[str, str], output: str, layers: str = "") -> Pull | None:
-    """From systemd's ActiveState, SubState and Result, and Docker's output. None: it is not under way."""
+    """From systemd's ActiveState, SubState, Result and Job, and Docker's output. None: it is not under way."""
     active = properties.get("ActiveState")
     if active == "active":
         return Pull(image, "ready")
+    if active == "inactive" and properties.get("Job", "") not in ("", "0"):
+        return Pull(image, "pulling")  # queued behind docker.service; starting it again would only reload systemd
     if active != "activating":
         return None
     if properties.get("SubState") != "auto-restart":

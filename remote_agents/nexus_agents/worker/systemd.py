@@ -89,7 +89,7 @@ def pulls() -> dict[str, Pull]:
     if not images:  # nearly always: no process for it
         return {}
     found = {}
-    for block in systemctl("show", "--property", "Id,ActiveState,SubState,Result", *images).split("\n\n"):
+    for block in systemctl("show", "--property", "Id,ActiveState,SubState,Result,Job", *images).split("\n\n"):
         properties = dict(line.partition("=")[::2] for line in block.splitlines())
         unit = properties.get("Id", "")
         service = unit.removeprefix(UNIT_PREFIX).removesuffix(".service")

@@ -245,6 +245,11 @@ def test_a_pull_is_what_systemd_calls_it(shown: str, pull: Pull | None) -> None:
     assert read_pull("r.test/web:2", properties, said) == pull
 
 
+@pytest.mark.parametrize(("job", "pull"), [("412", UNDER_WAY), ("", None), ("0", None)])
+def test_a_pull_that_waits_for_docker_to_start_is_in_progress(job: str, pull: Pull | None) -> None:
+    assert read_pull("r.test/web:2", {"ActiveState": "inactive", "SubState": "dead", "Job": job}, "") == pull
+
+
 def test_layers_are_counted_as_they_come() -> None:
     """Docker's lines where it writes to no terminal."""
     said = (
