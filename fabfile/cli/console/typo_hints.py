@@ -96,7 +96,7 @@ def _name_optional_word(program: Program) -> None:
             at += 2 if words[at] in flags and flags[words[at]].takes_value else 1
 
 
-def _is_option_value(preceding: list[str], contexts: Mapping[str, ParserContext]) -> bool:
+def _is_option_value(preceding: list[str], contexts: Mapping[str | None, ParserContext]) -> bool:
     """Return whether the word after `preceding` is the value of an option of the last command in `preceding`."""
     commands = [contexts[word] for word in preceding if word in contexts]
     return bool(commands) and preceding[-1] in commands[-1].flags and commands[-1].flags[preceding[-1]].takes_value
