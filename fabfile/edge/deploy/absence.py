@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 
 from ...core.deadline import ProgressDeadline
 from ...core.errors import HostError, Refused
@@ -33,17 +33,25 @@ def before_work(remote: Remote, drained: bool) -> tuple[Before, Vitals]:
     return Before(boot_of(remote), failed, routes, drained), vitals
 
 
-def look(fleet: Fleet, name: str = "") -> tuple[str, ...]:
-    """What speaks against taking the host away now; without a name: what is missing."""
-    return objections(assess_cluster(fleet), gate.settled_quorum_of(managers(fleet)), name)
+def look(fleet: Fleet, name: str = "") -> tuple[tuple[str, ...], Hashable]:
+    """Return the reasons against taking the host away (without a name: what is missing), and the instances' states.
+
+    The states show progress that the reasons do not, such as an image pull that ends.
+    """
+    health = assess_cluster(fleet)
+    states = frozenset((s.name, i.host, i.state) for s in health.consul.services_health.services for i in s.instances)
+    return objections(health, gate.settled_quorum_of(managers(fleet)), name), states
 
 
 def await_reserve(fleet: Fleet, name: str, say: Say) -> None:
     """Waits until the cluster can do without the host; name: empty: until nothing is missing. Refused when it cannot."""
     deadline, told = ProgressDeadline(SETTLES, time.monotonic()), ""
-    while missing := look(fleet, name):
+    while True:
+        missing, states = look(fleet, name)
+        if not missing:
+            return
         text = "; ".join(missing)
-        if deadline.expired(text, time.monotonic()):
+        if deadline.expired((text, states), time.monotonic()):
             what = f"{name} has to stay for now" if name else "the cluster is not as it was"
             raise Refused(f"{what}: {text}", "inv doctor tells what mends it; then the same command goes on")
         if text != told:

@@ -21,7 +21,7 @@ def run_wait(wait: str, states: Iterable[str], monkeypatch: pytest.MonkeyPatch) 
     remaining, sleeps = iter(states), []
     clock = SimpleNamespace(monotonic=lambda: len(sleeps) * SECONDS_PER_POLL, sleep=sleeps.append)
     monkeypatch.setattr(absence, "time", clock)
-    monkeypatch.setattr(absence, "look", lambda *_: tuple(next(remaining).split()))
+    monkeypatch.setattr(absence, "look", lambda *_: (tuple(next(remaining).split()), ()))
     monkeypatch.setattr(absence, "_lacks", lambda *_: next(remaining))
     stub: Any = SimpleNamespace(host=SimpleNamespace(name="w1"))
     if wait == "reserve":
