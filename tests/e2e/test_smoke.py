@@ -16,14 +16,21 @@ import pytest
 from fabfile.drills.course.load import Load
 from fabfile.drills.course.load_connections import context_for, fetch
 from fabfile.lab import compose, service_image
-from tests.e2e.cluster.test_snapshots import processes
-from tests.e2e.failover.test_services import HELLO, history, other_primary, primary, running, settled
-from tests.e2e.hosts.test_grow import fingerprint
-from tests.e2e.hosts.test_host_replace import address_of
-from tests.e2e.security.test_security_tokens import call
+from tests.e2e.support import volumes as volume
 from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.cluster_state import (
+    HELLO,
+    address_of,
+    call,
+    fingerprint,
+    history,
+    other_primary,
+    primary,
+    processes,
+    running,
+    settled,
+)
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, home_of, hosts_of, more_services
-from tests.e2e.volumes import test_volume_commands as volume
 
 pytestmark = pytest.mark.smoke
 HELLO_UNIT = "nexus-svc-hello.service"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from tests.e2e.chaos.test_services_drills import drill, steady
-from tests.e2e.failover.test_managers import voters
+from tests.e2e.support.cluster_state import voters
 from tests.e2e.support.lab import MANAGERS, Lab
 
 __all__ = ["steady"]

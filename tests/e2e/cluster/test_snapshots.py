@@ -12,20 +12,15 @@ from pyrage import decrypt, x25519
 
 from fabfile.core.state.consul_snapshot import read
 from fabfile.drills.course.load import LoadTarget
+from tests.e2e.support.cluster_state import processes
 from tests.e2e.support.lab import MANAGERS, Lab, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
-PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u; done"
 RIGHTS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapshots/*"
 
 
 def epoch(lab: Lab) -> int:
     return int(lab.status()["epoch"])
-
-
-def processes(lab: Lab) -> set[tuple[str, str]]:
-    """(host, PID) of the services on the hosts that are workers only."""
-    return {(host, pid) for host in ("w1", "w2") for pid in lab.run(host, PIDS).split() if pid != "0"}
 
 
 def test_snapshots_are_kept_on_all_managers(services_lab: Lab, tmp_path: Path) -> None:

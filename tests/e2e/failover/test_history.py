@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.failover.test_services import primary
-from tests.e2e.security.test_security_tokens import as_manager, call
+from tests.e2e.support.cluster_state import as_manager, call, primary
 from tests.e2e.support.lab import MANAGERS, Lab, eventually
 
 RECORD = "/var/lib/nexus-orchestrator/beliefs"

@@ -10,16 +10,11 @@ import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import service_image as images
+from tests.e2e.support.cluster_state import voters
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import Lab, eventually, plain_services, services, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
-
-
-def voters(lab: Lab, host: str = "m1") -> set[str]:
-    """Who votes, by Consul itself."""
-    rows = lab.consul(host, "operator raft list-peers").splitlines()[1:]
-    return {row.split()[0] for row in rows if row.split()[4] == "true"}
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import subprocess
 import sys
@@ -13,54 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.core.judge.fencing import check_history, read_acts, since_an_election
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import compose
 from fabfile.lab import service_image as images
 from tests.e2e.support import other_pythons
+from tests.e2e.support.cluster_state import HELLO, WORKERS, history, other_primary, primary, running, settled
 from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, consul_pids, eventually, hosts_of, lines_of, more_services
 
-WORKERS = ("m1", "w1", "w2")
-HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 BOXED = LoadTarget("127.0.7.6", "boxed.lab.test")
-
-
-def settled(lab: Lab) -> bool:
-    return lab.inv("service.list").returncode == 0
-
-
-def running(lab: Lab, unit: str) -> dict[str, str]:
-    """Host -> main PID, seen by systemd itself, of hosts where the unit runs."""
-    found = {}
-    for host in WORKERS:
-        pid = lab.run(host, f"systemctl show -P MainPID {unit}", check=False).strip()
-        if pid not in ("", "0"):
-            found[host] = pid
-    return found
-
-
-def primary(lab: Lab, but: str = "") -> tuple[str, int]:
-    """(host, epoch) by the lock itself, read from a manager's Consul, not by our code. `but`: whom not to ask, for one
-    that is cut off knows the old lock only."""
-    for host in (m for m in MANAGERS if m != but):
-        said = lab.consul(host, "kv get -stale -detailed nexus/primary", check=False)
-        if re.search(r"^Session\s+[0-9a-f-]{36}$", said, re.M):
-            value = json.loads(re.search(r"^Value\s+(\{.*\})$", said, re.M)[1])  # type: ignore[index]
-            return str(value["host"]), int(value["epoch"])
-    return "", 0
-
-
-def other_primary(lab: Lab, than: str) -> Callable[[], bool]:
-    return lambda: primary(lab, but=than)[0] not in ("", than)
-
-
-def history(lab: Lab) -> tuple[str, ...]:
-    """The two-primary checker over all that the primaries have done."""
-    lines = lab.inv_ok("events", "--json", "--lines", "0").splitlines()
-    events = [json.loads(line) for line in lines if line.startswith("{")]
-    assert len(events) > 3
-    return check_history(since_an_election(read_acts(events)))
 
 
 def test_users_get_the_service_with_https_and_security_headers(services_lab: Lab) -> None:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.hosts.test_grow import fingerprint
 from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import Lab, eventually, wipe
 

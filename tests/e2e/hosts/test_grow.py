@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import Lab
-
-
-def fingerprint(lab: Lab, host: str) -> str:
-    return lab.run(host, "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
 
 
 @pytest.fixture(autouse=True)

@@ -8,8 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
-from tests.e2e.failover.test_managers import voters
-from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.cluster_state import fingerprint, voters
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import _WIPE, Lab, eventually
 

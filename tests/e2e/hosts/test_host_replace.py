@@ -10,8 +10,7 @@ import pytest
 
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.lab import service_image as images
-from tests.e2e.failover.test_managers import voters
-from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.cluster_state import address_of, fingerprint, voters
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import _WIPE, Lab, eventually
 
@@ -35,12 +34,6 @@ def calm(services_lab: Lab) -> Iterator[Lab]:
 def _replace(lab: Lab, name: str, address: str) -> str:
     node = "spare" if address == "127.0.7.7" else name
     return lab.inv_ok("host.replace", name, address, "--yes", "--fingerprint", fingerprint(lab, node), timeout=300)
-
-
-def address_of(lab: Lab, name: str) -> str:
-    """As Consul knows it."""
-    rows = [line.split() for line in lab.run("m1", "consul members").splitlines()]
-    return next(row[1].partition(":")[0] for row in rows if row[0] == name and row[2] == "alive")
 
 
 def test_what_hosts_yml_cannot_change_is_refused(services_lab: Lab, tmp_path: Path) -> None:

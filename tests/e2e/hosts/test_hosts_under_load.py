@@ -8,7 +8,7 @@ from pathlib import Path
 from fabfile.drills.course.load import Load, LoadTarget
 from fabfile.drills.course.load_connections import context_for, fetch
 from tests.e2e.firewall.test_firewall_in_force import TABLE
-from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import Lab, eventually
 
 HELLO, SPARE = (LoadTarget(address, "hello.lab.test") for address in ("127.0.7.6", "198.18.7.17"))

@@ -8,7 +8,7 @@ import pytest
 
 from fabfile.core.state.scripts import script
 from fabfile.drills.course.load import Load, LoadTarget
-from tests.e2e.failover.test_managers import voters
+from tests.e2e.support.cluster_state import voters
 from tests.e2e.support.lab import HOSTS, Lab, eventually
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.lab import service_image as images
-from tests.e2e.hosts.test_grow import fingerprint
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import HOSTS, Lab, eventually, hosts_of, lines_of
 from tests.e2e.support.security_checks import ADDRESS, assert_no_secrets
 

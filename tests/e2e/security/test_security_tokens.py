@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import shlex
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 
+from tests.e2e.support.cluster_state import as_manager, call
 from tests.e2e.support.lab import MANAGERS, ROOT, Lab
 
 # What each token may (True) and may not do, asked on the host that has it. `w1` and `w2` are other hosts to some.
@@ -52,26 +52,6 @@ MAY = {
     "check/w1": set(),
 }  # fmt: skip
 EMPTY = ("", "[]", "null", "false")
-
-
-def call(lab: Lab, host: str, token: str, action: tuple[str, str, str]) -> tuple[int, str]:
-    """One HTTP call with curl on the host's loopback. The token goes from stdin to a 0600 file, never into argv."""
-    method, path, body = action
-    said = lab.run(
-        host,
-        "umask 077; h=$(mktemp); cat >$h; curl -s -m 10 -o - -w '\\n%{http_code}' -H @$h -X " + method
-        + (f" --data-binary {shlex.quote(body)}" if body else "")
-        + " " + shlex.quote(f"http://127.0.0.1:8500/v1/{path}") + "; rm $h",
-        stdin=f"X-Consul-Token: {token}\n" if token else "",
-    )  # fmt: skip
-    answer, _, code = said.rpartition("\n")
-    return int(code), answer.strip()
-
-
-def as_manager(lab: Lab, method: str, path: str, body: str = "") -> str:
-    code, answer = call(lab, "m1", lab.secrets()["management"], (method, path, body))
-    assert code == 200, (path, code, answer)
-    return answer
 
 
 @pytest.fixture

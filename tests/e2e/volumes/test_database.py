@@ -21,7 +21,7 @@ from tests.e2e.chaos.test_services_drills import drill
 from tests.e2e.failover.test_services import power_off
 from tests.e2e.support.lab import Lab, eventually, hosts_of, lines_of
 from tests.e2e.support.timings import Timings
-from tests.e2e.volumes.test_volume_commands import removed, volumes
+from tests.e2e.support.volumes import removed, volumes
 from tests.support import counter
 from tests.support.counting import Writers, kept_numbers
 

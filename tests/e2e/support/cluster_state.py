@@ -1,0 +1,98 @@
+"""Read the state of the lab's cluster, where possible from systemd and Consul instead of through the toolkit."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Callable
+
+from fabfile.core.judge.fencing import check_history, read_acts, since_an_election
+from fabfile.drills.course.load import LoadTarget
+from tests.e2e.support.lab import MANAGERS, Lab
+
+WORKERS = ("m1", "w1", "w2")
+HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
+PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u; done"
+
+
+def settled(lab: Lab) -> bool:
+    """Return True if every service is at its desired state."""
+    return lab.inv("service.list").returncode == 0
+
+
+def running(lab: Lab, unit: str) -> dict[str, str]:
+    """Return the unit's main PID on each worker where it runs."""
+    found = {}
+    for host in WORKERS:
+        pid = lab.run(host, f"systemctl show -P MainPID {unit}", check=False).strip()
+        if pid not in ("", "0"):
+            found[host] = pid
+    return found
+
+
+def primary(lab: Lab, but: str = "") -> tuple[str, int]:
+    """Return the host and epoch in the primary lock, or ("", 0) if it is not held.
+
+    `but` names a manager to skip, because a partitioned manager has a stale copy of the lock.
+    """
+    for host in (m for m in MANAGERS if m != but):
+        said = lab.consul(host, "kv get -stale -detailed nexus/primary", check=False)
+        if re.search(r"^Session\s+[0-9a-f-]{36}$", said, re.M):
+            value = json.loads(re.search(r"^Value\s+(\{.*\})$", said, re.M)[1])  # type: ignore[index]
+            return str(value["host"]), int(value["epoch"])
+    return "", 0
+
+
+def other_primary(lab: Lab, than: str) -> Callable[[], bool]:
+    """Return a condition that holds once a manager other than `than` is the primary."""
+    return lambda: primary(lab, but=than)[0] not in ("", than)
+
+
+def history(lab: Lab) -> tuple[str, ...]:
+    """Return the violations of "one acting primary" in the event log."""
+    lines = lab.inv_ok("events", "--json", "--lines", "0").splitlines()
+    events = [json.loads(line) for line in lines if line.startswith("{")]
+    assert len(events) > 3
+    return check_history(since_an_election(read_acts(events)))
+
+
+def processes(lab: Lab) -> set[tuple[str, str]]:
+    """Return (host, PID) of the instances on the hosts that have only the worker role."""
+    return {(host, pid) for host in ("w1", "w2") for pid in lab.run(host, PIDS).split() if pid != "0"}
+
+
+def voters(lab: Lab, host: str = "m1") -> set[str]:
+    """Return the names of the Raft voters, as reported by `host`."""
+    rows = lab.consul(host, "operator raft list-peers").splitlines()[1:]
+    return {row.split()[0] for row in rows if row.split()[4] == "true"}
+
+
+def fingerprint(lab: Lab, host: str) -> str:
+    return lab.run(host, "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
+
+
+def address_of(lab: Lab, name: str) -> str:
+    """Return the address of a live Consul member."""
+    rows = [line.split() for line in lab.run("m1", "consul members").splitlines()]
+    return next(row[1].partition(":")[0] for row in rows if row[0] == name and row[2] == "alive")
+
+
+def call(lab: Lab, host: str, token: str, action: tuple[str, str, str]) -> tuple[int, str]:
+    """One HTTP call with curl on the host's loopback. The token goes from stdin to a 0600 file, never into argv."""
+    method, path, body = action
+    said = lab.run(
+        host,
+        "umask 077; h=$(mktemp); cat >$h; curl -s -m 10 -o - -w '\\n%{http_code}' -H @$h -X " + method
+        + (f" --data-binary {shlex.quote(body)}" if body else "")
+        + " " + shlex.quote(f"http://127.0.0.1:8500/v1/{path}") + "; rm $h",
+        stdin=f"X-Consul-Token: {token}\n" if token else "",
+    )  # fmt: skip
+    answer, _, code = said.rpartition("\n")
+    return int(code), answer.strip()
+
+
+def as_manager(lab: Lab, method: str, path: str, body: str = "") -> str:
+    code, answer = call(lab, "m1", lab.secrets()["management"], (method, path, body))
+    assert code == 200, (path, code, answer)
+    return answer

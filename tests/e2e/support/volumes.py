@@ -1,0 +1,48 @@
+"""A volume with unusual contents, and helpers that fill, compare, locate and remove volumes."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from typing import Any
+
+from tests.e2e.support.lab import Lab
+from tests.support import odd_files
+
+NAME = "odd.data"
+FOLDER = f"/var/lib/nexus-volumes/{NAME}"
+SERVICE = f"  keeper: {{command: [sleep, infinity], volumes: ['{NAME}:/srv/data']}}\n"
+_TREE = """
+import hashlib, os, stat, sys
+for folder, dirs, files in os.walk(os.fsencode(sys.argv[1])):
+    dirs.sort()
+    for path in [folder, *(os.path.join(folder, f) for f in sorted(dirs + files))]:
+        i = os.lstat(path)
+        content = os.readlink(path) if stat.S_ISLNK(i.st_mode) else b""
+        if stat.S_ISREG(i.st_mode):
+            content = hashlib.sha256(open(path, "rb").read()).hexdigest(), i.st_nlink
+        print(os.path.relpath(path, os.fsencode(sys.argv[1])), oct(i.st_mode), i.st_uid, i.st_gid, i.st_mtime_ns, content)
+"""
+
+
+def tree(lab: Lab, host: str) -> str:
+    """Names, modes, owners, times to the nanosecond, links and contents."""
+    return lab.run(host, f"python3 - {FOLDER}", stdin=_TREE)
+
+
+def fill(lab: Lab, host: str, size: int) -> None:
+    """Create files with unusual names, modes and links in the volume. The largest has `size` bytes."""
+    lab.run(host, "python3 -", stdin=f"{inspect.getsource(odd_files)}\nmake(Path({FOLDER!r}), {size})\n")
+
+
+def volumes(lab: Lab) -> dict[tuple[str, str], dict[str, Any]]:
+    return {(v["name"], v["host"]): v for v in json.loads(lab.inv("volume.list", "--json").stdout)}
+
+
+def home(lab: Lab) -> str:
+    [host] = [host for (name, host), volume in volumes(lab).items() if name == NAME and "left over" not in volume["state"]]
+    return host
+
+
+def removed(lab: Lab, name: str, host: str) -> bool:
+    return lab.inv("volume.remove", name, "--host", host, "--yes").returncode == 0
