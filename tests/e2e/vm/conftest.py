@@ -5,9 +5,7 @@ NEXUS_LAB_KEEP=1 leaves the machine running afterwards. A run always begins with
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +15,8 @@ import pytest
 from fabfile.core.errors import Refused
 from fabfile.lab import keys, vm
 from fabfile.lab.service_image import BUILD_SCRIPT, IMAGE
-from tests.e2e.support.lab import KEEP, Lab, eventually
+from tests.e2e.support.baseline import log, program_settings
+from tests.e2e.support.lab import KEEP, Lab
 
 LIMIT = 1200  # seconds for any one command or condition; an emulated CPU on a busy machine is very slow
 SERVICES = f"""\
@@ -61,9 +60,6 @@ class VirtualMachine(Lab):
     def deploy(self) -> str:
         return self.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
 
-    def wait_until_healthy(self) -> None:
-        eventually(lambda: self.status()["healthy"], LIMIT, lambda: self.status()["problems"])
-
 
 @dataclass(frozen=True)
 class FirstDeploy:
@@ -73,31 +69,25 @@ class FirstDeploy:
     output: str
 
 
-def _say(text: str) -> None:
-    print(f"lab: {text}", file=sys.stderr, flush=True)
-
-
 @pytest.fixture(scope="session")
-def machine() -> Iterator[VirtualMachine]:
+def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualMachine]:
     """A newly booted machine. Docker is running and has the image of `boxed`; nothing is deployed."""
     try:
         vm.check_supported()
     except Refused as refusal:
         pytest.skip(refusal.message)
-    vm.down(_say)
+    vm.down(log)
     try:
-        vm.up(_say)
+        vm.up(log)
         with vm.inventory().open("a") as inventory:
-            for program in ("consul", "caddy"):
-                if binary := os.environ.get(f"NEXUS_TEST_{program.upper()}"):
-                    inventory.write(f"\n{program}: {{binary: {binary}}}\n")
+            inventory.write(program_settings(tmp_path_factory.mktemp("programs"), current_caddy=True))
         vm.inventory().with_name("services.yml").write_text(SERVICES)
         booted = VirtualMachine(vm.inventory())
         booted.run(vm.NAME, "sh -s", stdin=BUILD_SCRIPT)
         yield booted
     finally:
         if not KEEP:
-            vm.down(_say)
+            vm.down(log)
 
 
 @pytest.fixture(scope="session")
@@ -109,5 +99,5 @@ def first_deploy(machine: VirtualMachine) -> FirstDeploy:
 def cluster(machine: VirtualMachine, first_deploy: FirstDeploy) -> VirtualMachine:
     """The deployed, healthy cluster with its services, whatever the previous test left behind."""
     machine.deploy()
-    machine.wait_until_healthy()
+    machine.wait_healthy(LIMIT)
     return machine

@@ -69,7 +69,7 @@ def test_everything_comes_back_after_a_reboot(cluster: VirtualMachine) -> None:
     cluster.inv_ok("host.reboot", "vm", "--allow-downtime", "--yes", timeout=LIMIT)
     assert cluster.run("vm", BOOT_ID) != boot_id
     assert cluster.run("vm", RULES) == rules
-    cluster.wait_until_healthy()
+    cluster.wait_healthy(LIMIT)
     wait_until_served()
     assert cluster.run("vm", "systemctl list-units --failed --no-legend") == ""
     assert cluster.inv("plan", timeout=LIMIT).returncode == 0
@@ -85,7 +85,7 @@ def test_a_drill_kills_a_service_and_it_recovers(cluster: VirtualMachine) -> Non
     assert {event["kind"] for event in record["timeline"]} >= {"fault", "recovered", "healed"}, done.stderr
     assert record["two_primaries"] == []
     assert cluster.run("vm", COMMAND_PID) not in (pid, "0\n")
-    cluster.wait_until_healthy()
+    cluster.wait_healthy(LIMIT)
     wait_until_served()
 
 
