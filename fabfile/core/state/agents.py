@@ -19,6 +19,7 @@ UNIT = "/etc/systemd/system/nexus-{}.service"
 TOLD = "/run/nexus-metrics"  # what the agents tell for the metrics: a folder for each
 AGENT_OF_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # the first Caddy that knows this setting
+_HANDOVER_SINCE = (2, 10, 0)  # releases since then may be built with Go 1.25; see balancer/listener_handover.py
 # Agent -> owner and group of its token file: the user that it runs as.
 _TOKEN_OWNERS = {"orchestrator": ("nexus-orchestrator",) * 2, "worker": ("root",) * 2, "balancer": ("caddy",) * 2}
 PATHS = (
@@ -76,6 +77,7 @@ def _settings(cluster: Cluster, host: Host, own: Address, agent: str, caddy: Ver
     return {
         "state": "/var/lib/nexus-balancer", "runtime": "/run/nexus-balancer",
         "stream_close_delay": "300s" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,
+        "handover": caddy is not None and caddy >= _HANDOVER_SINCE,
         "admin": "/run/caddy/admin.sock", "access_log": "/var/log/caddy/access.log",
         "http_port": 80, "https_port": 443, "email": cluster.email, "internal": cluster.internal_ca,
     }  # fmt: skip

@@ -31,14 +31,18 @@ class ConnectionDrain:
         self._remove()  # an agent that was killed while draining has left it: no connection would be kept
 
     @contextlib.contextmanager
-    def draining(self) -> Iterator[None]:
-        """Drains, then runs the body (the reload). The marker goes in any case. It never raises by itself."""
+    def draining(self, *, wait: bool = True) -> Iterator[None]:
+        """Drain, then run the body (the reload). Always removes the marker, and raises only what the body raises.
+
+        Pass `wait=False` if the reload itself leaves time to drain (`listener_handover`).
+        """
         if self._marker is None:
             yield
             return
         try:
             self._marker.touch()
-            self._pause(DRAIN_TIME)
+            if wait:
+                self._pause(DRAIN_TIME)
         except OSError as error:
             log(f"{self._marker} cannot be written: {error}; kept connections are cut by this reload")
         try:

@@ -17,6 +17,7 @@ from .caddy_files import FOLDER as STATIC
 from .caddy_routes import Route, validate_routes
 from .connection_drain import ConnectionDrain
 from .faulty_services import faulty_services
+from .listener_handover import prefer_next_listener, with_shutdown_delay
 from .own_certificates import FOLDER, own_certificates
 from .static_files import BROUGHT, StaticFiles
 from .upstreams import Instance, choose_upstreams, served
@@ -55,7 +56,7 @@ class BalancerInput:
 
 class Publisher:
     """`settings`: those of `caddy_config.build_config`, but for `certificates`, and optionally "certificate_folder" and
-    "static_brought": where the versions of static files are."""
+    "static_brought": where the versions of static files are. "handover" enables `listener_handover`."""
 
     def __init__(self, caddy: Caddy, settings: Mapping[str, Any]) -> None:
         self._caddy, self._settings = caddy, settings
@@ -83,7 +84,8 @@ class Publisher:
         self._switch_files(routes)
         upstreams = self._choose_upstreams(desired, routes, now)
         settings = {**self._settings, "certificates": self._brought(routes)}
-        config_id, config = with_id(build_config(routes, upstreams, settings))
+        built = build_config(routes, upstreams, settings)
+        config_id, config = with_id(with_shutdown_delay(built) if settings.get("handover") else built)
         if config_id == self._paused[0] and now < self._paused[1]:
             return None
         try:
@@ -156,12 +158,25 @@ class Publisher:
             self._caddy.load(config)  # at once: nobody is served
             log("Caddy had lost its configuration; it has it again")
         else:
-            with self._drain.draining():
+            with self._drain.draining(wait=not self._prepare_handover()):
                 self._caddy.load(config)
         for service in sorted((upstreams.keys() | self._upstreams.keys()) - self._alone):
             if upstreams.get(service) != self._upstreams.get(service):
                 log(_upstreams_sentence(service, upstreams.get(service)))
         self._config_id, self._config, self._upstreams, self._paused = config_id, config, upstreams, ("", 0.0)
+
+    def _prepare_handover(self) -> bool:
+        """Direct new connections to the next configuration. Return True if the running one will drain during the reload."""
+        if not self._settings.get("handover"):
+            return False
+        try:
+            for port in (self._settings["http_port"], self._settings["https_port"]):
+                prefer_next_listener(self._settings.get("bind") or "", port)
+        except OSError as error:
+            self._log_once("handover", f"Cannot hand over Caddy's ports: {error}. A reload may close new connections.")
+            return False
+        self._log_once("handover", "")
+        return bool(self._config_id)  # a configuration that this process did not load may have no shutdown delay
 
     def _exclude_faulty(self, routes: Sequence[Any], upstreams: Mapping[str, list[Instance]], why: str) -> bool:
         """Finds, logs and excludes the services that make Caddy refuse. Whether there are any."""

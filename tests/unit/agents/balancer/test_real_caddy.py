@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing
@@ -17,6 +18,7 @@ import pytest
 
 from fabfile.core.judge.log_lines import LogLine, split
 from fabfile.drills.course.load_connections import KeptConnections, LoadTarget, connect, context_for, exchange, fetch
+from remote_agents.nexus_agents.balancer import caddy_admin, listener_handover
 from remote_agents.nexus_agents.balancer.caddy_admin import Caddy, CaddyUnreachable
 from remote_agents.nexus_agents.balancer.caddy_config import build_config, encode
 from remote_agents.nexus_agents.balancer.publisher import BalancerInput, Publisher
@@ -192,8 +194,10 @@ def errors(log: Path) -> list[LogLine]:
 
 
 @pytest.mark.slow_variants
-def test_kept_connections_are_gone_when_caddy_reloads(running: Running) -> None:
+def test_kept_connections_are_gone_when_caddy_reloads(running: Running, version: str) -> None:
     """Users who keep theirs have none left by then, for the last answers said so; after the reload they keep them again."""
+    if version != OLDEST:
+        pytest.skip("a newer Caddy drains during the reload; see test_a_reload_answers_accepted_connections")
     users = KeptConnections(running.target, context_for(running.target))
     left: list[tuple[int, int]] = []
 
@@ -209,6 +213,30 @@ def test_kept_connections_are_gone_when_caddy_reloads(running: Running) -> None:
         assert users.fetch() == (200, b"ok\n")
     assert left == [(1, 0)] * 4
     users.close()
+
+
+def test_a_reload_answers_accepted_connections(running: Running, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While the old configuration waits to shut down, it drains its connections and the new one gets all others."""
+    if version == OLDEST:
+        pytest.skip("the handover is not needed for this Caddy")
+    target, context = running.target, context_for(running.target)
+    monkeypatch.setattr(listener_handover, "SHUTDOWN_DELAY", 3600)  # the reload below lasts until Caddy is killed
+    monkeypatch.setattr(caddy_admin, "TIMEOUT", 3600)
+    running.publish([route()], running.instances[0])
+    with closing(connect(target, context)) as kept, closing(connect(target, context)) as unused:
+        assert exchange(kept, target, {}) == (200, b"ok\n")
+        changed = replace(running.input, routes=[route(headers={"X-Configuration": "new"})])
+        threading.Thread(target=running.publisher.publish, args=(changed, time.monotonic()), daemon=True).start()
+        wait(lambda: '"delay_duration":3600' in running.log.read_text())
+
+        for _ in range(20):  # without the handover, the kernel gives every second connection to the old configuration
+            with closing(connect(target, context)) as new:
+                new.request("GET", "/")
+                assert new.getresponse().getheader("X-Configuration") == "new"
+        for old in (kept, unused):
+            old.request("GET", "/")
+            response = old.getresponse()
+            assert (response.status, response.getheader("X-Configuration"), response.will_close) == (200, None, True)
 
 
 def test_a_connection_of_before_a_change_finds_the_new_instances(running: Running, version: str) -> None:

@@ -1,0 +1,76 @@
+"""Reload Caddy without losing the connections that it has just accepted.
+
+Since Go 1.25, an HTTP/1 server that is shutting down closes a connection instead of answering its first request
+(golang/go#75591). A reload shuts the old server down at once, so it loses every connection that is still in its TLS
+handshake. Two measures together prevent that:
+
+1. The old server keeps running for `SHUTDOWN_DELAY` after the new one has started.
+2. During that time the kernel gives all new connections to the new server.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+import struct
+from array import array
+
+from .caddy_config import encode
+from .caddy_handlers import Json
+
+# Seconds for an accepted connection to send its request. Two reloads in a row must end before the worker stops an
+# instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
+SHUTDOWN_DELAY = 0.5
+
+# From socket(7) and linux/filter.h. Python's socket module does not define them.
+_SO_ATTACH_FILTER = 26
+_SO_ATTACH_REUSEPORT_CBPF = 51
+_BPF_RETURN_CONSTANT = 0x06
+
+
+def with_shutdown_delay(config: Json) -> Json:
+    """Return `config`, changed so that it keeps running for `SHUTDOWN_DELAY` when the next configuration replaces it.
+
+    Caddy applies `shutdown_delay` only if a listener is going away. Each configuration therefore gets an unused listener
+    on a loopback address of its own. A Unix socket would leave a file behind at every reload.
+    """
+    digest = hashlib.sha256(encode(config)).digest()
+    address = f"127.{1 + digest[0] % 254}.{digest[1]}.{digest[2]}"
+    unused = {"listen": [f"{address}:0"], "protocols": ["h1"], "automatic_https": {"disable": True}}
+    http = config["apps"]["http"]
+    delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": {**http["servers"], "handover": unused}}
+    return {**config, "apps": {**config["apps"], "http": delayed}}
+
+
+def prefer_next_listener(address: str, port: int) -> None:
+    """Make the kernel give new connections to the next socket that Caddy opens on this port, as soon as it exists.
+
+    Caddy's old and new sockets form one SO_REUSEPORT group, over which the kernel normally spreads connections. Any
+    member can attach a program that selects a socket by its index instead, so this function joins the group briefly.
+    While there is no socket with that index, the kernel ignores the program.
+
+    Args:
+        address: the IP address that Caddy listens on, or "" for all addresses.
+        port: the TCP port.
+
+    Raises:
+        OSError: the process runs as another user than Caddy, or may not bind the port.
+    """
+    # The group requires the same address family. Go listens on IPv6 and IPv4 with one socket where it can.
+    ipv6 = ":" in address or (not address and socket.has_dualstack_ipv6())
+    with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET) as member:
+        member.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        member.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if ipv6:
+            member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        # Drop all packets: a client repeats a dropped SYN, whereas a connection queued here would be reset.
+        _attach_constant(member, _SO_ATTACH_FILTER, 0)
+        member.bind((address, port))
+        member.listen()
+        _attach_constant(member, _SO_ATTACH_REUSEPORT_CBPF, 1)
+
+
+def _attach_constant(member: socket.socket, option: int, value: int) -> None:
+    """Attach a classic BPF program that always returns `value`."""
+    instruction = array("B", struct.pack("HBBI", _BPF_RETURN_CONSTANT, 0, 0, value))
+    member.setsockopt(socket.SOL_SOCKET, option, struct.pack("HP", 1, instruction.buffer_info()[0]))
