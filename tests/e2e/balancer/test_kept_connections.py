@@ -23,7 +23,7 @@ HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 ECHO = LoadTarget("127.0.7.6", "echo.lab.test")
 LATE = LoadTarget("127.0.7.6", "late.lab.test")
 STREAMS_SINCE = (2, 7, 0)  # the first Caddy whose reload can leave a WebSocket alone
-REQUESTS = 100_000  # the minimum that one test sends while instances change
+RELOADS = 40  # the minimum per test; requests are only at risk during a reload
 GRACE = 10.0  # seconds that Caddy's old configuration has for what is under way, before it may cut it
 
 
@@ -77,7 +77,7 @@ def change_instances(lab: Lab) -> None:
 
 @pytest.mark.parametrize(("users", "pause"), [(16, 0.0), (64, 0.15)])
 def test_kept_connections_lose_nothing(services_lab: Lab, users: int, pause: float) -> None:
-    """Scale up, restart and scale down repeatedly, until the clients have sent `REQUESTS` requests.
+    """Scale up, restart and scale down repeatedly, until Caddy has reloaded `RELOADS` times.
 
     64 users at full speed would wait for each other in this one process, and not for the balancer: hence the pause.
     A user whose thread stands still for the whole drain is idle for Caddy, which closes the connection; where the user
@@ -86,10 +86,10 @@ def test_kept_connections_lose_nothing(services_lab: Lab, users: int, pause: flo
     """
     before = caddy_reloads(services_lab)
     with BusyUsers(HELLO, users, pause) as load:
-        while load.sent < REQUESTS:
+        while (reloads := caddy_reloads(services_lab) - before) < RELOADS:
             change_instances(services_lab)
-    reloads = caddy_reloads(services_lab) - before
-    assert reloads >= 2, "nothing was changed under the load"
+            assert caddy_reloads(services_lab) - before >= reloads + 2, "nothing was changed under the load"
+    assert load.sent > 1000
     lost = f"{len(load.failures)} of {load.sent} in {reloads} reloads: {load.failures[:5]}"
     assert len(load.failures) * 4 <= reloads, lost
 
