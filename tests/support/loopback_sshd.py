@@ -39,6 +39,7 @@ class Sshd:
     banner: str | None = None
     decides: float = 0
     opens: float = 0
+    before_session: Callable[[], object] = lambda: None  # called after the `opens` delay, before the reply
     logins: int = 0
     offered: list[str] = field(default_factory=list)
     forwards: int = 0
@@ -93,6 +94,7 @@ class _Session(paramiko.ServerInterface):
 
     def check_channel_request(self, kind: str, _chanid: int) -> int:
         time.sleep(self._sshd.opens)
+        self._sshd.before_session()
         ok = paramiko.common.OPEN_SUCCEEDED
         return ok if kind == "session" else paramiko.common.OPEN_FAILED_ADMINISTRATIVELY_PROHIBITED
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import http.client
 import json
-import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -19,6 +18,7 @@ from fabfile.edge.consul.client import Consul
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.http_channel import Http
 from tests.support.inprocess_sshd import tunnels
+from tests.support.polling import wait_for
 from tests.support.samples import cluster_of
 
 
@@ -71,11 +71,7 @@ def test_threads_get_connections_of_their_own(http_: Http) -> None:
 def test_a_connection_that_was_ended_is_not_used_again(http_: Http) -> None:
     """Where Consul was restarted between two questions, the second goes over a new connection and is answered."""
     before = asked(http_, "/v1/last")["port"]
-    ended = threading.Event()
-    for _ in range(100):
-        if not all(link.usable for link in http_._idle):
-            break
-        ended.wait(0.05)
+    wait_for(lambda: not any(link.usable for link in http_._idle))
     assert asked(http_, "/v1/next")["port"] != before
 
 

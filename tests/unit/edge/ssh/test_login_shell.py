@@ -8,7 +8,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from http.server import ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
+import paramiko
 import pytest
 
 from fabfile.core.errors import HostError
@@ -93,16 +95,31 @@ def test_the_shells_that_let_nobody_in(server: Sshd, remote: Remote, shell: str)
         remote.run(["true"])
 
 
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """Replace the clock from which a command's timeouts are computed. It moves only when the test sets `now`."""
+    fake = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(exec_channel, "time", SimpleNamespace(monotonic=lambda: fake.now))
+    return fake
+
+
 @pytest.mark.parametrize(
-    ("command", "timeout", "told"),
-    [("echo wait; {hang}", 2, r"within 2 s; it says: wait"), ("yes no", 60, r"; it says: no no .*…$")],
+    ("command", "told"),
+    [("echo wait; {hang}", r"within 30 s; it says: wait"), ("yes no", r"; it says: no no .*…$")],
 )
 def test_a_login_that_never_comes_to_the_command_is_given_up(
-    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, hang: str, command: str, timeout: int, told: str
+    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, clock: SimpleNamespace, hang: str, command: str, told: str
 ) -> None:
     """In time and in bytes, with what it said so far; the connection serves the next command."""
-    for module in (exec_channel, login_shell):
-        monkeypatch.setattr(module, "PATIENCE", timeout)
+    recv = paramiko.Channel.recv
+
+    def expire_after_output(channel: paramiko.Channel, size: int) -> bytes:
+        data = recv(channel, size)
+        if b"wait" in data:
+            clock.now = login_shell.PATIENCE - 0.01  # the next read times out
+        return data
+
+    monkeypatch.setattr(paramiko.Channel, "recv", expire_after_output)
     server.shell = forced(command.format(hang=hang))
     with pytest.raises(HostError, match=told):
         remote.run(["true"])
@@ -111,11 +128,22 @@ def test_a_login_that_never_comes_to_the_command_is_given_up(
     assert remote.run(["echo", "a"]).out == b"a\n"
 
 
-@pytest.mark.slow
-def test_a_slow_login_shell_counts_for_no_command(server: Sshd, remote: Remote) -> None:
-    """A command that may be silent for two seconds runs behind startup files that take longer."""
-    server.shell = ("sh", "-c", 'sleep 2.2; eval "$1"', "login")
-    assert remote.run(["echo", "a"], limit=Limit(2, 2)).out == b"a\n"
+def test_a_slow_login_shell_counts_for_no_command(
+    remote: Remote, monkeypatch: pytest.MonkeyPatch, clock: SimpleNamespace
+) -> None:
+    """A command with a limit of 20 s succeeds after startup files that take 25 s."""
+    recv, client = paramiko.Channel.recv, threading.current_thread()
+
+    def delay_first_output(channel: paramiko.Channel, size: int) -> bytes:
+        if threading.current_thread() is client and not clock.now:
+            clock.now = 25.0
+            if (channel.gettimeout() or 0) < clock.now:
+                raise TimeoutError
+        return recv(channel, size)
+
+    monkeypatch.setattr(paramiko.Channel, "recv", delay_first_output)
+    assert remote.run(["echo", "a"], limit=Limit(20, 20)).out == b"a\n"
+    assert clock.now == 25.0
 
 
 def test_an_account_that_may_not_log_in_is_told_in_the_servers_words(server: Sshd, remote: Remote) -> None:
@@ -183,7 +211,15 @@ def test_a_login_that_is_too_slow_names_the_step(
     server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch, decides: float, opens: float, told: str, cause: str
 ) -> None:
     """How long it was waited for, what may take so long, and the setting that waits longer."""
-    monkeypatch.setattr(connect, "_timeouts", lambda _: {"banner_timeout": 30, "auth_timeout": 2.0})
+    authenticate = connect._Login.authenticate
+
+    def shorten_timeout_afterwards(login: connect._Login, transport: paramiko.Transport) -> None:
+        authenticate(login, transport)
+        transport.auth_timeout = 2.0  # also the timeout of the first session
+
+    # Only the step that hangs gets the short timeout.
+    monkeypatch.setattr(connect, "_timeouts", lambda _: {"banner_timeout": 30, "auth_timeout": 2.0 if decides else 60})
+    monkeypatch.setattr(connect._Login, "authenticate", shorten_timeout_afterwards)
     server.decides, server.opens = decides, opens
     with pytest.raises(HostError) as failed:
         remote.run(["true"])
@@ -194,10 +230,11 @@ def test_a_login_that_is_too_slow_names_the_step(
 
 @pytest.mark.usefixtures("_short_channel_timeout")
 @pytest.mark.parametrize("ask", ["run", "trust"])
-def test_a_jump_host_may_be_slow_too(server: Sshd, tmp_path: Path, ask: str) -> None:
+def test_a_jump_host_may_be_slow_too(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ask: str) -> None:
     """It goes on to the next host only when its own login is through."""
     with sshd() as jump:
         jump.opens = 1.5
+        jump.before_session = lambda: monkeypatch.setattr(connect, "TIMEOUT", 60.0)  # for the channels after the slow one
         direct = remote_of(server, tmp_path)
         (tmp_path / "known_hosts").write_text(server.known_hosts_line + jump.known_hosts_line)
         host = replace(direct.host, gateway=f"root@127.0.0.1:{jump.port}")
