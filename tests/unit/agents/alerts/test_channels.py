@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from remote_agents.nexus_agents.alerts import channels, errand, outbox
 from remote_agents.nexus_agents.alerts.certificates import CertificateLook
 from remote_agents.nexus_agents.alerts.courier import deliver
 from remote_agents.nexus_agents.shared.consul_api import Consul
+from tests.support.polling import wait_for
 from tests.support.receivers import Posted, http_receiver, mail_receiver
 
 START = (
@@ -119,7 +121,18 @@ def test_mail_arrives() -> None:
 
 def test_a_mail_server_that_takes_its_time_gets_a_mail_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many look for viruses before they say yes. Each host would send it again, every five minutes, for a day."""
-    monkeypatch.setattr(channels, "LAST_ANSWER", 2.0)
+    getreply = channels._Smtp.getreply
+
+    def expire_after_delivery(client: channels._Smtp) -> tuple[int, bytes]:
+        if client.sock and client.sent_last.endswith(b"\r\n.\r\n"):
+            assert 0 < (client.sock.gettimeout() or 0) <= channels.LAST_ANSWER
+            wait_for(lambda: mails)
+            client.sock.settimeout(0.01)
+        return getreply(client)
+
+    monkeypatch.setattr(channels, "TIMEOUT", 120.0)
+    monkeypatch.setattr(channels, "LAST_ANSWER", 60.0)
+    monkeypatch.setattr(channels._Smtp, "getreply", expire_after_delivery)
     with mail_receiver(hangs=True) as (server, mails):
         to = {"server": server, "from": "nexus@example.org", "to": ["a@example.org"], "tls": False}
         assert "without an answer" in channels.send({"kind": "email", "to": to, "message": MESSAGE})
@@ -130,14 +143,30 @@ def test_a_receiver_that_hangs_costs_a_limited_time(monkeypatch: pytest.MonkeyPa
     """And not the others their message."""
     import socket
 
-    monkeypatch.setattr(errand, "LIMIT", 3.0)
+    communicate = subprocess.Popen.communicate
+
+    def expire_after_first_result(process: subprocess.Popen[bytes], task: bytes, timeout: float) -> tuple[bytes, bytes]:
+        """Time out once the sender has printed a result, however long it took to start."""
+        assert timeout == errand.LIMIT
+        assert process.stdin
+        with process.stdin as stdin:  # communicate() does not resume writing after a timeout
+            stdin.write(task)
+        process.stdin = None
+        while True:
+            try:
+                return communicate(process, timeout=0.05)
+            except subprocess.TimeoutExpired as expired:
+                if expired.stdout:
+                    raise
+
+    monkeypatch.setattr(subprocess.Popen, "communicate", expire_after_first_result)
     before = threading.active_count()
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         urls = {"slack": f"http://127.0.0.1:{deaf.getsockname()[1]}", "webhook": posted.address}
         jobs = {kind: {"kind": kind, "to": {"url": url}, "message": MESSAGE} for kind, url in urls.items()}
         results = errand.run(PROGRAM, "send", jobs)
     assert results["webhook"] == ""
-    assert "no answer" in errand.fault(results["slack"])
+    assert errand.fault(results["slack"]) == errand.LATE
     assert threading.active_count() < before + 5
 
 
