@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.client
 import http.server
 import json
 import os
@@ -14,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from remote_agents.nexus_agents.worker import command_checks
+from remote_agents.nexus_agents.worker import command_checks, container_exec
 from remote_agents.nexus_agents.worker.command_checks import CommandChecks, Said
 from remote_agents.nexus_agents.worker.container_exec import KILLED, DockerError, run_in
 from tests.support.local_servers import wait
@@ -71,10 +72,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def attach(self) -> None:
         """Frames of the process's output, until that ends; the connection's end is the only end."""
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/vnd.docker.raw-stream\r\n\r\n")
         argv, pipe = self.server.argv, subprocess.PIPE
         self.server.process = process = subprocess.Popen(argv, stdout=pipe, stderr=subprocess.STDOUT, start_new_session=True)
         assert process.stdout
+        # Reply after the start, because the client may inspect the process as soon as it has the reply.
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/vnd.docker.raw-stream\r\n\r\n")
         try:
             while part := os.read(process.stdout.fileno(), 7):
                 self.wfile.write(b"\x01\0\0\0" + len(part).to_bytes(4, "big") + part)
@@ -84,7 +86,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def engine(tmp_path: Path) -> Iterator[Engine]:
+def engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Engine]:
+    monkeypatch.setattr(container_exec, "DOCKER_TIMEOUT", 60.0)
     with Engine(str(tmp_path / "docker.sock")) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield server
@@ -114,10 +117,22 @@ def test_a_command_ends_with_its_code_and_output(engine: Engine, script: str, an
 
 
 @pytest.mark.usefixtures("systemd_run")
-def test_one_that_hangs_is_killed(engine: Engine, tmp_path: Path) -> None:
+def test_one_that_hangs_is_killed(engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """At its timeout, with what it has started; what it has said is kept."""
-    script = f"echo waiting; sleep 60 & echo $! >'{tmp_path}/pid'; wait"
-    assert run_in(NAME, ["/bin/sh", "-c", script], 2.0, address(engine)) == (KILLED, "waiting\n")
+    read, elapsed = http.client.HTTPResponse.read, list[float]()
+
+    def expire_after_output(response: http.client.HTTPResponse, size: int | None = None) -> bytes:
+        data = read(response, size)
+        if data.endswith(b"\n"):
+            elapsed.append(59.99)  # the next read times out
+        return data
+
+    monkeypatch.setattr(http.client.HTTPResponse, "read", expire_after_output)
+    monkeypatch.setattr(container_exec, "now", lambda: sum(elapsed))
+    monkeypatch.setattr(container_exec, "sleep", elapsed.append)
+    script = f"sleep 300 & echo $! >'{tmp_path}/pid'; echo waiting; wait"
+    assert run_in(NAME, ["/bin/sh", "-c", script], 60, address(engine)) == (KILLED, "waiting\n")
+    assert sum(elapsed) == pytest.approx(60, abs=0.1)
     assert engine.process
     assert engine.process.wait(30) == -9
     assert is_gone(int((tmp_path / "pid").read_text()))

@@ -22,7 +22,7 @@ from remote_agents.nexus_agents.worker.process_check import answer_path, check_a
 from .test_instance_units import COMMANDS, HOSTILE, argv, spec, values
 
 
-def checked(*command: str, timeout: float = 5.0, **own: Any) -> dict[str, Any]:
+def checked(*command: str, timeout: float = 60.0, **own: Any) -> dict[str, Any]:
     return spec(check=Check("exec", interval=1.0, timeout=timeout, command=command), **own)
 
 
@@ -90,9 +90,10 @@ def test_one_that_hangs_is_killed_with_all_that_it_has_started(
     tmp_path: Path, unit: Callable[[dict[str, Any]], None]
 ) -> None:
     """At its timeout, whatever signals it ignores; what it has said by then is told."""
-    own = checked("/bin/sh", "-c", f"trap '' TERM; echo waiting; sleep 60 & echo $! >>'{tmp_path}/pid'; wait", timeout=2.0)
+    own = checked("/bin/sh", "-c", f"trap '' TERM; sleep 300 & echo $! >>'{tmp_path}/pid'; echo waiting; wait", timeout=1.0)
     unit(own)
-    said = answer(ProcessCheck(own))
+    # The check runs periodically. On a stalled machine, a run can time out before it has printed anything.
+    said = answer(ProcessCheck(own), but=Said(False, "it was killed, as it took longer than its timeout"))
     assert said == Said(False, "waiting (it was killed, as it took longer than its timeout)")
     assert is_gone(int((tmp_path / "pid").read_text().split()[0]))
 
@@ -115,7 +116,7 @@ def test_a_shell_that_stands_still_is_no_pass(monkeypatch: pytest.MonkeyPatch) -
     file, check = Path(answer_path(own)), ProcessCheck(own)
     file.write_text(" 0")
     assert check.last() == Said(True)
-    clock[0] += 1 + 5 + command_checks.SLACK
+    clock[0] += 1 + 60 + command_checks.SLACK
     assert check.last() == Said(True)
     file.write_text("")  # another answer is just being written
     assert check.last() == Said(True)
