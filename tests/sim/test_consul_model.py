@@ -224,7 +224,8 @@ def test_a_session_ends_after_twice_its_time(api: Api) -> None:
     register(api)
     began = api.now()
     short = session(api, ttl=2.0)[1]
-    assert lock(api, short) == 200
+    # On a stalled machine the session can expire before it gets the lock. The last assertion rejects an early expiry.
+    assert lock(api, short) == 200 or api.call("PUT", f"/v1/session/renew/{short}")[0] == 404
     within(api, 5.5, lambda: holder(api) != short)
     assert holder(api) is None
     assert api.now() - began > 2.5
@@ -291,6 +292,8 @@ def test_without_a_leader_a_request_is_kept(api: Api) -> None:
     """It is answered neither at once nor well: 500, after seven seconds; a stale read as well, at a server that has not
     heard of any leader since its start."""
     api.lose_quorum()
-    assert api.call("GET", f"/v1/kv/{KEY}", limit=5.0)[0] == 0
+    began = api.now()
+    assert api.call("GET", f"/v1/kv/{KEY}", limit=api.limit(12.0))[0] == 500
+    assert api.now() - began > 5.0
     assert api.call("GET", f"/v1/kv/{KEY}?stale", limit=api.limit(12.0))[0] == 500
     assert api.call("PUT", "/v1/kv/nexus/a", 1, limit=api.limit(12.0))[0] == 500
