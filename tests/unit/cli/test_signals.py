@@ -8,11 +8,13 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from fabfile.cli.console import signals
 from fabfile.cli.console.signals import Terminated, signals_deferred, signals_raised
 from fabfile.core.resources import ROOT
 
@@ -29,12 +31,14 @@ def folder(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def started(folder: Path, file: str, *words: str) -> subprocess.Popen[bytes]:
+def started(
+    folder: Path, file: str, *words: str, program: Sequence[str] = ("-m", "fabfile.cli.start")
+) -> subprocess.Popen[bytes]:
     """The command, once it has changed the file."""
     env = {k: v for k, v in os.environ.items() if not k.startswith("NEXUS_")}
     env |= {"PYTHONPATH": str(ROOT), "HOME": str(folder)}
     before = (folder / file).read_text()
-    argv = [sys.executable, "-m", "fabfile.cli.start", *words]
+    argv = [sys.executable, *program, *words]
     run = subprocess.Popen(argv, cwd=folder, env=env, stderr=subprocess.PIPE)
     until = time.monotonic() + 60
     while (folder / file).read_text() == before:
@@ -132,16 +136,52 @@ def test_an_early_ctrl_c_ends_it_without_a_word(module: str) -> None:
     assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")
 
 
+# Runs the command line with a frozen Ctrl-C clock, and sends SIGINT twice on entry to a function of kept_edit.
+PRESS_AGAIN = """
+import signal, sys, types
+from fabfile.cli import start
+from fabfile.cli.console import signals
+from fabfile.cli.flows import kept_edit
+
+step = sys.argv.pop(1)
+original = getattr(kept_edit, step)
+
+def press_again(*arguments):
+    print("pressed again", file=sys.stderr)
+    signal.raise_signal(signal.SIGINT)
+    signal.raise_signal(signal.SIGINT)
+    return original(*arguments)
+
+setattr(kept_edit, step, press_again)
+signals.time = types.SimpleNamespace(monotonic=lambda: 0.0)
+start.main()
+"""
+
+
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("pause", [0.001, 0.02, 0.2])
-def test_ctrl_c_thrice_is_as_once(folder: Path, pause: float) -> None:
+@pytest.mark.parametrize("step", ["_undo", "undo", "say"], ids=["before-undo", "during-undo", "before-report"])
+def test_ctrl_c_thrice_is_as_once(folder: Path, step: str) -> None:
     """The file is put back, and that is told."""
-    run = started(folder, "services.yml", "service.scale", "web", "3", "--yes")
-    for _ in range(3):
-        run.send_signal(signal.SIGINT)
-        time.sleep(pause)
+    run = started(folder, "services.yml", "service.scale", "web", "3", "--yes", program=("-c", PRESS_AGAIN, step))
+    run.send_signal(signal.SIGINT)
     said = run.communicate(timeout=60)[1].decode()
+    assert "pressed again" in said
     assert (folder / "services.yml").read_text() == SERVICES
     assert run.returncode in (130, -signal.SIGINT)
     assert "services.yml is as it was" in said
     assert "Traceback" not in said
+
+
+def test_ctrl_c_interrupts_again_after_one_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The operator can still abort a cleanup that hangs."""
+
+    def interrupts(at: float) -> bool:
+        monkeypatch.setattr(signals, "time", SimpleNamespace(monotonic=lambda: at))
+        try:
+            signal.raise_signal(signal.SIGINT)
+        except KeyboardInterrupt:
+            return True
+        return False
+
+    with signals.ctrl_c_raised():
+        assert [at for at in (0.0, 0.2, 0.99, 1.0, 1.5) if interrupts(at)] == [0.0, 1.0]
