@@ -10,7 +10,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -45,11 +46,12 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The exit code of a step and its wall-clock time in seconds."""
+    """The exit code of a step and its wall-clock time in seconds. `skipped` is true if pytest skipped every test."""
 
     name: str
     code: int
     seconds: float
+    skipped: bool = False
 
     @property
     def failed(self) -> bool:
@@ -105,6 +107,25 @@ def run_steps(steps: Sequence[Step], *, keep_going: bool) -> list[Result]:
 
 
 def _run(step: Step, output: int | None = None) -> Result:
+    if step.arguments[0] != "pytest":
+        return _run_process(step, output)
+    # pytest also exits 0 if it skipped every test, so read the counts from its report.
+    with tempfile.TemporaryDirectory() as directory:
+        report = Path(directory, "report.xml")
+        result = _run_process(replace(step, arguments=(*step.arguments, f"--junitxml={report}")), output)
+        return replace(result, skipped=result.code == 0 and _all_skipped(report))
+
+
+def _all_skipped(report: Path) -> bool:
+    """Return whether every test in a JUnit report was skipped. An expected failure counts as a test that ran."""
+    from xml.etree import ElementTree
+
+    root = ElementTree.parse(report).getroot()  # noqa: S314  pytest wrote the file
+    skips = [case.find("skipped") for case in root.iter("testcase")]
+    return all(skip is not None and skip.get("type") != "pytest.xfail" for skip in skips)
+
+
+def _run_process(step: Step, output: int | None) -> Result:
     if output is None:
         say(f"test: {step.name}")
     started = time.monotonic()
@@ -149,7 +170,7 @@ def _install_test_programs() -> None:
 
 
 def _summary_row(result: Result) -> list[str]:
-    outcome = "FAIL" if result.failed else "no tests selected" if result.code else "PASS"
+    outcome = "FAIL" if result.failed else "no tests selected" if result.code else "SKIPPED" if result.skipped else "PASS"
     minutes, seconds = divmod(round(result.seconds), 60)
     return [result.name, outcome, f"{minutes}:{seconds:02}"]
 

@@ -65,7 +65,7 @@ def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named
         (("--full", "empty,deploy", "--only", "test_it"), 0),
     ],
 )
-def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
+def test_the_exit_code_is_zero_only_if_tests_were_selected_and_none_failed(
     typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], expected: int
 ) -> None:
     # A part may have the name of a command.
@@ -77,6 +77,27 @@ def test_the_exit_code_is_zero_only_if_tests_ran_and_passed(
     code, out, _ = typed("test", *words)
     assert code == expected
     assert "deploy" in out
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("source", "outcome", "expected"),
+    [
+        ("", "SKIPPED", 0),
+        ("def test_it(): pass", "PASS", 0),
+        ("def test_it(): pytest.xfail()", "PASS", 0),
+        ("def test_it(): assert False", "FAIL", 1),
+    ],
+)
+def test_a_part_is_reported_as_skipped_only_if_every_test_was_skipped(
+    typed: Typed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, outcome: str, expected: int
+) -> None:
+    (tmp_path / "tests/e2e/vm").mkdir(parents=True)
+    (tmp_path / "tests/e2e/vm/test_it.py").write_text(f"import pytest\ndef test_skipped(): pytest.skip()\n{source}")
+    monkeypatch.setattr(testing, "ROOT", tmp_path)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    code, out, _ = typed("test", "--full", "vm")
+    assert (code, out.splitlines()[-1].split()[:2]) == (expected, ["vm", outcome])
 
 
 SLOW_TEARDOWN = """
