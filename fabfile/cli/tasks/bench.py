@@ -116,11 +116,12 @@ def failover(
 
 @command(checkout_only=True)
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
-    """Run the lab tests that record timings. Exit code 1 if a target is missed. Replaces the lab, then removes it."""
+    """Run the tests that record timings. Exit code 1 if a target is missed. Replaces the lab, then removes it."""
     confirm("Replace the lab and run the tests that record timings?", yes)
-    step = Step("timings", ("pytest", "tests/e2e", "-p", "tests.e2e.support.timings", "--timings", "--verbose"))
-    [result] = run_steps([step], keep_going=False)
-    if result.code:
+    options = ("-p", "tests.e2e.support.timings", "--timings", "--verbose")
+    # Separate runs, so that the lab does not slow the unit tests down.
+    steps = [Step(f"{name} timings", ("pytest", f"tests/{name}", *options)) for name in ("unit", "e2e")]
+    if any(result.code for result in run_steps(steps, keep_going=True)):
         raise Exit(code=1)
 
 

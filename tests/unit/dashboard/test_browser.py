@@ -20,6 +20,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from fabfile.core.resources import ROOT
+from tests.e2e.support.timings import Timings
 from tests.support.browser import SIZES, drawing, keep_picture, opened, text, until
 from tests.support.browser import show as show_page
 from tests.support.dashboards import CASES, events, six
@@ -51,11 +52,11 @@ def show(browser: Any, running: Running, size: str = "laptop", dark: bool = Fals
     show_page(browser, running.doors.link, f"http://127.0.0.1:{running.port}{running.doors.folder}", size, dark, refresh)
 
 
-def publish_event(browser: Any, running: Running, epoch: int) -> None:
-    """Publish a cluster event and wait until the page shows it."""
+def publish_event(browser: Any, running: Running, epoch: int) -> float:
+    """Publish a cluster event, and return the seconds until the page shows it."""
     new = {**events(time.time())[0], "at": time.time(), "text": f"m3 is primary, epoch {epoch}", "order": 90 + epoch}
     running.board.update(lambda known: replace(known, events=(*known.events, new), answers={}))
-    until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
+    return until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
 
 
 def print_a_line(browser: Any, running: Running, fifo: Path, epoch: int) -> None:
@@ -97,13 +98,13 @@ def test_the_page_can_be_kept_as_one_drawing(browser: Any, run_dashboard: Start,
     keep_picture(browser, "drawing")
 
 
-def test_an_event_appears_without_a_reload(browser: Any, run_dashboard: Start) -> None:
+def test_an_event_appears_without_a_reload(browser: Any, run_dashboard: Start, timings: Timings) -> None:
     """What the operator has opened, and where he is, stays."""
     running = run_dashboard()
     show(browser, running)
     browser.find_element(By.CSS_SELECTOR, "#host-w1 summary").send_keys(Keys.ENTER)
-    publish_event(browser, running, 8)
-    publish_event(browser, running, 9)
+    seconds = max(publish_event(browser, running, epoch) for epoch in (8, 9))
+    timings.record("browser shows a dashboard event", seconds, target=1)
     card = "return [document.getElementById('host-w1').open, document.activeElement.parentElement.id]"
     assert browser.execute_script(card) == [True, "host-w1"]
 

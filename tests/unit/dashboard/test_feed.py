@@ -20,6 +20,7 @@ from fabfile.edge.deploy.examination import OperatorFiles
 from fabfile.edge.disk.vault import Vault
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.fleet import Fleet
+from tests.e2e.support.timings import Timings
 from tests.sim.real_consul import RealConsul
 from tests.support.loopback_sshd import remote_of, sshd
 from tests.support.real_api import Api, real_consul
@@ -46,32 +47,36 @@ def board(consul: RealConsul, tmp_path: Path) -> Iterator[Board]:
             feed.stop()
 
 
-def until(board: Board, is_so: Callable[[Observed], object], seconds: float) -> None:
+def until(board: Board, is_so: Callable[[Observed], object], seconds: float) -> float:
+    """Wait for the condition, and return the elapsed seconds."""
     began, version = time.monotonic(), -1
     while not is_so(board.observed):
         left = began + seconds - time.monotonic()
         assert left > 0, board.observed
         version = board.wait(version, left)
+    return time.monotonic() - began
 
 
-def test_a_new_event_reaches_the_board(board: Board, consul: RealConsul) -> None:
+def test_a_new_event_reaches_the_board(board: Board, consul: RealConsul, timings: Timings) -> None:
     """And each one once, in its true order, whatever was there before."""
     event = {"at": time.time(), "epoch": 1, "host": "m1", "session": "s", "kind": "place", "text": "first"}
     consul.call("PUT", "/v1/kv/nexus/events/000001-000001", event)
     until(board, lambda known: known.events and known.status and known.status.leader, 30)
     consul.call("PUT", "/v1/kv/nexus/events/000001-000002", {**event, "text": "second"})
-    until(board, lambda known: len(known.events) == 2, 30)
+    seconds = until(board, lambda known: len(known.events) == 2, 30)
+    timings.record("dashboard receives an event from Consul", seconds, target=1)
     assert [event["text"] for event in board.observed.events] == ["first", "second"]
     consul.call("DELETE", "/v1/kv/nexus/events/?recurse")
 
 
-def test_a_changed_check_reaches_the_board(board: Board, consul: RealConsul) -> None:
+def test_a_changed_check_reaches_the_board(board: Board, consul: RealConsul, timings: Timings) -> None:
     """Without an event: a service of somebody else's fails."""
     check = {"CheckID": "c", "Name": "c", "TTL": "1h", "Status": "passing"}
     consul.call("PUT", "/v1/agent/service/register", {"Name": "other", "ID": "other", "Check": check})
     until(board, lambda known: known.status and known.status.foreign_services.get("other") == (1, 1), 30)
     consul.call("PUT", "/v1/agent/check/update/c", {"Status": "critical"})
-    until(board, lambda known: known.status and known.status.foreign_services["other"] == (0, 1), 30)
+    seconds = until(board, lambda known: known.status and known.status.foreign_services["other"] == (0, 1), 30)
+    timings.record("dashboard receives a check change from Consul", seconds, target=1)
     consul.call("PUT", "/v1/agent/service/deregister/other")
 
 

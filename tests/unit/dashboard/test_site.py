@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.dashboard.peers import owner_of
+from tests.e2e.support.timings import Timings
 from tests.support.dashboards import one_dead
 
 from .conftest import Running
@@ -97,7 +98,7 @@ def test_strangers_cannot_fill_the_disk(run_dashboard: Start) -> None:
     assert run_dashboard().get("/", "POST", "x" * 20_000)[0] == 413
 
 
-def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: pytest.MonkeyPatch, timings: Timings) -> None:
     """Only the parts that have changed."""
     running = run_dashboard()
     wait = running.board.wait
@@ -107,8 +108,10 @@ def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: p
     name, parts = next(stream)
     assert (name, len(parts)) == ("parts", 7)
     assert next(stream)[0] == "now"
+    began = time.monotonic()
     running.board.update(lambda _: one_dead(time.time()))
     changed = next(value for name, value in stream if name == "parts")
+    timings.record("dashboard streams a change", time.monotonic() - began, target=1)
     assert "w2 does not answer" in changed["headline"]
     running.board.update(lambda known: replace(known, drills=()))
     assert next(value for name, value in stream if name == "parts").keys() == {"drills", "history"}

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import cProfile
+import time
 from dataclasses import replace
+
+import pytest
 
 from fabfile.core.judge.acl import token_names
 from fabfile.core.model.cluster import Host
@@ -11,6 +14,7 @@ from fabfile.core.model.secrets import KeyPair, Token
 from fabfile.core.state.desired import ClusterContext
 from fabfile.core.state.plan import diff
 from fabfile.core.state.topology import Address
+from tests.e2e.support.timings import Timings
 from tests.support.samples import AGENTS, CLUSTER, SECRETS, bare_facts, wanted
 
 
@@ -40,6 +44,15 @@ def test_planning_cost_is_linear_in_the_number_of_hosts() -> None:
     """Computing the firewall rules separately for each host made it quadratic."""
     calls_to_plan(4)  # compiles the templates
     assert calls_to_plan(160) < 4.4 * calls_to_plan(40)
+
+
+@pytest.mark.slow
+def test_a_thousand_hosts_are_planned(timings: Timings) -> None:
+    began = time.process_time()
+    context = large(1000)
+    plans = [diff(host.name, wanted(host.name, context=context), bare_facts()) for host in context.cluster.hosts]
+    timings.record("CPU time to plan 1,000 hosts", time.process_time() - began, target=6)
+    assert sum(not plan.empty for plan in plans) == 1000
 
 
 def test_what_is_worked_out_once_follows_its_sources() -> None:

@@ -16,6 +16,7 @@ from fabfile.core.errors import HostError
 from fabfile.edge.ssh import http_channel, transport
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import WATCHED, Limit
+from tests.e2e.support.timings import Timings
 from tests.support.inprocess_sshd import PathEcho
 from tests.support.loopback_sshd import Sshd, remote_of
 from tests.support.polling import wait_for
@@ -104,7 +105,7 @@ def test_an_answer_of_consul_ends(remote: Remote, monkeypatch: pytest.MonkeyPatc
         web.shutdown()
 
 
-def test_ctrl_c_ends_at_once(server: Sshd, tmp_path: Path, hang: str) -> None:
+def test_ctrl_c_ends_at_once(server: Sshd, tmp_path: Path, hang: str, timings: Timings) -> None:
     """Also while hosts are silent, and others are being connected to."""
     made = remote_of(server, tmp_path)
     program = f"""
@@ -133,8 +134,10 @@ with Fleet(cluster) as fleet:
             assert process.stdout is not None
             assert process.stdout.readline() == b"started\n"
             wait_for(lambda: server.commands)
+            interrupted = time.monotonic()
             process.send_signal(signal.SIGINT)
             assert process.wait(30) == -signal.SIGINT
+            timings.record("Ctrl-C ends a command while hosts hang", time.monotonic() - interrupted, target=3)
         finally:
             process.kill()
 
