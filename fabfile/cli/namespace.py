@@ -9,7 +9,7 @@ from invoke.tasks import Task
 
 from .console.changes import record_with
 from .console.closed_pipes import exit_quietly
-from .console.invoke_hooks import wrap_program_method
+from .console.invoke_hooks import make_parser, wrap_program_method
 from .console.typo_hints import explain_parse_errors
 from .flows.audit import Trail
 from .tasks import alerts as alert_tasks
@@ -51,6 +51,7 @@ from .tasks.upgrade import outdated, upgrade
 
 
 def namespace() -> Collection:
+    wrap_program_method("_make_parser", make_parser)
     wrap_program_method("parse_tasks", explain_parse_errors)
     wrap_program_method("parse_cleanup", exit_quietly)
     record_with(Trail())

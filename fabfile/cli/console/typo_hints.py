@@ -11,7 +11,7 @@ from invoke.program import Program
 
 from ...core.config.fault import shown
 from ...core.errors import InputError
-from .invoke_hooks import Method
+from .invoke_hooks import Method, named_contexts
 from .output import print_error_json, show_errors
 
 # command -> how many words it always wants, and the option that one more stands for
@@ -37,7 +37,8 @@ def explain_parse_errors(method: Method, program: Program) -> None:
         as_values = [value for value in values if value.startswith("-")]
         message = f"No idea what {as_values[0]!r} is!" if as_values else str(error)  # Invoke took an option for a value
         options = [*getattr(error.context, "flags", ()), *program.initial_context.flags]
-        told = parse_error(message, getattr(error.context, "name", None), program.parser.contexts, options)
+        commands = [word for name, aliases in program.collection.task_names.items() for word in (name, *aliases)]
+        told = parse_error(message, getattr(error.context, "name", None), commands, options)
         show_errors(told)
         if "--json" in words or "-j" in words:
             print_error_json(told)
@@ -63,7 +64,7 @@ def _turn_help_around(program: Program) -> None:
     words = words[: words.index("--")] if "--" in words else words  # behind it: of a command that runs elsewhere
     if not {"--help", "-h"}.intersection(words):
         return
-    contexts = {name: context for context in program.collection.to_contexts() for name in (context.name, *context.aliases)}
+    contexts = {name: context for context in named_contexts(program) for name in (context.name, *context.aliases)}
     command = None
     for word in words:
         if command and (word == "--help" or (word == "-h" and "-h" not in command.flags)):
@@ -76,9 +77,7 @@ def _turn_help_around(program: Program) -> None:
 def _name_optional_word(program: Program) -> None:
     """`host.replace w1 10.0.0.9` becomes `host.replace w1 --address 10.0.0.9`: Invoke knows no word that may be left out."""
     words: list[str] = program.core.unparsed
-    if _OPTIONAL_WORDS.keys().isdisjoint(words):
-        return  # building the parser contexts of all commands is slow
-    contexts = {context.name: context for context in program.collection.to_contexts()}
+    contexts = {context.name: context for context in named_contexts(program)}
     for command, (wanted, option) in _OPTIONAL_WORDS.items():
         if command not in words:
             continue

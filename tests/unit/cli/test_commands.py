@@ -200,6 +200,13 @@ def test_help_behind_a_command_explains_it(typed: Callable[..., tuple[int, list[
     assert any(line.endswith("the traceback of an error") for line in said)  # each option's own words
 
 
+@pytest.mark.parametrize("words", ["--help=deploy", "-hdeploy", "--complete -- inv deploy --"])
+def test_the_parser_knows_a_command_wherever_it_is_named(typed: Callable[..., tuple[int, list[str]]], words: str) -> None:
+    code, said = typed(*words.split())
+    assert code == 0
+    assert any("--hosts" in line for line in said)
+
+
 def test_help_of_a_program_on_a_host_is_its_own(typed: Callable[..., tuple[int, list[str]]]) -> None:
     """What stands behind `--` is not for us."""
     assert typed("consul", "--host", "nope", "--", "members", "--help")[1][0].startswith("error: ")
