@@ -27,6 +27,7 @@ from tests.support.script_host import (
     bytes_of,
     call,
     content_of,
+    copy_root,
     file,
     make_root,
     packed_file,
@@ -100,6 +101,15 @@ def assert_is(shell: str, root: Path, wanted: Manifest, *known: Manifest) -> Non
 @pytest.fixture
 def old(tmp_path: Path) -> Manifest:
     return old_generation(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def old_host(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A host with the old generation, for tests to copy."""
+    folder = tmp_path_factory.mktemp("template")
+    root = make_root(folder / "root")
+    assert deploy("sh", root, old_generation(folder), folder / "in").code == 0
+    return root
 
 
 @pytest.fixture
@@ -179,9 +189,9 @@ def test_the_ledger_spares_the_probe_the_hashing(shell: str, root: Path, old: Ma
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_the_history_says_who(shell: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
+def test_the_history_says_who(shell: str, root: Path, old_host: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
     """Each change leaves one line: when, which generation, who and what."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     deploy(shell, root, new, tmp_path / "in2")
     rows = [line.split(" ", 2) for line in (state_of(root) / "history").read_text().splitlines()]
     assert [row[1:] for row in rows] == [[old.id, "op@laptop deploy"], [new.id, "op@laptop deploy"]]
@@ -228,10 +238,12 @@ def refused(shell: str, root: Path, folder: Path, env: Mapping[str, str] | None 
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_another_base_is_refused(shell: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
+def test_another_base_is_refused(
+    shell: str, root: Path, old_host: Path, old: Manifest, new: Manifest, tmp_path: Path
+) -> None:
     """A plan made against another generation is refused before anything changes; the message names the host's own."""
     stale = plan_for(shell, root, new)
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     done = refused(shell, root, unpack(stale, tmp_path / "in2"))
     assert old.id in done.failed
     assert "deploy again" in done.failed
@@ -240,9 +252,11 @@ def test_another_base_is_refused(shell: str, root: Path, old: Manifest, new: Man
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("which", ["plain", "gzip", "wrong sum in gzip", "absent"])
-def test_a_damaged_blob_is_refused(shell: str, which: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
+def test_a_damaged_blob_is_refused(
+    shell: str, which: str, root: Path, old_host: Path, new: Manifest, tmp_path: Path
+) -> None:
     """A blob that is damaged or missing leaves all files as they were."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     folder = unpack(plan_for(shell, root, new), tmp_path / "in2")
     sums = {f.path: f.sha256 for f in new.files}
     if which == "plain":
@@ -258,9 +272,9 @@ def test_a_damaged_blob_is_refused(shell: str, which: str, root: Path, old: Mani
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_truncated_payload_is_refused(shell: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
+def test_a_truncated_payload_is_refused(shell: str, root: Path, old_host: Path, new: Manifest, tmp_path: Path) -> None:
     """An action list that is absent, or cut anywhere before its end mark, changes nothing."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     plan = plan_for(shell, root, new)
     text = unpack(plan, tmp_path / "look") / "actions"
     whole = text.read_bytes()
@@ -275,9 +289,11 @@ def test_a_truncated_payload_is_refused(shell: str, root: Path, old: Manifest, n
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_failing_check_is_reported_and_changes_nothing(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
+def test_a_failing_check_is_reported_and_changes_nothing(
+    shell: str, root: Path, old_host: Path, old: Manifest, tmp_path: Path
+) -> None:
     """A program of the payload that refuses its configuration stops the deploy; its output is the log."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     wrong = Manifest(files=(file(PROGRAM, REFUSES, "0755"), file(CONFIG, b"frobnicate = 1\n")))
     done = refused(shell, root, unpack(plan_for(shell, root, wrong), tmp_path / "in2"))
     assert (done.code, done.every("log")) == (3, ["unknown key frobnicate", "line 3"])
@@ -286,18 +302,20 @@ def test_a_failing_check_is_reported_and_changes_nothing(shell: str, root: Path,
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_new_program_checks_the_old_config(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
+def test_a_new_program_checks_the_old_config(shell: str, root: Path, old_host: Path, old: Manifest, tmp_path: Path) -> None:
     """A changed program checks a configuration that stays: it may no longer know its keys."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     wrong = Manifest(files=(file(PROGRAM, REFUSES, "0755"), *old.files[1:]))
     done = refused(shell, root, unpack(plan_for(shell, root, wrong), tmp_path / "in2"))
     assert done.every("log") == ["unknown key frobnicate", "line 3"]
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_refused_check_leaves_the_modes_of_live_files(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
+def test_a_refused_check_leaves_the_modes_of_live_files(
+    shell: str, root: Path, old_host: Path, old: Manifest, tmp_path: Path
+) -> None:
     """Files that share the store's inode keep their mode while their copy is checked."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     wrong = Manifest(files=(file(PROGRAM, REFUSES, "0755"), file(CONFIG, b"x\n"), old.files[-1]))
     refused(shell, root, unpack(plan_for(shell, root, wrong), tmp_path / "in2"))
     assert (root / BIG.lstrip("/")).stat().st_mode & 0o777 == 0o755
@@ -362,9 +380,9 @@ def test_systemd_reads_its_files_again_where_that_is_due(
 
 @pytest.mark.skipif(shutil.which("flock") is None, reason="flock is not installed")
 @pytest.mark.parametrize("shell", SHELLS)
-def test_finishing_keeps_out_of_a_running_deploy(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
+def test_finishing_keeps_out_of_a_running_deploy(shell: str, root: Path, old_host: Path) -> None:
     """A deploy's restarts start the recovery: while the deploy runs, `--finish` does nothing and succeeds."""
-    deploy(shell, root, old, tmp_path / "in")
+    copy_root(old_host, root)
     (state_of(root) / "pending").symlink_to(os.readlink(state_of(root) / "current"))
     before = tree(root, MAY_DIFFER)
     with (state_of(root) / ".apply.lock").open() as lock:
@@ -374,9 +392,11 @@ def test_finishing_keeps_out_of_a_running_deploy(shell: str, root: Path, old: Ma
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_gone_reader_does_not_stop_a_commit(shell: str, root: Path, old: Manifest, new: Manifest, tmp_path: Path) -> None:
+def test_a_gone_reader_does_not_stop_a_commit(
+    shell: str, root: Path, old_host: Path, old: Manifest, new: Manifest, tmp_path: Path
+) -> None:
     """When the connection closes during the renames, the host still reaches the whole new generation."""
-    deploy(shell, root, old, tmp_path / "in1")
+    copy_root(old_host, root)
     folder = unpack(plan_for(shell, root, new), tmp_path / "in2")
     running = subprocess.Popen(
         [shell, folder / "apply.sh", folder, root], stdout=subprocess.PIPE, stdin=subprocess.DEVNULL,
@@ -408,9 +428,9 @@ def test_finishing_nothing_does_nothing(shell: str, root: Path, old: Manifest, t
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_boot_undoes_drills_faults_first(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
+def test_a_boot_undoes_drills_faults_first(shell: str, root: Path, old_host: Path, tmp_path: Path) -> None:
     """Each fault's own script is asked to undo it; one that fails stops neither the others nor the deploy's end."""
-    deploy(shell, root, old, tmp_path / "in")
+    copy_root(old_host, root)
     (state_of(root) / "pending").symlink_to(os.readlink(state_of(root) / "current"))
     for name, code in (("a1", 3), ("b2", 0)):
         folder = state_of(root) / "faults" / name
@@ -475,11 +495,10 @@ exec REAL "$@"
 class Crashes:
     """A host with the old generation, one copy for each trial, and the plan for the new generation."""
 
-    def __init__(self, shell: str, folder: Path) -> None:
+    def __init__(self, shell: str, folder: Path, old_host: Path) -> None:
         self.shell, self.folder = shell, folder
         self.old, self.new = old_generation(folder), new_generation(folder)
-        self.seed = make_root(folder / "seed")
-        assert deploy(shell, self.seed, self.old, folder / "in").code == 0
+        self.seed = copy_root(old_host, folder / "seed")
         self.plan = plan_for(shell, self.seed, self.new)
         self.bin = folder / "bin"
         self.bin.mkdir()
@@ -548,8 +567,8 @@ class Crashes:
 
 
 @pytest.fixture
-def crashes(request: pytest.FixtureRequest, tmp_path: Path) -> Crashes:
-    return Crashes(request.param, tmp_path)
+def crashes(request: pytest.FixtureRequest, tmp_path: Path, old_host: Path) -> Crashes:
+    return Crashes(request.param, tmp_path, old_host)
 
 
 @pytest.mark.slow  # 50 deploys; the next test samples the same property
@@ -679,9 +698,9 @@ def small(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("kind", ["packed", "plain"])
-def test_no_room_for_what_arrives(shell: str, kind: str, small: Path, old: Manifest, tmp_path: Path) -> None:
+def test_no_room_for_what_arrives(shell: str, kind: str, small: Path, old_host: Path, old: Manifest, tmp_path: Path) -> None:
     """A file that is larger than the disk is refused with the cause, and the old generation stays whole."""
-    assert deploy(shell, small, old, tmp_path / "in1").code == 0
+    copy_root(old_host, small)
     content = bytes(6_000_000)
     extra = packed_file("/usr/local/bin/vast", content, tmp_path) if kind == "packed" else file("/etc/vast", content)
     wanted = Manifest(files=(*old.files, extra))
@@ -691,9 +710,9 @@ def test_no_room_for_what_arrives(shell: str, kind: str, small: Path, old: Manif
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_no_room_beside_the_old_files(shell: str, small: Path, old: Manifest, tmp_path: Path) -> None:
+def test_no_room_beside_the_old_files(shell: str, small: Path, old_host: Path, old: Manifest, tmp_path: Path) -> None:
     """When the disk fills up while files are staged, nothing is renamed; with room again, the deploy succeeds."""
-    assert deploy(shell, small, old, tmp_path / "in1").code == 0
+    copy_root(old_host, small)
     wanted = Manifest(old.accounts, old.folders, (*old.files, file("/etc/nexus/new", b"n" * 1_000_000)), old.units)
     free = os.statvfs(small).f_bavail * os.statvfs(small).f_frsize
     filler = small / "filler"

@@ -26,6 +26,7 @@ from tests.support.script_host import (
     Outcome,
     apply,
     call,
+    copy_root,
     file,
     make_root,
     paths_of,
@@ -36,7 +37,6 @@ from tests.support.script_host import (
 )
 from tests.support.stand_ins import script_with
 
-pytestmark = pytest.mark.parametrize("shell", SHELLS)
 ID = "0123456789abcdef"
 IDENTITY = f'{{"cluster": "lab", "id": "{ID}", "host": "w1"}}\n'.encode()
 UNIT = "[Unit]\nDescription={} of Nexus Ops {}\n"
@@ -70,10 +70,34 @@ def without_caddy(wanted: Manifest) -> Manifest:
     )  # fmt: skip
 
 
+@pytest.fixture(scope="module", params=SHELLS)
+def shell(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """A host that nobody has deployed; its own files lie where ours will."""
-    root = make_root(tmp_path / "root")
+    return undeployed_host(tmp_path / "root")
+
+
+@pytest.fixture(scope="module")
+def deployed_template(shell: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("template")
+    root = undeployed_host(folder / "root")
+    deploy(shell, root, generation(1), folder / "in")
+    (root / "proc/self/mountinfo").unlink()  # it contains the path of the root, so each copy retains its own
+    return root
+
+
+@pytest.fixture
+def deployed(root: Path, deployed_template: Path) -> None:
+    """Put `root` into the state after a deploy of generation 1."""
+    copy_root(deployed_template, root)
+
+
+def undeployed_host(path: Path) -> Path:
+    """Create a host that has its own files at some of the paths that a deploy manages."""
+    root = make_root(path)
     for folder in ("proc/self", "usr/local/bin", "usr/local/lib", "etc/systemd/system", "etc/caddy", "opt", "usr/bin",
                    "var/log"):  # fmt: skip
         (root / folder).mkdir(parents=True)
@@ -138,8 +162,8 @@ def test_where_nothing_of_ours_is_nothing_happens(shell: str, root: Path, tmp_pa
     assert tree(root) == before
 
 
-def test_another_clusters_host_is_left_alone(shell: str, root: Path, tmp_path: Path) -> None:
-    deploy(shell, root, generation(1), tmp_path / "in")
+@pytest.mark.usefixtures("deployed")
+def test_another_clusters_host_is_left_alone(shell: str, root: Path) -> None:
     before = tree(root, ["var/lib/nexus/.apply.lock"])
     for verb in (("look",), ("clean", "delete")):
         done = run(shell, root, *verb, id_="another")
@@ -149,9 +173,9 @@ def test_another_clusters_host_is_left_alone(shell: str, root: Path, tmp_path: P
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("verb", ["keep", "delete"])
-def test_volumes_go_only_when_told(shell: str, verb: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_volumes_go_only_when_told(shell: str, verb: str, root: Path) -> None:
     """What is mounted stays in any case; what only began to arrive goes; a whole copy without its name is a volume."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     for name in ("db", "disk", ".ready-moved", ".incoming-x-1"):
         (root / VOLUMES / name).mkdir(parents=True)
         (root / VOLUMES / name / "file").write_text("x" * 10_000)
@@ -171,9 +195,9 @@ def test_volumes_go_only_when_told(shell: str, verb: str, root: Path, tmp_path: 
     assert (root / VOLUMES / "disk/file").is_file()
 
 
-def test_files_that_nobody_has_deployed_stay(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_unmanaged_files_stay(shell: str, root: Path) -> None:
     """In a folder of settings that we made; the folder stays with them, and is named."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (root / "etc/consul.d/mine.hcl").write_text("mine\n")
     done = run(shell, root, "clean", "keep")
     assert done.every("left") == ["/etc/consul.d: there are files in it that no deploy has put there"]
@@ -196,9 +220,9 @@ def test_a_host_of_an_earlier_version(shell: str, root: Path, tmp_path: Path) ->
     assert not (root / PROGRAM.lstrip("/")).exists()
 
 
-def test_a_host_whose_records_are_lost(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_a_host_whose_records_are_lost(shell: str, root: Path) -> None:
     """Its identity is there: then all goes that any deploy may have placed."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     shutil.rmtree(state_of(root))
     assert run(shell, root, "clean", "keep").code == 0
     assert not [path for path in (PROGRAM, CONFIG, "/etc/nexus", "/usr/local/lib/nexus") if (root / path[1:]).exists()]
@@ -253,9 +277,9 @@ def test_a_payload_that_touched_nothing_names_nothing_of_ours(shell: str, root: 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("roles", ["worker", "loadbalancer"])
-def test_lost_records_and_a_caddy(shell: str, roles: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_lost_records_and_a_caddy(shell: str, roles: str, root: Path) -> None:
     """It is ours only where host.json says that this is a load balancer."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     shutil.rmtree(state_of(root))
     (root / "var/lib/caddy").mkdir(exist_ok=True)
     (root / "etc/nexus/host.json").write_text(f'{{"id": "{ID}", "host": "w1", "roles": ["{roles}"], "security": 2}}\n')
@@ -299,13 +323,13 @@ def test_a_folder_whose_owner_has_no_name_any_more(shell: str, root: Path, tmp_p
 STAY = {"/var/lib/nexus-volumes", "/var/lib/nexus-displaced"}
 
 
-def test_no_folder_of_ours_is_forgotten(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_every_managed_directory_is_removed(shell: str, root: Path) -> None:
     """All that any program or template of ours names below /var/lib."""
     places = ("remote_agents", "templates", "fabfile/core", "fabfile/edge")
     sources = [path for place in places for path in (ROOT / place).rglob("*") if path.suffix in (".py", ".sh", ".j2")]
     named = {name for path in sources for name in re.findall(r"/var/lib/nexus-[a-z]+(?![a-z.]|-)", path.read_text())} - STAY
     assert {"/var/lib/nexus-static", "/var/lib/nexus-worker"} <= named
-    deploy(shell, root, generation(1), tmp_path / "in")
     for name in named:
         (root / name[1:]).mkdir(exist_ok=True)
     assert run(shell, root, "clean", "keep").code == 0
@@ -322,9 +346,9 @@ def programs(root: Path, **bodies: str) -> Path:
     return log
 
 
-def test_units_and_accounts_that_were_there_go_on(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_units_and_accounts_that_were_there_go_on(shell: str, root: Path) -> None:
     """A caddy.service that ran before runs again; the account that was there stays, and the one that we made goes."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     notes = state_of(root) / "origin/list"
     assert "unit\tcaddy.service\tfound\t-\t-" in notes.read_text()
     notes.write_text(notes.read_text().replace("caddy.service\tfound\t-\t-", "caddy.service\tfound\tenabled\tactive"))
@@ -355,8 +379,8 @@ DOCKER = """case "$*" in
 esac"""
 
 
-def test_of_docker_only_what_is_ours_goes(shell: str, root: Path, tmp_path: Path) -> None:
-    deploy(shell, root, generation(1), tmp_path / "in")
+@pytest.mark.usefixtures("deployed")
+def test_only_managed_docker_objects_are_removed(shell: str, root: Path) -> None:
     images = root / "var/lib/nexus-worker/images"
     images.mkdir(parents=True)
     for name in ("shop+web:1", "registry.example+web:2@sha256:ab", "shared:3"):
@@ -374,9 +398,9 @@ def test_of_docker_only_what_is_ours_goes(shell: str, root: Path, tmp_path: Path
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("others", [":", "echo 12ab"])
-def test_docker_goes_where_it_came_with_us(shell: str, others: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_docker_goes_where_it_came_with_us(shell: str, others: str, root: Path) -> None:
     """Unless somebody else has come to use it: then it stays, with a word."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (state_of(root) / "engine").write_text("group docker\npackage runc\npackage docker.io\n")
     docker = DOCKER.format(others=others).replace("nexus-db\\nnexus-own\\nmine\\n", "")
     log = programs(root, docker=docker, dpkg='[ "$1" = --purge ] || [ "$2" != runc ] || echo "Status: install ok installed"')
@@ -396,8 +420,8 @@ CTR = """case "$*" in
 esac"""
 
 
-def test_apparmor_stays_with_the_docker_that_was_already_installed(shell: str, root: Path, tmp_path: Path) -> None:
-    deploy(shell, root, generation(1), tmp_path / "in")
+@pytest.mark.usefixtures("deployed")
+def test_apparmor_stays_with_the_docker_that_was_already_installed(shell: str, root: Path) -> None:
     (state_of(root) / "engine").write_text("package apparmor\n")
     programs(root, docker=DOCKER.format(others=":"), dpkg="")
     left = run(shell, root, "clean", "keep").every("left")
@@ -407,9 +431,9 @@ def test_apparmor_stays_with_the_docker_that_was_already_installed(shell: str, r
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("came", ["with us, unused", "with us", "before"])
-def test_a_containerd_that_others_use_stays(shell: str, came: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_a_containerd_that_others_use_stays(shell: str, came: str, root: Path) -> None:
     """With its data, for kubeadm needs no Docker. One that was here before stays in any case, and so do its settings."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (root / "var/lib/containerd").mkdir()
     (root / "var/lib/docker").mkdir()
     (root / "etc/docker").mkdir()
@@ -433,9 +457,9 @@ def test_a_containerd_that_others_use_stays(shell: str, came: str, root: Path, t
         assert (there, stopped) == ([], True)
 
 
-def test_data_of_an_older_docker_stay(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_data_of_an_older_docker_stay(shell: str, root: Path) -> None:
     """Its package had been removed, not its data; Debian's own purge would delete them."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (root / "var/lib/docker/volumes").mkdir(parents=True)
     (state_of(root) / "engine").write_text("package docker.io\n")
     log = programs(root, docker=DOCKER.format(others=":").replace("nexus-db\\nnexus-own\\nmine\\n", ""), dpkg="")
@@ -444,9 +468,9 @@ def test_data_of_an_older_docker_stay(shell: str, root: Path, tmp_path: Path) ->
     assert "dpkg" not in log.read_text()
 
 
-def test_allowances_in_ufw_are_taken_back(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_allowances_in_ufw_are_taken_back(shell: str, root: Path) -> None:
     """One that the operator had before, and that got our comment, is his again."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (state_of(root) / "origin/ufw").write_text("Added user rules:\nufw allow 22/tcp\nufw allow 80/tcp comment 'my web'\n")
     ours = ("80/tcp", "from 10.0.0.1 to any port 8301 proto udp")
     rules = "\n".join(["ufw allow 22/tcp", *(f"ufw allow {rule} comment 'nexus'" for rule in ours)])
@@ -458,9 +482,9 @@ def test_allowances_in_ufw_are_taken_back(shell: str, root: Path, tmp_path: Path
     ]  # fmt: skip
 
 
-def test_a_fault_that_cannot_be_undone_stops_it(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_a_fault_that_cannot_be_undone_stops_it(shell: str, root: Path) -> None:
     """Only its folder knows the way back."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     (state_of(root) / "faults/a1").mkdir(parents=True)
     (state_of(root) / "faults/a1/fault.sh").write_text("")
     before = tree(root, ["var/lib/nexus/.apply.lock"])
@@ -470,9 +494,9 @@ def test_a_fault_that_cannot_be_undone_stops_it(shell: str, root: Path, tmp_path
     assert {k: v for k, v in tree(root, ["var/lib/nexus/.apply.lock"]).items() if not k.startswith("usr/bin/")} == before
 
 
-def test_what_a_drill_has_published_goes_with_the_whole_cluster(shell: str, root: Path, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("deployed")
+def test_what_a_drill_has_published_goes_with_the_whole_cluster(shell: str, root: Path) -> None:
     """Its undo would ask Consul, which has ended with the other managers. While others stay, it is undone beforehand."""
-    deploy(shell, root, generation(1), tmp_path / "in")
     fault = state_of(root) / "faults/a1"
     fault.mkdir(parents=True)
     (fault / "fault.sh").write_text("")

@@ -54,6 +54,15 @@ def make_root(folder: Path) -> Path:
     return folder
 
 
+def copy_root(source: Path, target: Path) -> Path:
+    """Copy a host with its owners, times and hard links. This is much faster than deploying it again.
+
+    The copy has new inodes, so the checksum ledger no longer matches. Tests of the ledger need a real deploy.
+    """
+    subprocess.run(["cp", "-aT", "--remove-destination", source, target], check=True)
+    return target
+
+
 def state_of(root: Path) -> Path:
     return root / "var/lib/nexus"
 

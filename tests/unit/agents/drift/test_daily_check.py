@@ -18,7 +18,7 @@ from fabfile.core.state.plan import diff
 from remote_agents.nexus_agents.drift import check, looks
 from remote_agents.nexus_agents.drift.check import DAY, Last, is_due, run
 from remote_agents.nexus_agents.shared.consul_api import ConsulError
-from tests.support.script_host import GROUP, USER, apply, file, make_root, probe, state_of, unpack
+from tests.support.script_host import GROUP, USER, apply, copy_root, file, make_root, probe, state_of, unpack
 
 CONFIG, RULES, DROPIN = "/etc/nexus/worker.json", "/etc/nexus/firewall.nft", "/etc/systemd/system/consul.service.d/ours.conf"
 PLACED = Manifest(
@@ -33,9 +33,8 @@ NFT = b"table inet nexus {\n}\n"
 class HostOfTests:
     """A deployed host in a folder. systemd, nft and dpkg say what `said` has for them; `told` is what the cluster got."""
 
-    def __init__(self, folder: Path) -> None:
-        self.root = make_root(folder / "root")
-        assert apply("sh", unpack(diff("h1", PLACED, probe("sh", self.root)), folder / "in"), self.root).code == 0
+    def __init__(self, root: Path) -> None:
+        self.root = root
         (self.root / "var/lib/nexus-check").mkdir()
         (self.root / "run").mkdir()
         sums = (hashlib.sha256(text).hexdigest() for text in (b"table inet nexus {}\n", NFT))
@@ -67,9 +66,17 @@ class HostOfTests:
         return self.root / managed.lstrip("/")
 
 
+@pytest.fixture(scope="module")
+def deployed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("template")
+    root = make_root(folder / "root")
+    assert apply("sh", unpack(diff("h1", PLACED, probe("sh", root)), folder / "in"), root).code == 0
+    return root
+
+
 @pytest.fixture
-def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HostOfTests:
-    made = HostOfTests(tmp_path)
+def host(deployed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HostOfTests:
+    made = HostOfTests(copy_root(deployed, tmp_path / "root"))
     monkeypatch.setattr(looks, "_said", made.answer)
     monkeypatch.setattr(check, "sleep", lambda _: made.between())
     return made
