@@ -444,9 +444,10 @@ def test_cache_dir() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not debian.mirror_sites(), reason="no apt mirror is configured here")
 def test_debian_consul_for_real(tmp_path: Path) -> None:
     """Debian's Consul comes through the apt mirror, with its pinned sum and for the right machine."""
+    if not debian.mirror_sites():  # not in a marker: apt takes a second, and every test process collects this file
+        pytest.skip("no apt mirror is configured here")
     try:
         got = artifacts.fetch("consul", Binary("1.8.7"), "amd64", tmp_path, mute)
     except ArtifactError as fault:
