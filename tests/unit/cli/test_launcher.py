@@ -18,13 +18,11 @@ TOOLS = ("sh", "dirname", "cmp", "flock", "id", "rm", "cp", "mv", "mkdir", "chmo
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Path:
-    """The tree without a .venv, in a folder whose name has a blank."""
+    """The top-level files of a checkout, in a directory whose name contains a space."""
     target = tmp_path / "nexus ops"
     target.mkdir()
     for name in ("inv", "tasks.py", "requirements.lock", "hosts.yml"):
         shutil.copy2(ROOT / name, target / name)
-    for name in ("fabfile", "remote_agents", "templates"):
-        shutil.copytree(ROOT / name, target / name, ignore=shutil.ignore_patterns("__pycache__"))
     return target
 
 
@@ -41,7 +39,9 @@ def bare(tmp_path: Path) -> Path:
 
 
 def make_ready(copy: Path) -> None:
-    """A .venv as a finished first run leaves it, with this very Python in it."""
+    """Add the packages, and a complete .venv that runs the current interpreter."""
+    for name in ("fabfile", "remote_agents", "templates"):
+        shutil.copytree(ROOT / name, copy / name)  # includes the bytecode, which takes seconds to compile
     (copy / ".venv/bin").mkdir(parents=True)
     program(copy / ".venv/bin/python", f'exec {sys.executable} "$@"')
     shutil.copy(copy / "requirements.lock", copy / ".venv/.stamp")
