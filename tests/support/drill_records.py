@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cache
 from random import Random
 
 from fabfile.drills.verdict.record import Moment, Primary, Promise, Record, Requests, Sample, requests_of
@@ -11,6 +12,7 @@ BEGAN = 1_795_464_904.0  # 2026-11-23 20:15:04 UTC
 HOSTILE = "</text><script>alert(1)</script>&\"' \x1b[31m\x00\u202e\ud800\nend"
 
 
+@cache  # the result is immutable, and the longest has 12,000 samples
 def load(until_s: float, *, rate: float = 20, down: tuple[float, float] = (0, 0), seed: int = 1) -> tuple[Sample, ...]:
     """`rate` requests a second until `until_s`, around 12 ms each. Those within `down` fail; for one second after it they
     are slow.
