@@ -16,7 +16,7 @@ def make(folder: Path, size: int = 2_500_000) -> Path:
     (folder / b"\xff latin".decode(errors="surrogateescape")).write_text("no UTF-8")
     (folder / "random").write_bytes(os.urandom(size))
     with (folder / "sparse").open("wb") as sparse:
-        sparse.truncate(8 << 20)
+        sparse.truncate(1 << 20)
         sparse.seek(0, os.SEEK_END)
         sparse.write(b"end")
     (folder / "program").write_text("#!/bin/sh\n")
