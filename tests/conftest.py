@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
 import signal
 import sys
 import time
+from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -69,6 +71,19 @@ def pytest_configure() -> None:
         # Hypothesis mixes literals from all imported project modules into its examples, so they would depend on which
         # tests ran before. Finding the literals also takes several seconds per process. There is no public setting.
         providers.is_local_module_file = lambda _path: False
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Import each test module in one process at a time, so that the first compiles it and the others load its bytecode.
+
+    All xdist workers collect the same modules in the same order. In a new checkout, each would compile all of them.
+    """
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as source:
+        fcntl.flock(source, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m deselects tests
