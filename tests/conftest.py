@@ -7,6 +7,7 @@ import gc
 import os
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import Generator
 
@@ -54,6 +55,28 @@ REMOVED_VARIABLES = (
     "PYTHONDONTWRITEBYTECODE",
 )
 FIXED_VARIABLES = {"LANG": "C.UTF-8", "TERM": "xterm", "TZ": "UTC"}
+RAM_DISK = "/dev/shm"
+RAM_DISK_BYTES = 4 << 30  # the unit tier writes about 1 GiB; the rest is a margin for the memory that the tests need
+
+
+def pytest_cmdline_main(config: pytest.Config) -> None:
+    """Put the temporary directories of a parallel run on a RAM disk, and remove them when the run ends.
+
+    The scripts under test create many small files and sync the file system. To inspect the files of a failed test, run
+    it without -n.
+    """
+    if getattr(config.option, "numprocesses", None) and not config.option.basetemp and ram_disk_is_usable():
+        directory = tempfile.TemporaryDirectory(prefix="pytest-", dir=RAM_DISK, ignore_cleanup_errors=True)
+        config.add_cleanup(directory.cleanup)
+        config.option.basetemp = directory.name
+
+
+def ram_disk_is_usable() -> bool:
+    """Return false in a default Docker container, for example, where /dev/shm is small and mounted noexec."""
+    if not os.access(RAM_DISK, os.W_OK):
+        return False
+    disk = os.statvfs(RAM_DISK)
+    return not disk.f_flag & os.ST_NOEXEC and disk.f_bavail * disk.f_frsize >= RAM_DISK_BYTES
 
 
 @pytest.hookimpl(trylast=True)  # after pytest has chosen the colours of its own output

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.conftest import RAM_DISK, ram_disk_is_usable
+
 LAUNCHER = """
 import os, signal, sys
 for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
@@ -32,7 +34,8 @@ def test_children_receive_signals():
 def test_pytest_survives_a_hangup():
     signal.raise_signal(signal.SIGHUP)
 
-def test_environment():
+def test_environment(tmp_path):
+    os.symlink(tmp_path, "inner_tmp")
     assert os.umask(0o022) == 0o022
     assert time.localtime(0).tm_hour == 0
     assert not {"COLUMNS", "LC_ALL", "SSH_AUTH_SOCK"} & set(os.environ)
@@ -58,3 +61,7 @@ def test_inherited_process_state_is_reset(tmp_path: Path, options: list[str], pr
     done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "4 passed" in done.stdout
+    if "-n" in options and ram_disk_is_usable():
+        inner_tmp = (tmp_path / "inner_tmp").readlink()
+        assert inner_tmp.is_relative_to(RAM_DISK)
+        assert not inner_tmp.exists()
