@@ -126,13 +126,18 @@ def test_a_name_server_that_is_silent_is_told(shell: str, root: Path) -> None:
             pytest.skip("port 53 is root's")
 
         def answer() -> None:
-            question, asker = server.recvfrom(512)
-            server.sendto(question[:3] + b"\x85" + question[4:], asker)  # refused
+            while (query := server.recvfrom(512))[0]:  # after a stall, the script sends a second query
+                question, asker = query
+                server.sendto(question[:3] + b"\x85" + question[4:], asker)  # refused
 
-        Thread(target=answer, daemon=True).start()
+        thread = Thread(target=answer, daemon=True)
+        thread.start()
         servers = ("127.9.9.1", "127.9.9.2", "127.9.9.3", "127.9.9.4")
         put(root, "etc/resolv.conf", "# none\nsearch a.test\n" + "".join(f"nameserver {s}\n" for s in servers))
-        assert look(shell, root).mute == ("127.9.9.2", "127.9.9.3")
+        mute = look(shell, root).mute
+        server.sendto(b"", server.getsockname())  # ends the thread, which would keep the port bound
+        thread.join()
+        assert mute == ("127.9.9.2", "127.9.9.3")
 
 
 def test_certificates_come_without_their_keys(shell: str, root: Path) -> None:

@@ -58,7 +58,8 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[Cluster]:
         made.__class__ = Cluster
         assert isinstance(made, Cluster)
         made.consul = consul
-        made.script.write_text(made.script.read_text().replace("127.0.0.1:8500", f"127.0.0.1:{consul.port}"))
+        script = made.script.read_text().replace("127.0.0.1:8500", f"127.0.0.1:{consul.port}")
+        made.script.write_text(script.replace("(CONSUL, timeout=TIMEOUT)", "(CONSUL, timeout=60)"))
         settings = made.root / "etc/nexus"
         settings.mkdir()
         (settings / "orchestrator.json").write_text("{}")

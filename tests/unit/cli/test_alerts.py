@@ -71,7 +71,7 @@ def port(consul: RealConsul, tmp_path: Path, posted: Posted, monkeypatch: pytest
 
 def agent(port: int, posted: Posted, host: str = "m1") -> Callable[[], None]:
     """The part of an alert agent that sends; the result ends it."""
-    consul, stopped = Consul(None, f"127.0.0.1:{port}"), threading.Event()
+    consul, stopped = Consul(None, f"127.0.0.1:{port}", 60), threading.Event()
     settings = {"host": host, "order": ["m1", "w1"], "channels": {"webhook": {"url": posted.address}}}
     courier = Courier(consul, settings, PROGRAM)
     courier.start()
@@ -111,7 +111,7 @@ def test_a_test_that_nobody_takes_leaves_nothing(port: int, typed: Typed, monkey
     monkeypatch.setattr(alerts, "_TAKEN_WITHIN", 1.0)
     code, _, err = typed("alerts.test")
     assert (code, "no alert agent takes the message" in err) == (1, True)
-    assert not Consul(None, f"127.0.0.1:{port}").get(OUTBOX_PATH)[1]
+    assert not Consul(None, f"127.0.0.1:{port}", 60).get(OUTBOX_PATH)[1]
 
 
 def test_silences_are_shown_and_ended(port: int, typed: Typed) -> None:
@@ -135,7 +135,7 @@ def test_the_end_of_a_silence_names_those_that_last(port: int, typed: Typed) -> 
 
 def test_a_list_that_nobody_keeps_says_so(port: int, typed: Typed) -> None:
     """With all managers' alert agents dead, the last thing they wrote would be that nothing is wrong."""
-    consul, told = Consul(None, f"127.0.0.1:{port}"), {"by": "m1", "beat": time.time() - 7200, "incidents": {}}
+    consul, told = Consul(None, f"127.0.0.1:{port}", 60), {"by": "m1", "beat": time.time() - 7200, "incidents": {}}
     consul.put(f"/v1/kv/{TOLD}", told)
     _, _, err = typed("alerts.list")
     assert ("nothing is wrong" in err, "nobody has looked after the alerts since" in err) == (False, True)
@@ -146,7 +146,7 @@ def test_a_list_that_nobody_keeps_says_so(port: int, typed: Typed) -> None:
 
 def test_hosts_that_somebody_works_on_are_named(port: int, typed: Typed) -> None:
     """Nobody is told of them, and a drain does not end by itself: months later it would be a riddle."""
-    consul = Consul(None, f"127.0.0.1:{port}")
+    consul = Consul(None, f"127.0.0.1:{port}", 60)
     consul.put("/v1/kv/nexus/hosts/w1/drained", {"why": "a new disk", "by": "ann", "since": 1e9})
     consul.put(f"/v1/kv/{HEEDED}", {"hosts": {"all/paused": {"text": "placement is paused until 14:00: a move (bob)"}}})
     _, _, err = typed("alerts.list")

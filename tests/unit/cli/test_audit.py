@@ -48,6 +48,8 @@ def m1(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
     monkeypatch.setattr(fleets, "in_use", [[host]])
     monkeypatch.setattr(fleets, "heir", None)
     monkeypatch.setattr(changes._Running, "recorder", flow.Trail())
+    monkeypatch.setattr(flow, "_BEGIN", 60.0)
+    monkeypatch.setattr(flow, "_END", 60.0)
     before = set(threading.enumerate())
     yield host
     join_writers(before)

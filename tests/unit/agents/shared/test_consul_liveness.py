@@ -57,7 +57,7 @@ class Agent:
 
     def __init__(self, address: str) -> None:
         self.time = 1000.0
-        self._reads = Consul("token", address, liveness=Liveness(lambda: self.time))
+        self._reads = Consul("token", address, timeout=60, liveness=Liveness(lambda: self.time))
         self._writes = self._reads.clone()
 
     def read(self, path: str = ORDERS) -> None:

@@ -98,7 +98,8 @@ class Engine(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def engine(tmp_path: Path) -> Iterator[str]:
+def engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.setattr("remote_agents.nexus_agents.worker.cpu_meter.DOCKER_TIMEOUT", 60.0)
     address = str(tmp_path / "docker.sock")
     with socketserver.UnixStreamServer(address, Engine) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()

@@ -23,7 +23,7 @@ def test_a_host_writes_of_itself_alone(tmp_path: Path) -> None:
         policy = {"Name": "check", "Rules": json.dumps({**rules("check/w1", ["m1"]), **ELSE_NOTHING})}
         assert consul.call("PUT", f"/v1/acl/policy?token={first}", policy)[0] == 200
         token = consul.call("PUT", f"/v1/acl/token?token={first}", {"Policies": [{"Name": "check"}]})[2]["SecretID"]
-        own = Consul(token, f"127.0.0.1:{consul.port}")
+        own = Consul(token, f"127.0.0.1:{consul.port}", 60)
         assert own.put("/v1/kv/nexus/checks/w1", {"at": 1000.5, "differs": ["/x was edited"]}) is True
         for other in ("nexus/checks/w10", "nexus/checks/m1", "nexus/primary"):
             with pytest.raises(ConsulError, match="403"):

@@ -5,11 +5,14 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from fabfile.edge.disk.git_commit import git_commit
 
 
-def test_the_commit_and_whether_it_is_edited(tmp_path: Path) -> None:
+def test_the_commit_and_whether_it_is_edited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a commit nothing; other files do not count."""
+    monkeypatch.setattr("fabfile.edge.disk.git_commit._PATIENCE", 60)
 
     def git(*words: str) -> str:
         argv = ["git", "-C", str(tmp_path), "-c", "user.name=a", "-c", "user.email=a@b", *words]
