@@ -298,7 +298,8 @@ def test_list_tells_what_is_left(host: FaultyHost) -> None:
 
 def test_after_a_restart_only_files_are_left_and_found(host: FaultyHost) -> None:
     """A fault of an earlier boot is listed, is absent where no file keeps it up, and is taken away."""
-    host.injected("fill-disk", free_mb(host) - 50)  # MB; others write to this disk, too
+    report_free_space(host, megabytes=21)
+    host.injected("fill-disk", 10)
     restart(host)
     assert host.say("list").lines == (f"left {host.id} fill-disk lost 0",)
     assert host.observe() == "present"
@@ -568,17 +569,16 @@ def test_what_could_not_come_back_as_it_was_is_no_target(host: FaultyHost, how: 
 # --- files -------------------------------------------------------------------------------------------------------------
 
 
-def free_mb(host: FaultyHost) -> int:
-    where = os.statvfs(host.root)
-    return where.f_bavail * where.f_frsize >> 20
+def report_free_space(host: FaultyHost, megabytes: int) -> None:
+    """Replace `df`. Parallel tests change the real free space between any two readings."""
+    host.program("df", f"#!/bin/sh\necho header\necho /dev/sda1 999999 1 {megabytes << 10} 1% /\n")
 
 
 def test_a_disk_is_filled_but_for_what_is_left(host: FaultyHost) -> None:
-    """So many MB stay free (here nearly all, to spare this machine), and all are free again afterwards."""
-    leave = free_mb(host) - 50
-    host.injected("fill-disk", leave)
-    filled = (host.folder / "fill").stat().st_blocks * 512 >> 20
-    assert 20 <= filled <= 80
+    """The requested space stays free, and the undo frees the rest."""
+    report_free_space(host, megabytes=70)
+    host.injected("fill-disk", 20)
+    assert (host.folder / "fill").stat().st_blocks * 512 >> 20 == 50
     assert host.observe() == "present"
     assert host.revert() == ("reverted",)
     assert not host.folder.parent.exists()
