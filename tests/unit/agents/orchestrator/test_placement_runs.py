@@ -258,7 +258,8 @@ def test_a_drain_empties_its_workers_and_no_service_stops(downtime: bool, data: 
             able = fit(replace(seen, workers=usable), desired)
             if up(seen, name) and desired.count != 0 and (able or not downtime):
                 assert up(seen, name, decision.actions), f"{name} stops"
-        if not decision.actions and len(cluster.instances) == sum(map(len, cluster.orders.values())):
+        assigned = {(service, host) for host, services in cluster.orders.items() for service in services}
+        if not decision.actions and cluster.instances.keys() == assigned:
             break
         cluster.apply(decision.actions)
         cluster.settle(data.draw(st.sets(st.sampled_from(HOSTS), min_size=3)))
