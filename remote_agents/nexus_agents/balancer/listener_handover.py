@@ -22,8 +22,9 @@ from .caddy_handlers import Json
 # instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
 SHUTDOWN_DELAY = 0.5
 
-# From socket(7) and linux/filter.h. Python's socket module does not define them.
-_SO_ATTACH_FILTER = 26
+# From the Linux headers. Python's socket module does not define them.
+_IP_MINTTL = 21
+_IPV6_MINHOPCOUNT = 73
 _SO_ATTACH_REUSEPORT_CBPF = 51
 _BPF_RETURN_CONSTANT = 0x06
 
@@ -61,16 +62,14 @@ def prefer_next_listener(address: str, port: int) -> None:
     with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET) as member:
         member.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         member.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        # Ignore packets from clients, whose TTL is lower: a dropped SYN is sent again, but a queued connection would be
+        # reset. A socket filter would need CAP_NET_ADMIN on recent kernels.
+        member.setsockopt(socket.IPPROTO_IP, _IP_MINTTL, 255)
         if ipv6:
+            member.setsockopt(socket.IPPROTO_IPV6, _IPV6_MINHOPCOUNT, 255)
             member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        # Drop all packets: a client repeats a dropped SYN, whereas a connection queued here would be reset.
-        _attach_constant(member, _SO_ATTACH_FILTER, 0)
         member.bind((address, port))
         member.listen()
-        _attach_constant(member, _SO_ATTACH_REUSEPORT_CBPF, 1)
-
-
-def _attach_constant(member: socket.socket, option: int, value: int) -> None:
-    """Attach a classic BPF program that always returns `value`."""
-    instruction = array("B", struct.pack("HBBI", _BPF_RETURN_CONSTANT, 0, 0, value))
-    member.setsockopt(socket.SOL_SOCKET, option, struct.pack("HP", 1, instruction.buffer_info()[0]))
+        select_second = array("B", struct.pack("HBBI", _BPF_RETURN_CONSTANT, 0, 0, 1))  # struct sock_filter
+        program = struct.pack("HP", 1, select_second.buffer_info()[0])  # struct sock_fprog
+        member.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_REUSEPORT_CBPF, program)
