@@ -41,10 +41,11 @@ def build_config(routes: Iterable[Any], upstreams: Upstreams, settings: Mapping[
     optionally {"listen": network address of Caddy's API, "bind": IP address to listen on, "runtime": folder of the
     drain's marker, "stream_close_delay": how long streams outlive a reload, as Caddy writes it (2.7 or newer), "peers":
     ADDRESS:PORT of the other balancers' plain HTTP, "trusted_proxies": networks, "certificates": as `own_certificates`,
-    "static": folder of `static_files`, "acme": {"ca": the directory of an authority of the operator's own}}.
+    "static": folder of `static_files`, "acme": {"ca": the directory of an authority of the operator's own},
+    "generation": as for `drain_route`}.
     """
     valid, _ = validate_routes(routes)
-    drain = [drain_route(settings["runtime"])] if settings.get("runtime") else []
+    drain = [drain_route(settings["runtime"], settings.get("generation", ""))] if settings.get("runtime") else []
     domains = sorted({name for r in valid for name in r.names} - {EVERY})
     own = _own(valid, settings)
     bind = settings.get("bind") or ""

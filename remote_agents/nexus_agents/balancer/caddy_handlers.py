@@ -84,12 +84,14 @@ def _again(route: Route, newest: str) -> Json:
     return {"match": [{"not": [{"header": {_ONCE: ["*"]}}]}], "handle": [proxy], "terminal": True}
 
 
-def drain_route(folder: str) -> Json:
+def drain_route(folder: str, generation: str = "") -> Json:
     """Ends kept connections with their next response, while the marker file is in `folder`; see `connection_drain`.
 
+    With a `generation`, a second marker drains this configuration alone.
     Not for a request to upgrade: its `Connection` header belongs to the protocol that follows.
     """
-    marked = {"file": {"root": folder, "try_files": [f"/{MARKER}"]}, "not": [{"header": {"Upgrade": ["*"]}}]}
+    markers = [f"/{MARKER}", *([f"/{MARKER}{generation}"] if generation else [])]
+    marked = {"file": {"root": folder, "try_files": markers}, "not": [{"header": {"Upgrade": ["*"]}}]}
     close = {"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}
     return {"match": [marked], "handle": [close]}
 

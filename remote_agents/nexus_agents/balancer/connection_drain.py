@@ -28,20 +28,20 @@ class ConnectionDrain:
     def __init__(self, folder: Path | None, pause: Callable[[float], None] = sleep) -> None:
         self._marker = folder / MARKER if folder else None
         self._pause = pause
-        self._remove()  # an agent that was killed while draining has left it: no connection would be kept
+        self._remove()  # an agent that was killed while draining has left one: no connection would be kept
 
     @contextlib.contextmanager
-    def draining(self, *, wait: bool = True) -> Iterator[None]:
+    def draining(self, generation: str = "") -> Iterator[None]:
         """Drain, then run the body (the reload). Always removes the marker, and raises only what the body raises.
 
-        Pass `wait=False` if the reload itself leaves time to drain (`listener_handover`).
+        With a `generation`, only that configuration drains, and it does so during the reload (`listener_handover`).
         """
         if self._marker is None:
             yield
             return
         try:
-            self._marker.touch()
-            if wait:
+            self._marker.with_name(MARKER + generation).touch()
+            if not generation:
                 self._pause(DRAIN_TIME)
         except OSError as error:
             log(f"{self._marker} cannot be written: {error}; kept connections are cut by this reload")
@@ -53,4 +53,5 @@ class ConnectionDrain:
     def _remove(self) -> None:
         if self._marker is not None:
             with contextlib.suppress(OSError):
-                self._marker.unlink(missing_ok=True)
+                for marker in self._marker.parent.glob(f"{MARKER}*"):
+                    marker.unlink(missing_ok=True)

@@ -18,9 +18,9 @@ from array import array
 from .caddy_config import encode
 from .caddy_handlers import Json
 
-# Seconds for an accepted connection to send its request. Two reloads in a row must end before the worker stops an
-# instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
-SHUTDOWN_DELAY = 0.5
+# Seconds for an accepted connection to send its request. The next reload waits as long, and must take effect before
+# the worker stops an instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
+SHUTDOWN_DELAY = 1.0
 
 # From the Linux headers. Python's socket module does not define them.
 _IP_MINTTL = 21
@@ -29,14 +29,19 @@ _SO_ATTACH_REUSEPORT_CBPF = 51
 _BPF_RETURN_CONSTANT = 0x06
 
 
-def with_shutdown_delay(config: Json) -> Json:
+def generation_of(config: Json) -> str:
+    """Return six hexadecimal digits that distinguish `config` from the configurations before and after it."""
+    return hashlib.sha256(encode(config)).hexdigest()[:6]
+
+
+def with_shutdown_delay(config: Json, generation: str) -> Json:
     """Return `config`, changed so that it keeps running for `SHUTDOWN_DELAY` when the next configuration replaces it.
 
-    Caddy applies `shutdown_delay` only if a listener is going away. Each configuration therefore gets an unused listener
+    Caddy applies `shutdown_delay` only if a listener is going away. Each generation therefore gets an unused listener
     on a loopback address of its own. A Unix socket would leave a file behind at every reload.
     """
-    digest = hashlib.sha256(encode(config)).digest()
-    address = f"127.{1 + digest[0] % 254}.{digest[1]}.{digest[2]}"
+    second, third, fourth = bytes.fromhex(generation)
+    address = f"127.{1 + second % 254}.{third}.{fourth}"
     unused = {"listen": [f"{address}:0"], "protocols": ["h1"], "automatic_https": {"disable": True}}
     http = config["apps"]["http"]
     delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": {**http["servers"], "handover": unused}}

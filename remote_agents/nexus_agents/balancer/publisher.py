@@ -17,7 +17,7 @@ from .caddy_files import FOLDER as STATIC
 from .caddy_routes import Route, validate_routes
 from .connection_drain import ConnectionDrain
 from .faulty_services import faulty_services
-from .listener_handover import prefer_next_listener, with_shutdown_delay
+from .listener_handover import generation_of, prefer_next_listener, with_shutdown_delay
 from .own_certificates import FOLDER, own_certificates
 from .static_files import BROUGHT, StaticFiles
 from .upstreams import Instance, choose_upstreams, served
@@ -65,6 +65,7 @@ class Publisher:
         self._static = StaticFiles(Path(settings.get("static") or STATIC), Path(settings.get("static_brought") or BROUGHT))
         self._alone: set[str] = set()  # services that are files and nothing else
         self._config_id, self._config = "", b""  # that Caddy accepted last
+        self._generation = ""  # of that configuration; empty without a handover
         self._compared_at = float("-inf")
         self._upstreams: dict[str, list[Instance]] = {}  # in that configuration
         self._failing_since: dict[tuple[str, Instance], float] = {}
@@ -85,12 +86,16 @@ class Publisher:
         upstreams = self._choose_upstreams(desired, routes, now)
         settings = {**self._settings, "certificates": self._brought(routes)}
         built = build_config(routes, upstreams, settings)
-        config_id, config = with_id(with_shutdown_delay(built) if settings.get("handover") else built)
+        generation = generation_of(built) if settings.get("handover") else ""
+        if generation:
+            built = with_shutdown_delay(build_config(routes, upstreams, {**settings, "generation": generation}), generation)
+        config_id, config = with_id(built)
         if config_id == self._paused[0] and now < self._paused[1]:
             return None
         try:
             if config_id != self._config_id or not self._still_runs(now):
                 self._load(config_id, config, upstreams)
+                self._generation = generation
         except CaddyUnreachable as error:
             self._log_once("caddy", f"Caddy does not answer: {error}")
             return None
@@ -158,7 +163,7 @@ class Publisher:
             self._caddy.load(config)  # at once: nobody is served
             log("Caddy had lost its configuration; it has it again")
         else:
-            with self._drain.draining(wait=not self._prepare_handover()):
+            with self._drain.draining(self._generation if self._prepare_handover() else ""):
                 self._caddy.load(config)
         for service in sorted((upstreams.keys() | self._upstreams.keys()) - self._alone):
             if upstreams.get(service) != self._upstreams.get(service):
@@ -176,7 +181,7 @@ class Publisher:
             self._log_once("handover", f"Cannot hand over Caddy's ports: {error}. A reload may close new connections.")
             return False
         self._log_once("handover", "")
-        return bool(self._config_id)  # a configuration that this process did not load may have no shutdown delay
+        return bool(self._config_id)  # an edited configuration may have no shutdown delay
 
     def _exclude_faulty(self, routes: Sequence[Any], upstreams: Mapping[str, list[Instance]], why: str) -> bool:
         """Finds, logs and excludes the services that make Caddy refuse. Whether there are any."""

@@ -232,7 +232,8 @@ def test_a_reload_answers_accepted_connections(running: Running, version: str, m
         for _ in range(20):  # without the handover, the kernel gives every second connection to the old configuration
             with closing(connect(target, context)) as new:
                 new.request("GET", "/")
-                assert new.getresponse().getheader("X-Configuration") == "new"
+                response = new.getresponse()
+                assert (response.getheader("X-Configuration"), response.will_close) == ("new", False)
         for old in (kept, unused):
             old.request("GET", "/")
             response = old.getresponse()
