@@ -18,9 +18,9 @@ from array import array
 from .caddy_config import encode
 from .caddy_handlers import Json
 
-# Seconds for an accepted connection to send its request. The next reload waits as long, and must take effect before
-# the worker stops an instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
-SHUTDOWN_DELAY = 1.0
+# Seconds for an accepted connection to send its request. Two reloads in a row must end before the worker stops an
+# instance that has left Consul (`worker/instance_steps.DRAIN_TIME`).
+SHUTDOWN_DELAY = 0.5
 
 # From the Linux headers. Python's socket module does not define them.
 _IP_MINTTL = 21
@@ -62,6 +62,8 @@ def prefer_next_listener(address: str, port: int) -> None:
     Raises:
         OSError: the process runs as another user than Caddy, or may not bind the port.
     """
+    select_second = array("B", struct.pack("HBBI", _BPF_RETURN_CONSTANT, 0, 0, 1))  # struct sock_filter
+    program = struct.pack("HP", 1, select_second.buffer_info()[0])  # struct sock_fprog
     # The group requires the same address family. Go listens on IPv6 and IPv4 with one socket where it can.
     ipv6 = ":" in address or (not address and socket.has_dualstack_ipv6())
     with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET) as member:
@@ -75,6 +77,4 @@ def prefer_next_listener(address: str, port: int) -> None:
             member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         member.bind((address, port))
         member.listen()
-        select_second = array("B", struct.pack("HBBI", _BPF_RETURN_CONSTANT, 0, 0, 1))  # struct sock_filter
-        program = struct.pack("HP", 1, select_second.buffer_info()[0])  # struct sock_fprog
         member.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_REUSEPORT_CBPF, program)

@@ -174,9 +174,10 @@ class Publisher:
         """Direct new connections to the next configuration. Return True if the running one will drain during the reload."""
         if not self._settings.get("handover"):
             return False
+        servers = json.loads(self._config)["apps"]["http"]["servers"] if self._config else ("http", "https")
         try:
-            for port in (self._settings["http_port"], self._settings["https_port"]):
-                prefer_next_listener(self._settings.get("bind") or "", port)
+            for scheme in {"http", "https"}.intersection(servers):
+                prefer_next_listener(self._settings.get("bind") or "", self._settings[f"{scheme}_port"])
         except OSError as error:
             self._log_once("handover", f"Cannot hand over Caddy's ports: {error}. A reload may close new connections.")
             return False

@@ -6,6 +6,9 @@ import subprocess
 import sys
 
 from fabfile.core.resources import ROOT
+from remote_agents.nexus_agents.balancer.agent import BURST_DELAY
+from remote_agents.nexus_agents.balancer.listener_handover import SHUTDOWN_DELAY
+from remote_agents.nexus_agents.worker.instance_steps import DRAIN_TIME
 
 # Runs without privileges, like the agent. Prints how many of 20 connections the new listener accepted.
 TWO_LISTENERS = """
@@ -33,3 +36,8 @@ print(sum(accepted_by(old, new) is new for _ in range(20)))
 def test_the_next_listener_gets_all_connections() -> None:
     done = subprocess.run([sys.executable, "-c", TWO_LISTENERS], cwd=ROOT, text=True, capture_output=True, check=False)
     assert (done.stdout, done.stderr) == ("20\n", "")
+
+
+def test_two_reloads_end_before_a_deregistered_instance_stops() -> None:
+    """A removal can wait for one reload, and the configuration that still lists the instance then drains."""
+    assert 2 * (BURST_DELAY + SHUTDOWN_DELAY) < DRAIN_TIME
