@@ -160,7 +160,8 @@ def _relay(inner: socket.socket, channel: paramiko.Channel) -> None:
     with suppress(OSError, EOFError, paramiko.SSHException):
         while data := inner.recv(1 << 16):
             channel.sendall(data)
-    channel.close()
+    with suppress(OSError, EOFError):  # the client may have disconnected
+        channel.close()
     inner.close()
 
 
