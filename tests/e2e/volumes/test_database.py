@@ -57,7 +57,15 @@ class Ledger:
 
     @property
     def home(self) -> str:
-        [host] = hosts_of(self.lab, "db")
+        """The host of the database. Waits for one, because only instances whose last check passed are listed."""
+        hosts: list[str] = []
+
+        def listed() -> bool:
+            hosts[:] = hosts_of(self.lab, "db")
+            return bool(hosts)
+
+        eventually(listed)
+        [host] = hosts
         return host
 
     def lost(self, writers: Writers) -> set[int]:
