@@ -15,6 +15,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+pytest_plugins = ["tests.e2e.support.timings"]
+
 # Deadlines and the too_slow check measure wall-clock time, so they fail on a busy machine.
 _UNTIMED = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("repeatable", _UNTIMED, max_examples=50, derandomize=True, database=None)

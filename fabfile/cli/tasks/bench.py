@@ -118,7 +118,7 @@ def failover(
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
     """Run the tests that record timings. Exit code 1 if a target is missed. Replaces the lab, then removes it."""
     confirm("Replace the lab and run the tests that record timings?", yes)
-    options = ("-p", "tests.e2e.support.timings", "--timings", "--verbose")
+    options = ("--timings", "--verbose")
     # Separate runs, so that the lab does not slow the unit tests down.
     steps = [Step(f"{name} timings", ("pytest", f"tests/{name}", *options)) for name in ("unit", "e2e")]
     if any(result.code for result in run_steps(steps, keep_going=True)):
