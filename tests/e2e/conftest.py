@@ -9,10 +9,12 @@ NEXUS_LAB_KEEP=1 leaves the nodes running afterwards. NEXUS_TEST_DEBIAN=13 selec
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Generator, Iterator
 
 import pytest
 
+from fabfile.cli.console.signals import ctrl_c_raised
 from fabfile.lab import compose, compose_plugin, engine, node_image, nodes
 from fabfile.lab.keys import write
 from tests.e2e.support import host_events
@@ -25,10 +27,6 @@ _STARTING_POINTS = frozenset({"fresh_lab", "lab", "services_lab"})
 
 def _starting_points(item: pytest.Item) -> frozenset[str]:
     return _STARTING_POINTS.intersection(getattr(item, "fixturenames", ()))
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.pluginmanager.import_plugin("tests.e2e.support.timings")  # only a top-level conftest may set pytest_plugins
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -55,6 +53,18 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     if (baseline := config.stash.get(_BASELINE, None)) and baseline.versions:
         terminalreporter.write_line(f"tested with {', '.join(sorted(baseline.versions))}")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _clean_up_after_sigterm(_default_signals: None) -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that pytest removes the lab.
+
+    `timeout` signals the whole process group, and `inv test` then sends SIGINT too. The two count as one interruption.
+    """
+    with ctrl_c_raised():
+        before = signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+        yield
+        signal.signal(signal.SIGTERM, before)
 
 
 @pytest.fixture(scope="session")
