@@ -75,6 +75,7 @@ if [ -n "$after" ]; then
   [ ! -e "$FAKE/held" ] || delay='while [ -e "$FAKE/held" ] && [ -e "$f" ]; do sleep 0.05; done'
   setsid sh -c 'n=$1; f=$2; shift 2; '"$delay"'; if [ -e "$f" ]; then rm "$f"; exec "$@"; fi' x \\
     "$after" "$FAKE/timers/$unit.timer" "$@" </dev/null >>"$FAKE/timed" 2>&1 &
+  echo $! >>"$FAKE/timer-pids"
 else
   setsid "$@" </dev/null >/dev/null 2>&1 & echo $! >"$FAKE/units/$unit.service"
 fi
@@ -226,6 +227,8 @@ class FaultyHost:
             timer.unlink()
         pids = [p.pid for p in self.spawned if p.poll() is None]
         pids += [int(u.read_text()) for u in (self.fake / "units").iterdir()]
+        with suppress(FileNotFoundError):
+            pids += map(int, (self.fake / "timer-pids").read_text().split())
         for pid in {p for p in pids if p > 1 and _is_ours(p, self)}:
             with suppress(ProcessLookupError):
                 os.killpg(pid, signal.SIGKILL)
