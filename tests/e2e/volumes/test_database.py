@@ -19,7 +19,7 @@ from fabfile.lab import database_image
 from fabfile.lab import service_image as images
 from tests.e2e.chaos.test_services_drills import drill
 from tests.e2e.failover.test_services import power_off
-from tests.e2e.support.lab import Lab, eventually, hosts_of, lines_of
+from tests.e2e.support.lab import Lab, eventually, home_of, lines_of
 from tests.e2e.support.timings import Timings
 from tests.e2e.support.volumes import removed, volumes
 from tests.support import counter
@@ -57,16 +57,7 @@ class Ledger:
 
     @property
     def home(self) -> str:
-        """The host of the database. Waits for one, because only instances whose last check passed are listed."""
-        hosts: list[str] = []
-
-        def listed() -> bool:
-            hosts[:] = hosts_of(self.lab, "db")
-            return bool(hosts)
-
-        eventually(listed)
-        [host] = hosts
-        return host
+        return home_of(self.lab, "db")
 
     def lost(self, writers: Writers) -> set[int]:
         """What was acknowledged and is not there."""
@@ -198,4 +189,4 @@ def test_the_drill_of_a_lost_host_with_data(ledger: Ledger, way: str) -> None:
         writers.await_more(50, 120)
     assert record["verdict"] == "PASS", record["why"]
     assert ledger.lost(writers) == set()
-    assert ledger.home == home
+    eventually(lambda: ledger.home == home)  # only instances whose last check passed are listed
