@@ -54,6 +54,7 @@ def test_invalid_options_are_refused(typed: Typed, words: tuple[str, ...], named
     assert named in err
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
