@@ -56,7 +56,7 @@ def test_inherited_process_state_is_reset(tmp_path: Path, options: list[str], pr
     (tmp_path / "test_inner.py").write_text(INNER_TESTS)
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     env.update(TZ="JST-9", COLUMNS="70", LC_ALL="C", SSH_AUTH_SOCK="/agent", CI="true", NEXUS_LAB_KEEP="1")
-    env.update(EXPECTED_PROFILE=profile)
+    env.update(EXPECTED_PROFILE=profile, PYTHONPATH=str(Path(__file__).parents[2]))  # conftest.py loads a plugin from tests
     argv = [sys.executable, "-c", LAUNCHER, *options]
     done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
