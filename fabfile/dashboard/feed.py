@@ -2,6 +2,7 @@
 
 managers  each one is asked by a thread of its own, which waits there for a change: one that is dead holds up no other
 hosts     each one tells every few seconds how it does
+drills    the local directory of drill reports, which `inv chaos` writes from another process
 whole     the look of `inv doctor`: a moment after things have changed or it has found a new fault, else once a minute
 """
 
@@ -13,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from threading import Event, Thread
 from typing import Any
 
@@ -39,6 +41,7 @@ _TRAFFIC = 5.0  # seconds between two looks at the balancers' numbers
 _TRAFFIC_LOOKS = 6  # over which the traffic is reckoned
 _WHOLE = 60.0  # seconds between two whole looks
 _SETTLES = 4.0  # seconds from a change to the next whole look, which would else see the midst of it
+_DRILLS = 1.0  # seconds between two listings of the drill reports
 _AT_ONCE = 0.2  # seconds between two questions to a manager, however much happens
 _AGAIN = 3.0  # seconds until a source that did not answer is asked again
 _OLD = 15.0  # seconds after which a manager's word gives way to one that knows no leader
@@ -66,6 +69,7 @@ class Feed:
         for remote in self._fleet:
             self._go_on(partial(self._ask_host, remote))
         self._go_on(self._look_at_all)
+        self._go_on(self._watch_drills)
         if self._exported:
             self._go_on(partial(self._measure, self._exported))
 
@@ -167,6 +171,15 @@ class Feed:
     def _measured(self, traffic: dict[str, Traffic]) -> None:
         self._board.update(lambda known: replace(known, traffic=traffic))
 
+    def _watch_drills(self) -> None:
+        directory = self._fleet.cluster.state / "drills"
+        known: set[Path] = set()
+        while not self._over.is_set():
+            if (files := set(directory.glob("[!.]*"))) != known:
+                self._board.update(partial(replace, drills=drills_in(directory)))
+                known = files
+            self._over.wait(_DRILLS)
+
     def _look_at_all(self) -> None:
         before: Faults = set()
         while not self._over.is_set():
@@ -186,9 +199,8 @@ class Feed:
     def _look_once(self) -> Faults:
         files, stale = self._files()
         seen, records, days = examine(self._fleet, files), records_of(self._fleet), days_of(self._fleet)
-        folder = self._fleet.cluster.state / "drills"
-        failed, drills = bring_scheduled(self._fleet, folder), drills_in(folder)
-        looked: dict[str, Any] = {"seen": seen, "drills": drills, "stale": stale, "look_error": ""}
+        failed = bring_scheduled(self._fleet, self._fleet.cluster.state / "drills")
+        looked: dict[str, Any] = {"seen": seen, "stale": stale, "look_error": ""}
         # what nobody can tell now is as it was
         looked |= {name: value for name, value in (("audit", records), ("days", days)) if value}
         looked |= {} if failed is None else {"failed_drills": failed}

@@ -1,4 +1,4 @@
-"""What is read once a minute: who changed what, the last drills, the hosts' day."""
+"""Read the dashboard's history: the audit log, recent drills and the hosts' CPU usage."""
 
 from __future__ import annotations
 

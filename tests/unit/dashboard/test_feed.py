@@ -16,12 +16,14 @@ from fabfile.core.errors import HostError
 from fabfile.core.judge.health import ConsulStatus
 from fabfile.dashboard.board import Board
 from fabfile.dashboard.feed import Feed, best_word
+from fabfile.drills.report import store
 from fabfile.edge.deploy.examination import OperatorFiles
 from fabfile.edge.disk.vault import Vault
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.fleet import Fleet
 from tests.e2e.support.timings import Timings
 from tests.sim.real_consul import RealConsul
+from tests.support import drill_records
 from tests.support.loopback_sshd import remote_of, sshd
 from tests.support.real_api import Api, real_consul
 from tests.support.samples import cluster_of
@@ -111,6 +113,14 @@ def test_hosts_tell_their_day_where_they_keep_it(board: Board, consul: RealConsu
     consul.call("PUT", "/v1/kv/nexus/metrics/m1", {"cpu": [5, None, 7]})
     until(board, lambda known: known.seen, 60)
     assert board.observed.days == {"m1": (5, None, 7)}
+
+
+def test_a_drill_report_reaches_the_board_without_a_look_at_the_hosts(monkeypatch: pytest.MonkeyPatch, board: Board) -> None:
+    monkeypatch.setattr("fabfile.dashboard.feed.examine", lambda *_: 1 / 0)
+    until(board, lambda known: known.seen or known.look_error, 60)
+    record = drill_records.passed()
+    store.save(board.observed.cluster.state / "drills", record)
+    until(board, lambda known: [(run.drill, bool(run.page)) for run in known.drills] == [(record.drill, True)], 30)
 
 
 def test_a_manager_that_is_cut_off_does_not_overrule_the_others() -> None:
