@@ -141,7 +141,7 @@ def test_a_dead_host_is_on_the_page(visitor: Visitor, services_lab: Lab) -> None
 
 def test_a_gameday_can_be_followed(visitor: Visitor, services_lab: Lab) -> None:
     """Each drill is on the page while the gameday goes on, with the failovers; at the end all is well."""
-    drills = ("kill-service", "kill-primary", "stop-primary")
+    drills = ("kill-service", "stop-primary", "kill-primary")  # the order of a gameday, which --only does not change
     before = services_lab.status()["epoch"]
     started = int(time.time())  # the page also lists earlier drills, with times in whole seconds
     gameday = services_lab.start_inv("chaos.gameday", "--only", ",".join(drills), "--yes")
