@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from fabfile.lab import compose, debian_packages, engine, keys, node_image, nodes
+from fabfile.lab.bootstrap import bootstrap
 from tests.e2e.support.lab import Lab, eventually, hosts_of
 from tests.e2e.support.namespaces import exec_argv
 
@@ -39,7 +40,8 @@ def build_image(docker: engine.Engine) -> None:
         return
     suite = debian_packages.os_release()["VERSION_CODENAME"]
     program, *rest = node_image.bootstrap_command(suite)
-    node_image._bootstrap(docker, [program, "--architectures=arm64", *rest], IMAGE, nodes.STATE / "image-arm64.log")
+    command = [program, "--architectures=arm64", *rest]
+    bootstrap(docker, "arm64 image", command, node_image._NODE, node_image._INIT, IMAGE, nodes.STATE / "image-arm64.log")
 
 
 def start(folder: Path) -> None:
