@@ -178,14 +178,14 @@ def _summary_row(result: Result) -> list[str]:
 @command(
     checkout_only=True,
     help={
-        "unit": "run only the linter, the type checker and the tests that need no lab",
+        "unit": "run only the linter, the type checker and the fast tests that need no lab",
         "full": "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (several hours)",
         "only": "run only the tests that match this pytest -k expression",
         "seed": "replay one simulation run and print its history",
     },
 )
 def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: int = -1) -> None:
-    """Run the linter, type checker, unit tests and smoke tests. Replaces the lab, and removes it afterwards."""
+    """Run the linters, unit tests and smoke tests. Replaces and removes the lab."""
     given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
     if only and seed >= 0:
         given.append("--only")
