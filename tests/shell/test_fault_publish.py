@@ -18,6 +18,7 @@ from tests.shell.test_fault_sh import restart
 from tests.sim.real_consul import RealConsul, binary
 from tests.support.fault_host import FaultyHost, faulty_host, until
 
+pytestmark = pytest.mark.slow
 WEB = Service("web", Check("tcp"), ("run",), port=8080, domain="web.test", release=("migrate",))
 API = Service("api", Check("tcp"), image="api:1", port=8081, options={"init": False})
 OLDER = {"revision": "older"}
@@ -70,7 +71,6 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", ["web", "api"])
 def test_it_is_published_and_all_is_as_it_was_after_the_undo(host: Cluster, name: str) -> None:
     """Another program and revision, and no release; all else stays, and the version before is the one that serves."""
@@ -100,7 +100,6 @@ def test_what_a_rollback_has_left_is_gone_with_the_undo(host: Cluster) -> None:
     assert (host.get(WANTED), host.get(BEFORE + "web")) == (all_before, OLDER)
 
 
-@pytest.mark.slow
 def test_a_deploy_in_between_is_not_lost(host: Cluster) -> None:
     """A new version stays, with the way back that it has; a change of another service stays beside the undo."""
     newer = Service("web", Check("tcp"), ("run", "faster"), port=8080)

@@ -23,6 +23,7 @@ from tests.unit.core.state import test_firewall_traffic as traffic
 
 from .test_firewall_sh import Firewall, nft_works
 
+pytestmark = pytest.mark.slow
 CLOUD = """
 PROGRAM -A INPUT -m state --state RELATED,ESTABLISHED -j ACCEPT
 PROGRAM -A INPUT -i lo -j ACCEPT
@@ -107,7 +108,6 @@ def parts(output: str) -> list[str]:
     return [part.strip() for part in output.split("=====\n")]
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("chain", FOREIGN, ids=str)
 def test_what_goes_in_comes_out_again(host: Host, chain: OtherChain) -> None:
     """The probe names the chain; loaded twice our accepts are there once, in front, and are seen; all others' rules stay."""
@@ -140,7 +140,6 @@ def test_a_jump_that_somebody_took_away_is_seen(host: Host, chain: OtherChain) -
     assert [host.in_force(name) for name in ("one", "taken")] == [True, False]
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize("chain", FOREIGN, ids=str)
 def test_a_flush_by_the_admin_is_seen_and_mended(host: Host, chain: OtherChain) -> None:
     """Rules that were set anew without ours, and rules put in front of ours that refuse all, show until the next load."""
@@ -227,7 +226,6 @@ def between(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[tr
         yield traffic.Host(inside, others), f"sh {files.loader} load {files.root}"
 
 
-@pytest.mark.slow_variants
 def test_another_firewall_lets_in_what_ours_does(between: tuple[traffic.Host, str]) -> None:
     """Neighbours and the host's own containers reach a service as if only our rules were there; strangers nothing."""
     host, load = between

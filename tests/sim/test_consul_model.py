@@ -12,6 +12,7 @@ import pytest
 
 from .real_consul import Api, ModelConsul, RealConsul, binary
 
+pytestmark = pytest.mark.slow
 KEY = "nexus/primary"
 BY = ("model", "consul")
 
@@ -287,7 +288,6 @@ def test_a_restored_snapshot_brings_the_old_holder_back(api: Api, two: tuple[str
     assert lock(api, two[1]) == 200
 
 
-@pytest.mark.slow
 def test_without_a_leader_a_request_is_kept(api: Api) -> None:
     """It is answered neither at once nor well: 500, after seven seconds; a stale read as well, at a server that has not
     heard of any leader since its start."""

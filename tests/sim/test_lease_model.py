@@ -12,6 +12,7 @@ from remote_agents.nexus_agents.orchestrator.session_lease import ACT_TIMEOUT, L
 from .lease_model import Rules, counterexample, lease_lapses
 from .many import is_full_run
 
+pytestmark = pytest.mark.slow
 L, R, A, D = (round(2 * seconds) for seconds in (LEASE, HEARTBEAT_INTERVAL, ACT_TIMEOUT, LOCK_DELAY))
 OURS = Rules(L, A, D)
 
@@ -42,7 +43,6 @@ def test_half_a_second_less_of_lock_delay_breaks_it() -> None:
     ]
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize(("lease", "act"), [(1, 1), (2, 1), (1, 2)])
 def test_the_formula_is_tight_for_small_timers(lease: int, act: int) -> None:
     """L + A <= D holds, and one half second beyond does not."""

@@ -15,6 +15,7 @@ import pytest
 from fabfile.core.resources import ROOT
 from tests.support.loopback_sshd import client_key, sshd
 
+pytestmark = pytest.mark.slow
 INV = [sys.executable, "-m", "invoke", "--search-root", str(ROOT)]
 ME = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
 
@@ -86,7 +87,6 @@ def test_a_shell_reads_what_is_piped_in(env: dict[str, str]) -> None:
     assert (done.returncode, done.stdout.splitlines()[-1]) == (5, "42")
 
 
-@pytest.mark.slow_variants
 @pytest.mark.parametrize(("words", "told"), [
     ("host.shell all", "error: all: names 2 hosts, and a shell is on one"),
     ("host.exec all", "error: host.exec: no program given"), ("host.exec", "error: host.exec: HOSTS is missing"),

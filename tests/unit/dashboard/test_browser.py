@@ -27,6 +27,7 @@ from tests.support.dashboards import CASES, events, six
 
 from .conftest import Running
 
+pytestmark = pytest.mark.slow
 Start = Callable[..., Running]
 ASKS = f"""
 import sys; sys.path.insert(0, {str(ROOT)!r})

@@ -19,6 +19,7 @@ from tests.support.caddy_reader import SETTINGS, route
 from tests.support.real_caddy import caddy_of, free_ports
 from tests.support.running_caddy import Balancer, running_balancer, wait
 
+pytestmark = pytest.mark.slow
 CHALLENGE = "/.well-known/acme-challenge"
 NOWHERE = {"ca": "http://127.0.0.1:1/directory"}  # an authority that does not answer
 ITS_FOLDER = "127.0.0.1-1-directory"  # as Caddy names what it keeps for that one

@@ -20,6 +20,7 @@ from tests.support.caddy_reader import SETTINGS
 from tests.support.real_caddy import caddy_of, free_ports
 from tests.support.running_caddy import Balancer, running_balancer, telling_instance, wait
 
+pytestmark = pytest.mark.slow
 OWN = pki.issue(pki.make_authority("own"), ("*.own.org", "own.org"))
 
 

@@ -23,6 +23,7 @@ from tests.support.local_servers import TIMEOUT
 from tests.support.real_api import real_consul
 from tests.support.stand_ins import script_file
 
+pytestmark = pytest.mark.slow
 SERVICE = "nexus-orchestrator"
 UNIT = f"{SERVICE}.service"
 
