@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -14,7 +15,10 @@ from ..model.schedule import Schedule
 from . import calendar_texts, keys
 from . import value_checks as v
 from .checks import described
+from .service_values import duration
 
+LONGEST_RUN = 7 * 86400  # seconds; the largest `timeout` of a job
+run_timeout = duration(0.1, LONGEST_RUN)
 _ENDS = "a job ends by itself"
 # What a job does not have, and why
 NOT_OF_A_JOB: Mapping[str, str] = {
@@ -75,6 +79,10 @@ def schedule(value: object) -> Schedule:
 
 
 def clashes(own: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """(key, message) of each key of a service that makes no sense beside `schedule`."""
+    """(key, message) of each key of a service that conflicts with `schedule`, or requires it."""
     if "schedule" in own:
         yield from ((key, f"is not for a service with a schedule: {why}") for key, why in NOT_OF_A_JOB.items() if key in own)
+    elif "timeout" in own:
+        with suppress(Invalid):  # the key's own check reports an invalid duration
+            if run_timeout(own["timeout"]) > 3600:
+                yield "timeout", "must be at most 1h, except for a job"

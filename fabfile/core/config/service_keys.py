@@ -21,7 +21,7 @@ from .env_files import file_names
 from .image_keys import IMAGE_KEYS, stage
 from .keys import ANY_NAME, Key
 from .objectives import SLO_KEYS, objective
-from .schedules import SCHEDULE_KEYS, schedule
+from .schedules import SCHEDULE_KEYS, run_timeout, schedule
 from .schema import name_of_entry
 from .service_assets import ASSETS
 from .service_source import SOURCE_KEYS, WORKING_DIR_SCHEMA
@@ -113,8 +113,9 @@ SERVICE_KEYS = (
         range=f"{t.header_value.range}; wants `domain`",
         schema={"type": "object", "additionalProperties": t.header_value.schema}, as_written=True,
         needs=(("domain", f"{_AT_BALANCER} sets them"),)),
-    Key("timeout", v.duration(0.1, 3600), "how long the balancer waits for the first byte", "10 s",
-        range="100 ms – 1 h; wants `domain`",
+    Key("timeout", run_timeout,
+        "how long the load balancer waits for the first byte; for a job, how long a run may take", "10 s; for a job, 1 h",
+        range="100 ms – 1 h, or up to 168 h for a job; requires `domain` or `schedule`", unless="schedule",
         needs=(("domain", f"{_AT_BALANCER} waits that long (a check has its own timeout)"),)),
     Key("scheme", v.scheme,
         "what `port` speaks. With `https`, the load balancers and its check ask it so, whatever its certificate", "`http`",

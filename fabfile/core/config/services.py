@@ -236,5 +236,7 @@ def _build(name: str, own: Mapping[str, Any], tree: Tree) -> Service:
         values["check"] = service_exec.written(values["check"], (*at, "check", "exec"), tree)
     if "schedule" in values:  # no agent keeps it running: not even one of an older release, which knows no jobs
         values["replicas"] = Replicas(min=0, max=0)
+        if "timeout" in values:
+            values["schedule"] = replace(values["schedule"], timeout=values.pop("timeout"))
     values.setdefault("check", Check("ttl" if own.get("port") is None else "tcp"))
     return Service(name=name, line=tree.line(at), **{FIELDS[key].name: value for key, value in values.items()})

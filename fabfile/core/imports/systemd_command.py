@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from ..config.home_paths import hidden, is_in_a_home, seen
+from ..config.schedules import LONGEST_RUN
 from .draft import Draft
 from .processes import MIGRATES, look_for_port
 from .systemd_timers import minutes
@@ -38,7 +39,10 @@ def read_command(draft: Draft, given: Settings, timed: bool) -> None:
         if draft.listens is None:
             draft.decide("port", "none is known; if it takes requests, write the one on which it listens")
     _runtime_folder(draft, last.get("RuntimeDirectory", ""), argv)
-    draft.keys["command"] = _whole(draft.keys["command"], given, last, timed)
+    draft.keys["command"] = _whole(draft.keys["command"], given, last)
+    limit = last.get("TimeoutStartSec" if last.get("Type") == "oneshot" else "RuntimeMaxSec", "")
+    if timed and limit:
+        draft.keys["timeout"] = f"{min(minutes(limit) * 60 or LONGEST_RUN, LONGEST_RUN):g}s"  # 0 or infinity: no limit
     _show_homes(draft, argv[0], read_only)
     if is_in_a_home(argv[0]) and "working_dir" not in draft.keys:
         place = ", ".join(seen([argv[0]], None))
@@ -68,15 +72,12 @@ def _show_homes(draft: Draft, program: str, read_only: bool) -> None:
         draft.keys["volumes"] = volumes
 
 
-def _whole(argv: list[str], given: Settings, last: Mapping[str, str], timed: bool) -> list[str]:
+def _whole(argv: list[str], given: Settings, last: Mapping[str, str]) -> list[str]:
     """The argv behind what systemd did for it: a shell does so where that is more than another program."""
     filled_in = any(re.search(r"\$(\w|\$\{)", word) for word in argv)  # by systemd, as a shell does it
     is_shell = argv[0].rpartition("/")[2] in ("sh", "bash")
     if nice := re.fullmatch(r"[0-9]+", last.get("Nice", "")):
         argv = ["nice", "-n", nice[0], *argv]
-    limit = last.get("TimeoutStartSec" if last.get("Type") == "oneshot" else "RuntimeMaxSec", "")
-    if timed and minutes(limit):
-        argv = ["timeout", f"{minutes(limit) * 60:g}", *argv]
     before = _before(given, last)
     if not before and (is_shell or not filled_in):
         return argv

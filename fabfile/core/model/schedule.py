@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,6 +12,7 @@ class Schedule:
     text: as services.yml has it; weekdays: 0 is Sunday
     either: a day is due by `days` or by `weekdays`, as cron has it where both are given; else it must fit both
     time_zone: its name in the IANA database; catch_up: a missed run is made up for, once
+    timeout: seconds after which a run is stopped and fails. The spec omits the default, which the worker also knows.
     """
 
     text: str
@@ -23,3 +24,4 @@ class Schedule:
     either: bool = False
     time_zone: str = "UTC"
     catch_up: bool = False
+    timeout: float = field(default=3600.0, metadata={"option": True})

@@ -61,8 +61,9 @@ _ONCE = """\
 Type=oneshot
 RemainAfterExit=yes
 Restart=no
-TimeoutStartSec=infinity
+TimeoutStartSec={timeout:.3f}
 """
+JOB_TIMEOUT = 3600.0  # seconds; the default of `Schedule.timeout`, which a spec omits
 
 
 def unit_text(spec: Spec, host: str = "") -> str:
@@ -75,7 +76,7 @@ def unit_text(spec: Spec, host: str = "") -> str:
         name=spec["name"], engine=engine + unit_lines(spec), revision=REVISION, value=spec["revision"],
         stop=f"{spec['stop_timeout'] + docker * 5:g}",
     )  # fmt: skip
-    once = _ONCE if "run" in spec else ""
+    once = _ONCE.format(timeout=spec.get("schedule", {}).get("timeout", JOB_TIMEOUT)) if "run" in spec else ""
     if docker:
         return head + "\n".join(_container(spec, host)) + once
     return head + "\n".join(_process(spec)) + "\n" + _HARDENED + process_lines(spec) + once

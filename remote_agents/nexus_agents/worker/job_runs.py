@@ -21,6 +21,7 @@ from .instance_steps import Evaluation, InstanceHistory, Unit, evaluate
 
 KEPT = 200  # jobs whose last run is remembered
 QUEUED = 60.0  # seconds that systemd may take until it begins: volumes and Docker come first
+TIMED_OUT = "exceeded its timeout"
 _KILLED = 128  # added to a signal's number, as shells do
 Spec = Mapping[str, Any]
 
@@ -49,6 +50,8 @@ def finished(run: Run, properties: Mapping[str, str]) -> Run:
     why = "" if result == "success" else result
     if not begin:  # its process was never there
         return replace(run, ended=True, why=f"it could not be started ({why or 'systemctl status says why'})")
+    if result == "timeout":  # no exit code: a program that handles SIGTERM may exit 0
+        return replace(run, ended=True, seconds=seconds, why=TIMED_OUT)
     return replace(run, ended=True, seconds=seconds, code=status + _KILLED * killed, why=why)
 
 
@@ -113,7 +116,7 @@ class JobRuns:
             found = finished(run, systemd.run_properties(name))
         except (systemd.SystemdError, ValueError):
             return run
-        if found.code != 0:
+        if found.code != 0 and found.why != TIMED_OUT:
             since = run.began * 1e6
             entries = [e for e in failure_reason.read_log(name) if float(e.get("__REALTIME_TIMESTAMP", 0)) >= since]
             found = replace(found, why=failure_reason.explain(entries).text or found.why)

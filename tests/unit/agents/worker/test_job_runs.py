@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.core.model.schedule import Schedule
 from remote_agents.nexus_agents.worker import agent as worker
 from remote_agents.nexus_agents.worker import failure_reason, job_runs, systemd
 from remote_agents.nexus_agents.worker.instance_steps import Unit
@@ -17,6 +18,7 @@ from remote_agents.nexus_agents.worker.instance_units import unit_text
 from remote_agents.nexus_agents.worker.job_runs import QUEUED, Run, finished
 from tests.unit.agents.worker.test_agent import Host, entries, orders, spec
 from tests.unit.agents.worker.test_agent import host as host
+from tests.unit.core.config.test_services import RUN, service
 
 ENDED_WELL = {
     "Result": "success", "ExecMainCode": "1", "ExecMainStatus": "0", "ExecMainStartTimestampMonotonic": "5000000",
@@ -162,6 +164,23 @@ def test_the_last_words_of_this_run_are_the_reason(at: str, why: str, runs: Host
     runs.units["job"] = Unit("r1.60", "failed")
     runs.turns(agent, 1)
     assert told(agent)[1]["why"] == why
+
+
+@pytest.mark.parametrize(("keys", "seconds"), [({}, Schedule("").timeout), ({"timeout": "36h"}, 129600)])
+def test_systemd_limits_a_run_to_the_timeout(keys: dict[str, str], seconds: float) -> None:
+    job = service(RUN | {"schedule": "@daily", **keys})
+    assert f"TimeoutStartSec={seconds:.3f}" in unit_text({**job.spec(), "run": "60"}).splitlines()
+
+
+def test_a_run_that_times_out_fails_even_if_it_exits_0(runs: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(systemd, "run_properties", lambda _: {**ENDED_WELL, "Result": "timeout"})
+    monkeypatch.setattr(failure_reason, "read_log", lambda _: [{"MESSAGE": "bye", "__REALTIME_TIMESTAMP": "2000000000"}])
+    agent = runs.agent()
+    begun(runs, agent)
+    runs.units["job"] = Unit("r1.60", "failed")
+    runs.turns(agent, 1)
+    run = told(agent)[1]
+    assert (run["ended"], run["code"], run["why"]) == (True, None, job_runs.TIMED_OUT)
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"job": 5}', '{"job": {"id": "1", "x": 2}}'])

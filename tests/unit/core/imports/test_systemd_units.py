@@ -119,7 +119,8 @@ def test_a_timer_is_a_schedule(timer: str, cron: str) -> None:
 def test_a_run_has_the_time_that_it_had() -> None:
     """There is no key for it, but a program."""
     lines = ["Type=oneshot", "TimeoutStartSec=30min", "ExecStart=/usr/bin/report"]
-    assert web(unit(*lines, timer="OnCalendar=daily")).command == ("timeout", "1800", "/usr/bin/report")
+    job = web(unit(*lines, timer="OnCalendar=daily"))
+    assert (job.command, job.schedule and job.schedule.timeout) == (("/usr/bin/report",), 1800)
 
 
 @pytest.mark.parametrize(("text", "wanted"), [("90", 1.5), ("1h 30min", 90), ("2 days", 2880), ("infinity", 0), ("5x", 0)])
