@@ -11,6 +11,7 @@ from invoke.exceptions import Exit
 from ...core.config.fault import shown
 from ...core.errors import InputError, Refused
 from ...core.model.cluster import Cluster
+from ..console.changes import begun
 from ..console.command import command
 from ..console.inputs import load_with_services
 from ..console.output import confirm, print_json, say
@@ -69,11 +70,28 @@ def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = F
 
 @command(positional=["name"], help={"name": "the service"})
 def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Stop a service everywhere: `replicas: 0` in services.yml. `service.scale` brings it back."""
+    """Stop a service by setting `replicas: 0`, or stop the current run of a job."""
     cluster, services = load_with_services(inventory_)
     _require_service(services, name)
-    confirm(f"Stop {name} on all hosts of {cluster.name}?", yes)
-    _scale(cluster, name, 0, yes)
+    if services.service(name).schedule:
+        confirm(f"Stop the current run of {name} in {cluster.name}?", yes)
+        _stop_run(cluster, name)
+    else:
+        confirm(f"Stop {name} on all hosts of {cluster.name}?", yes)
+        _scale(cluster, name, 0, yes)
+
+
+def _stop_run(cluster: Cluster, name: str) -> None:
+    from ...edge.consul import job_start
+    from ...edge.ssh.fleet import Fleet
+
+    with Fleet(cluster) as fleet:
+        begun(f"stop the run of {name}")
+        run = job_start.stop(fleet, name)
+    if run.result == "stopped":
+        say(f"{run.host} is stopping the run of {name}. The schedule is unchanged.")
+    else:
+        say(f"The run of {name} had already ended: {run.text}")
 
 
 def _scale(cluster: Cluster, name: str, count: int, yes: bool) -> None:

@@ -1,4 +1,4 @@
-"""A job's run that an operator wants now: asked of the primary, and followed to its end."""
+"""Ask the primary to start or stop a run of a job, and wait for the result."""
 
 from __future__ import annotations
 
@@ -41,6 +41,23 @@ def end_of(fleet: Fleet, name: str, due: float) -> LastRun:
     """Waits for the end of that run, however long it takes."""
     jobs = readings(lambda: _job(fleet, name))
     return next(run for job in jobs for run in job.last if run.due == due and run.host)
+
+
+def stop(fleet: Fleet, name: str) -> LastRun:
+    """Stop the current run, and return its result. The worker then has `stop_timeout` to end the process.
+
+    Raises Refused if the job is not running, and HostError if no primary handles the request.
+    """
+    due = _job(fleet, name).since
+    if due is None:
+        raise Refused(f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy")
+    first_answer(managers(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{PREFIX}{name}/stop", due))
+    deadline = time.monotonic() + ANSWERED_WITHIN
+    while time.monotonic() < deadline:
+        if ended := [run for run in _job(fleet, name).last if run.due == due and run.host]:
+            return ended[0]
+        time.sleep(POLL_INTERVAL)
+    raise HostError("cluster", f"no primary stopped {name} within {ANSWERED_WITHIN:.0f} s", "inv status")
 
 
 def _ask(fleet: Fleet, verb: str, name: str) -> object:

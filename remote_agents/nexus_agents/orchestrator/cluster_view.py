@@ -12,7 +12,7 @@ from ..shared.consul_api import Consul, decode_entry
 from ..shared.runtime import Event
 from .flapping import KEPT_DEATHS, flapping
 from .host_requests import Drain, read_drains, read_pauses
-from .job_state import JobState, read_jobs
+from .job_state import JobState, read_jobs, read_stop_requests
 from .placement_model import Home, Instance, Worker
 from .promotion import PromotionRequest, parse_request
 from .releases import Release, Reports, read_releases
@@ -140,6 +140,10 @@ class ClusterView:
     def jobs(self) -> tuple[dict[str, JobState], frozenset[str]]:
         """The state of each job, and those that an operator wants to run now."""
         return read_jobs(self._values.get("jobs") or ())
+
+    def job_stop_requests(self) -> dict[str, Any]:
+        """Job name -> due time of the run that an operator asked to stop."""
+        return read_stop_requests(self._values.get("jobs") or ())
 
     def knows_jobs(self) -> frozenset[str]:
         """Hosts whose worker agent runs jobs. One of an older release would start each run again and again."""

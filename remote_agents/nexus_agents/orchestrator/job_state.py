@@ -16,6 +16,7 @@ from ..shared.consul_api import decode_entry, encode_value
 KEPT = 5  # runs of a job that are remembered
 MAX_WHY = 300  # characters
 NOW = "/now"  # behind a job's key: an operator wants a run at once
+STOP = "/stop"  # suffix of a job's key: a request to stop a run
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +74,15 @@ def read_jobs(entries: Iterable[Mapping[str, Any]]) -> tuple[dict[str, JobState]
         name = str(entry["Key"]).removeprefix(kv_schema.JOBS)
         if name.endswith(NOW):
             wanted.add(name.removesuffix(NOW))
-        else:
+        elif not name.endswith(STOP):
             states[name] = _state(decode_entry(entry), int(entry["ModifyIndex"]))
     return states, frozenset(wanted)
+
+
+def read_stop_requests(entries: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return job name -> due time of the run to stop. A request names its run, so that it cannot stop a later one."""
+    keys = ((str(entry["Key"]).removeprefix(kv_schema.JOBS), entry) for entry in entries)
+    return {key.removesuffix(STOP): decode_entry(entry) for key, entry in keys if key.endswith(STOP)}
 
 
 def _state(value: Any, index: int) -> JobState:

@@ -33,6 +33,7 @@ class Seen:
 
     reports: host -> service -> its worker's report; able: hosts whose worker knows jobs; dead_for: host -> seconds
     desired: all services, jobs included (of these, count is 1); wanted: jobs that an operator wants to run now
+    stops: job -> due time of the run that an operator asked to stop
     """
 
     observed: Observed
@@ -42,12 +43,13 @@ class Seen:
     desired: Mapping[str, DesiredService]
     dead_for: Mapping[str, float] = field(default_factory=dict)
     wanted: frozenset[str] = frozenset()
+    stops: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class JobStep:
     """One change. state: after it, None: the job is forgotten. action: on its worker's orders; spec: of the run that it
-    places. event: (kind, text); answers: the operator's wish is dealt with"""
+    places. event: (kind, text); answers: the operator's wish is dealt with; clears_stop: deletes the stop request"""
 
     name: str
     state: JobState | None
@@ -55,12 +57,16 @@ class JobStep:
     spec: Mapping[str, Any] | None = None
     event: tuple[str, str] | None = None
     answers: bool = False
+    clears_stop: bool = False
 
 
 def next_step(specs: Specs, states: Mapping[str, JobState], seen: Seen, now: float) -> JobStep | None:
     """The next change of any job; None: nothing is to be done now. `now`: unix seconds."""
     if not seen.observed.workers:
         return None
+    if seen.stops:
+        name = min(seen.stops)
+        return _stop(name, states.get(name), seen.stops[name], seen)
     for name in sorted(states.keys() | specs.keys() | seen.wanted):
         spec, state = specs.get(name), states.get(name)
         if spec is None or not spec.get("schedule"):
@@ -69,6 +75,16 @@ def next_step(specs: Specs, states: Mapping[str, JobState], seen: Seen, now: flo
         elif step := _step(name, spec, state or JobState(), seen, now):
             return step
     return None
+
+
+def _stop(name: str, state: JobState | None, due: Any, seen: Seen) -> JobStep:
+    """Stop the run that was due at `due`. If it has already ended, only delete the request."""
+    if state is None or state.run is None or state.run.due != due:
+        return JobStep(name, state, clears_stop=True)
+    why = "an operator requested it"
+    event = ("ended", f"{name} was stopped on {state.run.host}: {why}")
+    after = state.with_end(state.run, "stopped", why=why)
+    return JobStep(name, after, _removal(name, state, seen, why), event=event, clears_stop=True)
 
 
 def _forgotten(name: str, state: JobState | None, seen: Seen) -> JobStep:

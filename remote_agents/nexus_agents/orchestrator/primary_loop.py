@@ -13,7 +13,7 @@ from .autoscaler import Autoscaler, countable_reports
 from .cluster_view import ClusterView, WorkerLiveness, instances
 from .fenced_lock import MAX_OPERATIONS, FencedLock
 from .host_requests import as_asked, heeded, heeded_in_pause
-from .job_state import NOW
+from .job_state import NOW, STOP
 from .jobs import JobStep, Seen, next_step
 from .misfits import Misfits
 from .notices import Notices, read_notices, service_events
@@ -147,13 +147,15 @@ class PrimaryLoop:
         assert self._orders is not None  # noqa: S101  the caller has looked
         states, wanted = self._view.jobs()
         jobs = {name: spec["schedule"] for name, spec in specs.items() if spec.get("schedule")}
-        if states.keys() == jobs.keys() and not wanted and all(s.rests(jobs[n], wall_time()) for n, s in states.items()):
+        stops = self._view.job_stop_requests()
+        idle = states.keys() == jobs.keys() and all(s.rests(jobs[n], wall_time()) for n, s in states.items())
+        if idle and not wanted and not stops:
             return
         once = {name: replace(service, count=1) if name in jobs else service for name, service in desired.items()}
         orders = {host: {name: str(spec["revision"]) for name, spec in own.items()} for host, own in self._orders.items()}
         dead_for = {host: now() - since for host, since in self._liveness.dead_since.items()}
         seen = Seen(replace(observed, orders=orders), self._orders, reports, self._view.knows_jobs(), once,
-                    dead_for, wanted)  # fmt: skip
+                    dead_for, wanted, stops)  # fmt: skip
         if (step := next_step(specs, states, seen, wall_time())) is None:
             return
         events = [{"kind": step.event[0], "service": step.name, "text": step.event[1]}] if step.event else []
@@ -211,6 +213,8 @@ def _job_operations(
     operations = [{"Verb": "delete", "Key": key} if step.state is None else step.state.operation(step.name)]
     if step.answers:
         operations.append({"Verb": "delete", "Key": key + NOW})
+    if step.clears_stop:
+        operations.append({"Verb": "delete", "Key": key + STOP})
     if step.action:
         host, actions = step.action.host, [step.action]
         services = apply_actions(orders, actions, {step.name: step.spec or {}})[host]

@@ -71,7 +71,8 @@ BEFORE  {"epoch", "releases": {name: {"run", "spec"}}}: those that one worker is
 JOBS    one key each, JOBS + its name: {"schedule", "at": unix s, "next": unix s | null, "why": str, "run": null | {"id",
          "due", "host", "at"}, "last": [{"due": unix s, "host": str | null, "why": str, "began"?: unix s, "seconds"?,
          "code"?: int, "result": ok | failed | lost | stopped | missed | skipped}]}. The primary writes it together with the
-         run's order. JOBS + name + "/now": an operator wants a run now
+         run's order. JOBS + name + "/now": an operator wants a run now. JOBS + name + "/stop": the "due" of a
+         run that an operator asked to stop
 SCALES  {service: replicas}: the autoscaler's current numbers
 HOSTS   HOSTS + host + "/drained": {"since": unix s, "by", "why", "downtime": what can run nowhere else may stop}. An
         operator wants the host empty, for as long as the key is there; the primary never writes it. With "until" (unix s),

@@ -58,6 +58,28 @@ def test_a_job_by_hand_ends_as_its_run_does(timed: Lab) -> None:
         assert "failing" in timed.inv("status").stderr
 
 
+def test_a_hung_run_ends_at_its_timeout_or_on_request(timed: Lab) -> None:
+    never = "0 0 29 2 *"
+    jobs = {
+        "limited": {"command": ["sh", "-c", "trap 'exit 0' TERM; sleep 7001 & wait"], "schedule": never, "timeout": "2s"},
+        "hanging": {"image": IMAGE, "args": ["/bin/busybox", "sleep", "7002"], "schedule": never, "stop_timeout": 1},
+    }
+
+    def sleeping() -> str:
+        return "".join(timed.run(host, "pgrep -f 'sleep 700[12]' || true") for host in ("m1", "w1", "w2"))
+
+    with more_services(timed, lines_of(jobs)):
+        done = timed.inv("service.start", "limited")
+        assert (done.returncode, "exceeded its timeout" in done.stderr) == (1, True), done.stderr
+        assert not sleeping()
+        assert "is not running" in timed.inv("service.stop", "hanging", "--yes").stderr
+        timed.inv_ok("service.start", "hanging", "--detach")
+        eventually(lambda: len(sleeping().split()) == 2)  # the Docker client and the container
+        timed.inv_ok("service.stop", "hanging", "--yes")
+        assert last(timed, "hanging")[0]["result"] == "stopped"
+        eventually(lambda: not sleeping())
+
+
 def test_a_secret_among_the_last_words_does_not_reach_consul(timed: Lab, tmp_path: Path) -> None:
     """Of a job in a container."""
     (tmp_path / "value").write_text("hush-51d0")

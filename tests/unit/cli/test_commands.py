@@ -421,5 +421,5 @@ def test_invokes_dry_run_deploys_nothing(typed: Callable[..., tuple[int, list[st
 def test_a_job_is_not_scaled(typed: Callable[..., tuple[int, list[str]]], folder: Path) -> None:
     """It says why, and not that the file cannot be changed."""
     (folder / "services.yml").write_text("services: {tick: {command: date, schedule: '@daily'}}\n")
-    code, said = typed("service.stop", "tick", "--yes")
+    code, said = typed("service.scale", "tick", "0", "--yes")
     assert (code, said[0]) == (1, "error: tick is a job: it runs by its schedule, and has no replicas")

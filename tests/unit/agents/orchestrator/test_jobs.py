@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from remote_agents.nexus_agents.orchestrator.job_state import KEPT, JobState, read_jobs
+from remote_agents.nexus_agents.orchestrator.job_state import KEPT, JobState, read_jobs, read_stop_requests
 from remote_agents.nexus_agents.orchestrator.jobs import BEGINS_WITHIN, LATE, LOST_AFTER, JobStep, Seen, next_step
 from remote_agents.nexus_agents.orchestrator.orders import desired_services
 from remote_agents.nexus_agents.orchestrator.placement_model import Home, Observed
@@ -37,6 +37,7 @@ class Cluster:
     orders: dict[str, dict[str, Any]] = field(default_factory=dict)
     reports: dict[str, dict[str, Any]] = field(default_factory=dict)
     wanted: set[str] = field(default_factory=set)
+    stops: dict[str, float] = field(default_factory=dict)
     dead_for: dict[str, float] = field(default_factory=dict)
     homes: dict[str, Home] = field(default_factory=dict)
     began: list[tuple[str, str]] = field(default_factory=list)
@@ -47,7 +48,7 @@ class Cluster:
         seen: Observed = replace(observed(self.workers), homes=self.homes)
         desired = {name: replace(s, count=1) for name, s in desired_services(self.specs, {}).items()}
         able = frozenset(seen.workers)
-        own = Seen(seen, self.orders, self.reports, able, desired, self.dead_for, frozenset(self.wanted))
+        own = Seen(seen, self.orders, self.reports, able, desired, self.dead_for, frozenset(self.wanted), self.stops)
         return next_step(self.specs, self.states, own, self.now - late)
 
     def written(self, step: JobStep) -> bool:
@@ -61,6 +62,8 @@ class Cluster:
             self.states[step.name] = replace(step.state, index=before.index + 1)
         if step.answers:
             self.wanted.discard(step.name)
+        if step.clears_stop:
+            del self.stops[step.name]
         if step.action and step.action.kind == "place":
             assert step.spec is not None
             self.orders.setdefault(step.action.host, {})[step.name] = step.spec
@@ -332,3 +335,21 @@ def test_a_state_is_read_as_it_was_written() -> None:
     operation = made.states["job"].operation("job")
     entry = {**operation, "ModifyIndex": made.states["job"].index}
     assert read_jobs([entry, {"Key": "nexus/jobs/job/now", "Value": "", "ModifyIndex": 9}]) == (made.states, {"job"})
+
+
+def test_a_stop_request_ends_only_the_run_that_it_names() -> None:
+    cluster = Cluster({"job": spec("job", schedule("* * * * *"))})
+    cluster.at(1)
+    cluster.at(60)
+    cluster.stops["job"] = START + 60
+    cluster.at(61)
+    assert (cluster.results(), cluster.stops, any(cluster.orders.values())) == (["stopped"], {}, False)
+    cluster.at(120)
+    cluster.stops |= {"job": START + 60, "removed": START}
+    cluster.at(121)
+    assert (cluster.results(), cluster.stops, any(cluster.orders.values())) == (["stopped"], {}, True)
+
+
+def test_a_stop_request_is_not_read_as_a_job() -> None:
+    entries = [{"Key": "nexus/jobs/job/stop", "Value": base64.b64encode(b"60.5").decode(), "ModifyIndex": 9}]
+    assert (read_jobs(entries), read_stop_requests(entries)) == (({}, frozenset()), {"job": 60.5})
