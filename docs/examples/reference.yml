@@ -72,7 +72,7 @@ alerts:
   # Of what; left out: of all of it, with these numbers. `false` turns one off.
   rules:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
-     failover: true, loop: true, release: true, drift: true, drill: true}
+     failover: true, loop: true, release: true, job: true, drift: true, drill: true}
 
 # From where a Prometheus may scrape the hosts' metrics, at port 8303, with TLS and a token: inv metrics --prometheus FOLDER
 # writes what it needs. Left out: only inv metrics reads them.

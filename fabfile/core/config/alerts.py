@@ -83,6 +83,7 @@ _RULES = (
     _lasting("service_short", "a service lacks instances", "60 s"),
     _switch("loop", "an instance crashes in a loop"),
     _switch("release", "the release of a new version has failed"),
+    _switch("job", "a run of a job failed, timed out or was missed"),
     Key("disk", _or_off(number(1, 99, "a number of percent from 1 to 99")), "a disk is fuller; percent", "85"),
     Key("certificate", _or_off(duration(3600, 365 * 86400)), "a certificate ends, or was not renewed; how long before",
         "336 h (14 days)"),
@@ -94,7 +95,7 @@ _RULES = (
 RULES = tuple(key.name for key in _RULES)
 _DEFAULTS: Mapping[str, float] = {
     "no_primary": 15, "failover": 0, "host_dead": 10, "quorum": 10, "service_short": 60, "loop": 0, "release": 0, "disk": 85,
-    "certificate": 14 * 86400, "agent": 60, "drift": 0, "drill": 0,
+    "certificate": 14 * 86400, "agent": 60, "drift": 0, "drill": 0, "job": 0,
 }  # fmt: skip
 _SNAPSHOTS_MISSED = 3
 _KEYS = (

@@ -13,7 +13,7 @@ from .certificates import Served
 UNIT_PREFIX = kv_schema.instance_id("")
 _TREES = (
     kv_schema.PRIMARY, kv_schema.WANTED, kv_schema.SCALES, kv_schema.WAITING, kv_schema.HEEDED, kv_schema.REPORTS,
-    kv_schema.RELEASES, kv_schema.HOSTS, kv_schema.ALERTS, kv_schema.CHECKS, kv_schema.DRILL_RUNS,
+    kv_schema.RELEASES, kv_schema.HOSTS, kv_schema.ALERTS, kv_schema.CHECKS, kv_schema.DRILL_RUNS, kv_schema.JOBS,
 )  # fmt: skip
 
 

@@ -87,6 +87,8 @@ def of_services(seen: Seen, rules: Rules, whole: Any) -> Iterator[Condition]:
             )  # fmt: skip
     if "loop" in rules:
         yield from _loops(seen, rules["loop"])
+    if "job" in rules:
+        yield from _jobs(seen, rules["job"])
     for name, release in sorted(seen.below(kv_schema.RELEASES).items()):
         if release.get("state") == "failed" and "release" in rules and _is_wanted(seen, name, release.get("revision")):
             yield Condition(
@@ -95,6 +97,31 @@ def of_services(seen: Seen, rules: Rules, whole: Any) -> Iterator[Condition]:
                 f"the failed release of {name} is dealt with", "the version before goes on; the new one does not start",
                 f"inv service.logs {name}; inv service.deploy runs it again", patience=rules["release"],
             )  # fmt: skip
+
+
+def _jobs(seen: Seen, delay: float) -> Iterator[Condition]:
+    """One condition per job that cannot be scheduled, or whose last run failed, timed out, was lost or was missed."""
+    problems = {"failed": "failed", "lost": "was lost", "missed": "missed a run"}
+    for name, state in sorted(seen.below(kv_schema.JOBS).items()):
+        history = state["last"] if isinstance(state.get("last"), list) else []
+        # A skipped or stopped run does not show that the job works again.
+        last = next((run for run in history if isinstance(run, dict) and plain(run, "result") in ("ok", *problems)), {})
+        if state.get("why"):
+            text = f"job {name} cannot be scheduled: {plain(state, 'why')}"
+        elif problem := problems.get(plain(last, "result")):
+            code = f" with exit code {plain(last, 'code')}" if last.get("code") else ""
+            text = f"job {name} {problem}{code}: {plain(last, 'why')}".removesuffix(": ")
+        else:
+            continue
+        yield Condition(
+            id=f"job:{name}",
+            rule="job",
+            text=text,
+            over=f"job {name} is no longer failing",
+            action="the run is not retried",
+            next=f"inv service.logs {name}; inv service.start {name}",
+            patience=delay,
+        )
 
 
 def _is_wanted(seen: Seen, name: str, revision: Any) -> bool:

@@ -22,7 +22,7 @@ from .test_channels import PROGRAM
 
 HOSTS = {"m1": ["manager"], "m2": ["manager"], "m3": ["manager"], "w1": ["worker"]}
 RULES = {"no_primary": 1, "failover": 0, "host_dead": 1, "quorum": 1, "service_short": 1, "loop": 0, "release": 0,
-         "disk": 85, "agent": 0, "snapshot": 3600, "certificate": 86400, "drift": 0, "drill": 0}  # fmt: skip
+         "disk": 85, "agent": 0, "snapshot": 3600, "certificate": 86400, "drift": 0, "drill": 0, "job": 0}  # fmt: skip
 
 
 class Cluster:
@@ -152,6 +152,9 @@ def test_services_disks_and_silences(cluster: Cluster) -> None:
     cluster.put(f"{kv_schema.RELEASES}web", {"state": "failed", "why": "exit code 3", "run": "r1"})
     cluster.put(f"{kv_schema.RELEASES}new", {"state": "failed", "run": "r2", "revision": "taken back"})  # is over
     cluster.put(f"{kv_schema.CHECKS}w1", {"differs": ["/etc/nexus/worker.json was edited"]})
+    cluster.put(f"{kv_schema.JOBS}report", {"last": [{"result": "skipped"}, {"result": "failed", "code": 4, "why": "full"}]})
+    cluster.put(f"{kv_schema.JOBS}nightly", {"last": [{"result": "missed"}, {"result": "ok"}]})
+    cluster.put(f"{kv_schema.JOBS}recovered", {"last": [{"result": "ok"}, {"result": "failed"}]})
     for at, drill, verdict in ((1, "kill-service", "FAIL"), (2, "kill-service", "PASS"), (3, "stop-host", "FAIL"),
                                (4, "stop-host", "ABORTED")):  # fmt: skip
         cluster.put(f"{kv_schema.DRILL_RUNS}{at}", {"drill": drill, "verdict": verdict, "why": "too slow"})
@@ -163,6 +166,9 @@ def test_services_disks_and_silences(cluster: Cluster) -> None:
                  "nexus-worker on w1 cannot write", "w1 is not as it was deployed",
                  "the drill stop-host has failed: too slow", "tries again to undo the fault"):  # fmt: skip
         assert part in text
+    assert "job report failed with exit code 4: full" in text
+    assert "job nightly missed a run" in text
+    assert "job recovered" not in text
     assert "service new" not in text  # it may still pull its image
     assert "disk" not in text
     assert "release of new" not in text

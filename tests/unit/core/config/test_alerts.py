@@ -34,7 +34,7 @@ def alerts(value: Any, **top: Any) -> Alerts:
 
 def test_every_rule_is_on_by_itself() -> None:
     found = alerts(SLACK, snapshots={"every": "30m"})
-    assert len(found.rules) == 13
+    assert len(found.rules) == 14
     assert (found.rules["no_primary"], found.rules["disk"], found.rules["snapshot"]) == (15, 85, 5400)
 
 

@@ -74,7 +74,7 @@ def known_keys(keys: Iterable[Key]) -> set[str]:
 def test_the_reference_names_every_key() -> None:
     """docs/examples/reference.yml uses each key that the schema knows."""
     text = (ROOT / "docs/examples/reference.yml").read_text()
-    assert len(known_keys(INVENTORY_KEYS)) == 70
+    assert len(known_keys(INVENTORY_KEYS)) == 71
     assert [key for key in known_keys(INVENTORY_KEYS) if f"{key}:" not in text] == []
     reference = yaml.safe_load(text)
     assert set(reference["defaults"]) == known_keys(DEFAULT_KEYS)
