@@ -21,6 +21,7 @@ from .caddy_handlers import (
     error_route,
     hide_server_header,
     not_found_route,
+    refuse_foreign_retries,
     retry_route,
     service_route,
     text_response,
@@ -126,7 +127,7 @@ def _proxied(
             continue
         login = route.options.forward_auth
         asked = forward_auth(route, _dial_addresses(upstreams.get(login.service, ()) if login else (), None), common)
-        before = [*without_forged_headers(route, everywhere), *before_proxy(route, asked)]
+        before = [refuse_foreign_retries(route), *without_forged_headers(route, everywhere), *before_proxy(route, asked)]
         if route.options.alone:
             main.append(site_route(route, static, before))
             continue

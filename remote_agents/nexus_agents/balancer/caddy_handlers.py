@@ -22,7 +22,8 @@ DEFAULT_HEADERS = {
 RETRY_WINDOW = 5.0  # seconds in which a request may be retried, beyond the route's own timeout
 RETRY_INTERVAL = 0.1  # seconds; the number of retries is limited, in case a GET crashes each instance that gets it
 SAFE_METHODS = ["GET", "HEAD", "OPTIONS"]
-_ONCE = "X-Nexus-Again"  # of a request that has been here before
+_ONCE = "X-Nexus-Again"  # marks a retry through the newest configuration; the value is the route's ID
+_ADMITTED = "nexus_route"  # request variable: the ID of the route whose access checks the request passed
 RETRY_AFTER = {"Retry-After": ["5"]}
 _TEXT = {"Content-Type": ["text/plain; charset=utf-8"], "Cache-Control": ["no-store"]}
 _LEAST_CONN = {"selection_policy": {"policy": "least_conn"}}
@@ -41,7 +42,8 @@ def service_route(route: Route, dials: list[str], proxies: Json | None = None, b
     last = _proxy(route, dials, proxies or {}) if dials else text_response(
         503, f"The service {escape_braces(route.service)} has no healthy instance just now; try again in a few seconds.\n",
         RETRY_AFTER)  # fmt: skip
-    handle = [hide_server_header(), *response_headers(route), *before, last]
+    admitted = {"handler": "vars", _ADMITTED: _route_id(route)}
+    handle = [hide_server_header(), *response_headers(route), *before, admitted, last]
     return {"match": [matcher(route)], "handle": handle, "terminal": True}
 
 
@@ -55,21 +57,44 @@ def retry_route(
     Caddy binds the wait between two tries to the configuration with which the request came in, so after a reload the
     first failed try is the last. The expression recognizes such a request: its time is not used up. The retries here
     have no wait, so a reload cannot interrupt them.
+
+    Error routes have no access checks, so this one matches only requests that the same route has admitted. Matching by
+    host and path would also catch the failed requests of a route with a longer path or a more specific domain.
     """
     spent, code = "{http.reverse_proxy.duration_ms}", "{http.error.status_code}"
     interrupted = (
         f"{spent} < {RETRY_WINDOW * 1000:.1f} || ({code} == 504 && {spent} < {(route.timeout + RETRY_WINDOW) * 1000:.1f})"
     )
-    match = {**matcher(route), "method": SAFE_METHODS, "vars": {code: ["502", "503", "504"]}, "expression": interrupted}
+    match = {"method": SAFE_METHODS, "vars": {code: ["502", "503", "504"]}, "expression": interrupted}
     balancing = {"selection_policy": {"policy": "random"}, "retries": 10}
     proxy = {**_to_instances(route, dials), **(proxies or {}), "load_balancing": balancing}
     # a changed path cannot be put back, for Caddy encodes it anew; names that nobody has are asked over plain HTTP;
     # and Caddy's own address is not the user's
-    by_address = route.options.allow_from or route.options.forward_auth
-    again = [] if before or route.domain == EVERY or by_address else [_again(route, newest)]
+    again = [] if before or route.domain == EVERY or _checks_address(route) else [_again(route, newest)]
     last = {"routes": [*again, error_route()]}
     second = {"handler": "subroute", "routes": [{"handle": [proxy]}], "errors": last}
-    return {"match": [match], "handle": [hide_server_header(), *response_headers(route), *before, second], "terminal": True}
+    retry = {"match": [match], "handle": [*response_headers(route), *before, second]}
+    handle = [hide_server_header(), {"handler": "subroute", "routes": [retry, error_route()]}]
+    return {"match": [{"vars": {_ADMITTED: [_route_id(route)]}}], "handle": handle, "terminal": True}
+
+
+def refuse_foreign_retries(route: Route) -> Json:
+    """Refuse a retry from an older configuration (`_again`) that started on another route.
+
+    A route that checks the client's address refuses all such retries, because they come from Caddy's own address.
+    """
+    foreign = {} if _checks_address(route) else {"not": [{"header": {_ONCE: [_route_id(route)]}}]}
+    refuse = {"match": [{"header": {_ONCE: ["*"]}, **foreign}], "handle": [{"handler": "error", "status_code": 503}]}
+    return {"handler": "subroute", "routes": [refuse]}
+
+
+def _route_id(route: Route) -> str:
+    """Unique in a configuration and stable across reloads. Never starts or ends with `*`, a wildcard in header matchers."""
+    return f"{route.service}@{route.domain}{route.path}/"
+
+
+def _checks_address(route: Route) -> bool:
+    return bool(route.options.allow_from or route.options.forward_auth)
 
 
 def _again(route: Route, newest: str) -> Json:
@@ -79,7 +104,7 @@ def _again(route: Route, newest: str) -> Json:
     and all the instances that this knows may have been replaced since.
     """
     asked = _by_https(route, {"protocol": "http", "dial_timeout": "1s", "keep_alive": {"enabled": False}})
-    asked["headers"]["request"]["set"][_ONCE] = ["1"]
+    asked["headers"]["request"]["set"][_ONCE] = [_route_id(route)]
     proxy = {"handler": "reverse_proxy", "upstreams": [{"dial": newest}], **asked}
     return {"match": [{"not": [{"header": {_ONCE: ["*"]}}]}], "handle": [proxy], "terminal": True}
 

@@ -1,0 +1,43 @@
+"""Retries and instance failures in a real Caddy."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+import pytest
+
+from remote_agents.nexus_agents.balancer import caddy_handlers
+from tests.support.caddy_reader import config_of, handlers, route
+from tests.support.running_caddy import Balancer
+
+Instance = tuple[str, int]
+
+
+@pytest.mark.parametrize("strip", [False, True])
+def test_a_retry_stays_on_its_route(balancer: Balancer, instance: Instance, strip: bool, short_retry_window: None) -> None:
+    """The public route's retries run out while the restricted route's longer timeout would still allow one."""
+    routes = [route("adm", allow_from=["10.9.9.9/32"]), route("pub", path="/pub", timeout=0.05, strip=strip)]
+    with socket.create_server(("127.0.0.1", 0)) as hanging:
+        balancer.publish(routes, instance, pub=[hanging.getsockname()])
+        assert balancer.ask("web.test", "/x").status == 403
+        assert balancer.ask("web.test", "/pub/x").status == 504
+
+
+@pytest.fixture
+def short_retry_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(caddy_handlers, "RETRY_WINDOW", 0.3)
+
+
+@pytest.mark.parametrize(
+    "replacement", [route(allow_from=["127.0.0.0/8"]), route("other")], ids=["restricted", "other-service"]
+)
+def test_a_retry_after_a_reload_stays_on_its_route(balancer: Balancer, instance: Instance, replacement: Any) -> None:
+    """The last retry reaches the newest configuration from Caddy's own address, where the route may have changed."""
+    proxies = handlers(config_of(route()), "reverse_proxy")
+    (marker,) = [p["headers"]["request"]["set"]["X-Nexus-Again"][0] for p in proxies if "headers" in p]
+    balancer.publish([route()], instance)
+    assert balancer.ask("web.test", headers={"X-Nexus-Again": marker}).status == 200
+    balancer.publish([replacement], instance)
+    assert balancer.ask("web.test").status == 200
+    assert balancer.ask("web.test", headers={"X-Nexus-Again": marker}).status == 503
