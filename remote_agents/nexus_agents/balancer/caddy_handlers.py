@@ -20,13 +20,14 @@ DEFAULT_HEADERS = {
     "X-Frame-Options": "SAMEORIGIN",
 }
 RETRY_WINDOW = 5.0  # seconds in which a request may be retried, beyond the route's own timeout
-RETRY_INTERVAL = 0.1  # seconds; the number of retries is limited, in case a GET crashes each instance that gets it
+RETRY_INTERVAL = 0.25  # seconds; the number of retries is limited, in case a GET crashes each instance that gets it
 SAFE_METHODS = ["GET", "HEAD", "OPTIONS"]
 _ONCE = "X-Nexus-Again"  # marks a retry through the newest configuration; the value is the route's ID
 _ADMITTED = "nexus_route"  # request variable: the ID of the route whose access checks the request passed
 RETRY_AFTER = {"Retry-After": ["5"]}
 _TEXT = {"Content-Type": ["text/plain; charset=utf-8"], "Cache-Control": ["no-store"]}
-_LEAST_CONN = {"selection_policy": {"policy": "least_conn"}}
+# Not least_conn: an instance that refuses connections has the fewest, so under load it would receive every retry.
+_ROUND_ROBIN = {"selection_policy": {"policy": "round_robin"}}
 
 
 def escape_braces(text: str) -> str:
@@ -171,7 +172,7 @@ def _proxy(route: Route, dials: list[str], proxies: Json) -> Json:
     """`proxies`: settings for both. A proxy with retries for safe methods, and one without for the others.
 
     By default Caddy retries any request after a failed dial and, once a request was sent, a GET only. 2.6.2 also closes
-    the request's body after a failed dial, so that the retry fails too and counts against a healthy instance.
+    the request's body after a failed dial, so that the retry fails too.
     """
     tries = {
         "try_duration": _milliseconds(route.timeout + RETRY_WINDOW),
@@ -179,37 +180,30 @@ def _proxy(route: Route, dials: list[str], proxies: Json) -> Json:
         "retries": round(RETRY_WINDOW / RETRY_INTERVAL),
     }
     both = {**_to_instances(route, dials), **_health_checks(route, dials), **proxies}
-    safe = {**both, "load_balancing": {**_LEAST_CONN, **tries}}
-    once = _counted(route, {**both, "load_balancing": _LEAST_CONN})
+    safe = {**both, "load_balancing": {**_ROUND_ROBIN, **tries}}
+    once = _counted(route, {**both, "load_balancing": _ROUND_ROBIN})
     return {"handler": "subroute", "routes": [{"match": [{"method": SAFE_METHODS}], "handle": [safe]}, {"handle": once}]}
 
 
 def _counted(route: Route, proxy: Json) -> list[Json]:
-    """The proxy behind the limit for a body that does not say how long it is.
-
-    Caddy takes the end at the limit for a failure of the instance: a few such requests would take all of them out. So this
-    proxy heeds the failures that others have counted, and counts none.
-    """
+    """The proxy behind the limit for a body that does not say how long it is."""
     if not route.options.max_body:
         return [proxy]
-    if "health_checks" in proxy:
-        proxy = {**proxy, "health_checks": {**proxy["health_checks"], "passive": {"max_fails": 1}}}
     return [{"handler": "request_body", "max_size": route.options.max_body}, proxy]
 
 
 def _health_checks(route: Route, dials: list[str]) -> Json:
     """A single instance gets none: there is no other to choose, and the dial is retried until it is back.
 
-    Passive: an instance that refuses connections has the fewest, so under load it would get all requests. But each
-    failed try counts, whatever its cause: a few requests for one slow page take all instances out. So only for 1 s.
+    There are no passive checks. Caddy counts every failed request against the instance and cannot limit how many it
+    ejects, so a client could eject them all with a URL that times out or drops the connection.
     """
-    if len(dials) < 2:
+    if len(dials) < 2 or not route.check_path:
         return {}
-    passive = {"fail_duration": "1s", "max_fails": 1}
     name = route.domain if route.options.https else route.asked_as
     headers = {"headers": {"Host": [name], "X-Forwarded-Proto": ["https"]}} if name else {}  # as the requests have them
     active = {"uri": route.check_path, "interval": "1s", "timeout": "1s", **headers}
-    return {"health_checks": {"passive": passive, **({"active": active} if route.check_path else {})}}
+    return {"health_checks": {"active": active}}
 
 
 def transport(route: Route) -> Json:

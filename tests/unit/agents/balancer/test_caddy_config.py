@@ -88,21 +88,21 @@ def test_every_answer_hides_the_server() -> None:
 
 
 def test_how_requests_are_retried() -> None:
-    """Fewest connections; safe methods for 5 s beyond the timeout; no idle connections; checks for two or more."""
+    """Round robin; safe methods for 5 s beyond the timeout; no idle connections; checks for two or more."""
     safe, once = handlers(route_for(config_of(route(timeout=2.5)), "web.test", "/"), "reverse_proxy")
-    fewest = {"selection_policy": {"policy": "least_conn"}}
-    assert safe["load_balancing"] == {**fewest, "try_duration": "7500ms", "try_interval": "100ms", "retries": 50}
-    assert once["load_balancing"] == fewest
+    policy = {"selection_policy": {"policy": "round_robin"}}
+    assert safe["load_balancing"] == {**policy, "try_duration": "7500ms", "try_interval": "250ms", "retries": 20}
+    assert once["load_balancing"] == policy
     times = {"dial_timeout": "1s", "response_header_timeout": "2500ms"}
     assert safe["transport"] == once["transport"] == {"protocol": "http", "keep_alive": {"enabled": False}, **times}
     as_asked = {"Host": ["web.test"], "X-Forwarded-Proto": ["https"]}
     active = {"uri": "/health", "interval": "1s", "timeout": "1s", "headers": as_asked}
-    checks = {"passive": {"fail_duration": "1s", "max_fails": 1}, "active": active}
+    checks = {"active": active}
     assert safe["health_checks"] == once["health_checks"] == checks
     for alone in handlers(config_of(route(), live={"web": UP[:1]}), "reverse_proxy"):
         assert "health_checks" not in alone
     unchecked = handlers(route_for(config_of(route(check_path=None)), "web.test", "/"), "reverse_proxy")
-    assert [set(p["health_checks"]) for p in unchecked] == [{"passive"}, {"passive"}]
+    assert ["health_checks" in p for p in unchecked] == [False, False]
 
 
 @pytest.mark.parametrize(("domain", "private"), [

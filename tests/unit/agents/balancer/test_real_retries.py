@@ -3,15 +3,33 @@
 from __future__ import annotations
 
 import socket
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler
+from threading import Event
 from typing import Any
 
 import pytest
 
 from remote_agents.nexus_agents.balancer import caddy_handlers
 from tests.support.caddy_reader import config_of, handlers, route
-from tests.support.running_caddy import Balancer
+from tests.support.running_caddy import Balancer, telling_instance, wait
 
 Instance = tuple[str, int]
+
+
+class Dropping(BaseHTTPRequestHandler):
+    """Closes the connection without a response if the path contains `drop`."""
+
+    def do_GET(self) -> None:
+        if "drop" not in self.path:
+            self.send_response(204)
+            self.end_headers()
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+    def log_message(self, format: str, *args: Any) -> None:
+        pass
 
 
 @pytest.mark.parametrize("strip", [False, True])
@@ -41,3 +59,34 @@ def test_a_retry_after_a_reload_stays_on_its_route(balancer: Balancer, instance:
     balancer.publish([replacement], instance)
     assert balancer.ask("web.test").status == 200
     assert balancer.ask("web.test", headers={"X-Nexus-Again": marker}).status == 503
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_failed_requests_do_not_eject_instances(balancer: Balancer, method: str, short_retry_window: None) -> None:
+    with telling_instance(handler=Dropping) as first, telling_instance(handler=Dropping) as second:
+        balancer.publish([route()], first, second)
+        dropped = [balancer.ask("web.test", "/drop", method).status for _ in range(2)]
+        assert [balancer.ask("web.test", "/", "POST").status for _ in range(4)] == [204] * 4
+        assert dropped == [502, 502]
+
+
+def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer) -> None:
+    """The dead instance has the fewest connections, and no active check removes it."""
+    busy, release = Event(), Event()
+
+    class Busy(Dropping):
+        def do_GET(self) -> None:
+            if self.path == "/slow":
+                busy.set()
+                release.wait()
+            super().do_GET()
+
+    with telling_instance(handler=Busy) as alive, ThreadPoolExecutor() as pool:
+        balancer.publish([route(check_path=None)], alive, ("127.0.0.1", 1))
+        slow = pool.submit(balancer.ask, "web.test", "/slow")
+        try:
+            wait(busy.is_set)
+            assert [balancer.ask("web.test").status for _ in range(2)] == [204, 204]
+        finally:
+            release.set()
+        assert slow.result().status == 204
