@@ -10,6 +10,22 @@ from collections.abc import Callable
 Reader = Callable[[str], bytes]
 
 
+class PathRefused(OSError):
+    """A local path must not be read or uploaded. `strerror` is the reason, phrased to follow `filename`."""
+
+    def __init__(self, name: object, reason: str) -> None:
+        super().__init__(errno.EPERM, reason, str(name))
+
+    def __str__(self) -> str:
+        return f"{self.filename} {self.strerror}"
+
+
+def read_error(error: OSError) -> str:
+    """Describe why a `Reader` failed, phrased to follow the file's name."""
+    reason = error.strerror or str(error)
+    return reason if isinstance(error, PathRefused) else f"cannot be read: {reason.lower()}"
+
+
 def nothing_beside(name: str) -> bytes:
     """For a text that came from nowhere on a disk."""
     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)

@@ -13,7 +13,7 @@ from voluptuous import Invalid, MultipleInvalid
 from ..model.service import Services, SharedFile
 from . import value_checks as v
 from .balancing_files import named_files
-from .beside import Reader
+from .beside import Reader, read_error
 from .checks import described
 from .fault import Fault, shown
 from .yaml_tree import Tree
@@ -73,7 +73,7 @@ def read_files(tree: Tree, read: Reader) -> tuple[dict[str, bytes], list[Fault]]
         try:
             contents[name] = read(name)
         except OSError as error:
-            faults.append(tree.fault(path, f"{shown(name)} cannot be read: {(error.strerror or str(error)).lower()}"))
+            faults.append(tree.fault(path, f"{shown(name)} {read_error(error)}"))
             continue
         if len(contents[name]) > LONGEST:
             faults.append(tree.fault(path, f"{shown(name)} is larger than {LONGEST >> 10} KiB, which is the most"))

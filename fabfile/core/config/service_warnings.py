@@ -11,6 +11,7 @@ from ..model.service import Service, Services
 from .databases import data_folder, names_data_by_hostname
 from .fault import Fault
 from .option_warnings import option_doubts
+from .secret_detection import looks_secret
 from .service_texts import for_a_shell
 
 _NO_DATA = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/")
@@ -24,7 +25,7 @@ def warnings(services: Services, cluster: Cluster) -> tuple[str, ...]:
     return tuple(
         Fault(("services", service.name, *key), message, service.line).render(source)
         for service in services
-        for key, message in _doubts(service, cluster)
+        for key, message in (*_doubts(service, cluster), *_secret_files(service, services.contents))
     )
 
 
@@ -90,6 +91,12 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
     yield from option_doubts(service, fit)
     if any(service.name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; to services, {service.name} is this service, wherever it runs"
+
+
+def _secret_files(service: Service, contents: Mapping[str, bytes]) -> Iterator[tuple[tuple[str, ...], str]]:
+    for file in service.files:
+        if looks_secret(file.source, contents.get(file.sha256, b"")):
+            yield ("files",), f"{file.source} looks like a secret, and the plan shows its content; use secret_files"
 
 
 def _data_left_behind(service: Service, fit: int) -> Iterator[tuple[tuple[str, ...], str]]:

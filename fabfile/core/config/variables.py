@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from . import git_commit
-from .beside import Reader
+from .beside import Reader, read_error
 from .env_files import EnvFault, Variable, parse
 from .filled_in import Look
 
@@ -20,7 +20,7 @@ def opened(name: str, read: Reader, look: Look) -> tuple[Mapping[str, Variable],
     except FileNotFoundError:
         return {}, _ABSENT
     except OSError as error:
-        return {}, f"cannot be read: {(error.strerror or str(error)).lower()}"
+        return {}, read_error(error)
     except EnvFault as error:
         return {}, str(error)
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ..config import services
+from ..config.beside import PathRefused
 from ..config.fault import shown
 from ..config.variables import Variables
 from ..config.yaml_tree import Tree, parse
@@ -21,7 +22,7 @@ from . import passwords, placing, wide_domains
 from .beside import Beside
 from .compose import read_compose
 from .compose_merge import base_of, without_tags
-from .draft import Draft, Drafts, Note
+from .draft import Draft, Drafts, Note, as_mapping
 from .kamal import read_kamal
 from .kamal_ruby import without_ruby
 from .procfile import read_procfile
@@ -49,6 +50,8 @@ def imported(files: Mapping[str, str], beside: Beside, environment: Mapping[str,
 
     InputError: it is none of these files, or is broken.
     """
+    refused: dict[str, str] = {}
+    beside = _recording(beside, refused)
     look = Variables(environment, beside.read)
     drafts = _drafts(files, beside, look)
     if not drafts.services:
@@ -57,11 +60,36 @@ def imported(files: Mapping[str, str], beside: Beside, environment: Mapping[str,
     placing.place(drafts, beside.read, look)
     wide_domains.settle(drafts.services)
     passwords.put_away(drafts, look)
+    for draft in drafts.services:
+        _check_build_context(draft, beside)
+    for name, reason in refused.items():
+        drafts.note("decide", shown(name), reason)
     tell_once(drafts)
     text = _accepted(drafts, ", ".join(files), beside, environment, look)
     notes = [*drafts.notes, *(note for draft in drafts.services for note in draft.notes)]
     told = tuple(note for note in notes if note.kind != "needless")
     return Import(text, told, tuple(needless(drafts)), tuple(to_do(drafts)))
+
+
+def _recording(beside: Beside, refused: dict[str, str]) -> Beside:
+    """Record each refused path with its reason, because most callers treat an unreadable file as absent."""
+
+    def read(name: str) -> bytes:
+        try:
+            return beside.read(name)
+        except PathRefused as error:
+            refused[name] = str(error.strerror)
+            raise
+
+    return replace(beside, read=read)
+
+
+def _check_build_context(draft: Draft, beside: Beside) -> None:
+    if not (build := draft.keys.get("build")):
+        return
+    context = build if isinstance(build, str) else str(as_mapping(build).get("context", "."))
+    with suppress(OSError):  # `_recording` reports a refusal; every other error is expected for a directory
+        beside.read(context)
 
 
 def _drafts(files: Mapping[str, str], beside: Beside, look: Variables) -> Drafts:

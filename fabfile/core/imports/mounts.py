@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
+from ..config.beside import PathRefused
 from ..config.service_assets import is_taken
 from ..config.service_files import LONGEST, MOST
 from .beside import Beside
@@ -142,6 +143,9 @@ def _of_project(
         draft.lost(key, f"{source} is the program's own folder, mounted at {target}: the image has to hold it")
         return
     kind = _kind(path, beside)
+    if kind == "refused":
+        draft.lost(key, f"{path} is not mounted at {target}: the path is refused")
+        return
     if kind == "large":
         draft.lost(key, f"{path}, at {target}: {_TOO_LARGE}")
         return
@@ -160,6 +164,7 @@ def _of_project(
 
 def _files_of(draft: Draft, path: str, target: str, names: Collection[str], beside: Beside, key: str) -> None:
     """A folder that is only read: each file by itself, or all of it where that is too much."""
+    names = [name for name in names if _kind(f"{path}/{name}", beside) != "refused"]
     if not names:
         draft.decide(key, f"{path} has no files now; those that belong at {target} go under files")
         return
@@ -181,9 +186,11 @@ def _files_of(draft: Draft, path: str, target: str, names: Collection[str], besi
 
 
 def _kind(path: str, beside: Beside) -> str:
-    """`file`, `large`, `folder`, or `absent`; a file that cannot be read is one, too."""
+    """`file`, `large`, `folder`, `refused`, or `absent`; a file that cannot be read is one, too."""
     try:
         return "file" if len(beside.read(path)) <= LONGEST else "large"
+    except PathRefused:
+        return "refused"
     except IsADirectoryError:
         return "folder"
     except FileNotFoundError:

@@ -13,16 +13,18 @@ import posixpath
 import shutil
 import tarfile
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, cast
 
+from ...core.config import variables
 from ...core.state.service_sources import archive_name
 from ...core.state.source_entries import END, IGNORE_FILE, Entry, Ignored, link_fault, ordered, read_ignored
 from ...core.state.static_entries import is_hidden, served_link_fault, time_of
 from ..disk.atomic import replacing
+from ..disk.project_paths import ProjectPaths, scan_file
 
 _CHUNK = 1 << 20
 _LEVEL = 6  # of gzip, as for the binaries
@@ -32,26 +34,36 @@ Openers = Mapping[Entry, Callable[[], IO[bytes]]]  # every entry; only a file is
 
 @dataclass(frozen=True, slots=True)
 class SourceArchive:
-    """sha256, size: of the plain tar, in bytes; packed: its gzip copy; entries: what is in it, in its order"""
+    """sha256, size: of the plain tar, in bytes; packed: its gzip copy; entries: what is in it, in its order
+
+    likely_secrets: the paths of the packed files that look like secrets
+    """
 
     sha256: str
     size: int
     packed: Path
     entries: tuple[Entry, ...]
+    likely_secrets: tuple[str, ...] = ()
 
 
-def pack(source: Path, cache: Path, without: Collection[Path] = (), served: bool = False) -> SourceArchive:
-    """The archive of a folder or a tar. without: what stays out, wherever it is; served: by the load balancers, to
-    everyone."""
+def pack(source: Path, cache: Path, paths: ProjectPaths | None = None, served: bool = False) -> SourceArchive:
+    """Pack a directory or a tar file. Raises PathRefused if `paths` refuses it or a file in it.
+
+    `source` is relative to the directory of `paths`, which defaults to the parent of `source`. `served` means that the load
+    balancers publish the files.
+    """
+    paths = paths or ProjectPaths(source.parent)
+    source = paths.resolve(source)
     folder = (cache / archive_name("")).parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # a source may hold what is nobody else's
-    with _opened(source, folder, without) as openers:
+    with _opened(source, folder, paths) as openers:
         openers = dict(_for_everyone(openers)) if served else openers
         entries = tuple(ordered(openers))
         if fault := next(filter(None, map(served_link_fault if served else link_fault, entries)), ""):
             raise ValueError(fault)
         if not any(entry.kind == "file" for entry in entries):
             raise ValueError("has no file in it")
+        likely_secrets = tuple(_likely_secrets(source, entries, openers))
         sha256, size = _sum(_content(entries, openers))
         packed = cache / archive_name(sha256)
         if packed.exists():
@@ -59,13 +71,21 @@ def pack(source: Path, cache: Path, without: Collection[Path] = (), served: bool
         else:
             _write(packed, sha256, _content(entries, openers))
             _forget_old(folder)
-    return SourceArchive(sha256, size, packed, entries)
+    return SourceArchive(sha256, size, packed, entries, likely_secrets)
+
+
+def _likely_secrets(source: Path, entries: tuple[Entry, ...], openers: Openers) -> Iterator[str]:
+    for entry in entries:
+        if entry.kind == "file":
+            with openers[entry]() as file:
+                if scan_file(entry.path, source / entry.path, file):
+                    yield entry.path
 
 
 @contextmanager
-def _opened(source: Path, scratch: Path, without: Collection[Path]) -> Iterator[Openers]:
+def _opened(source: Path, scratch: Path, paths: ProjectPaths) -> Iterator[Openers]:
     if source.is_dir():
-        yield dict(_of_folder(source, without))
+        yield dict(_of_folder(source, paths))
         return
     if not source.is_file():
         raise ValueError("is neither a folder nor a tar" if source.exists() else "is not there")
@@ -75,9 +95,9 @@ def _opened(source: Path, scratch: Path, without: Collection[Path]) -> Iterator[
             yield _of_tar(tar)
 
 
-def _of_folder(root: Path, without: Collection[Path]) -> Iterator[tuple[Entry, Callable[[], IO[bytes]]]]:
+def _of_folder(root: Path, paths: ProjectPaths) -> Iterator[tuple[Entry, Callable[[], IO[bytes]]]]:
     ignored, due = Ignored(), [""]
-    private = {os.path.realpath(path) for path in without}
+    private = {os.path.realpath(path) for path in (*paths.state_directories, paths.directory / variables.FILE)}
     with suppress(FileNotFoundError):
         ignored = read_ignored((root / IGNORE_FILE).read_text(encoding="utf-8"))
     while due:
@@ -88,10 +108,13 @@ def _of_folder(root: Path, without: Collection[Path]) -> Iterator[tuple[Entry, C
                 continue
             if found.is_symlink():
                 entry = Entry(path, "link", target=os.readlink(place))
+                if not Path(os.path.realpath(place)).is_relative_to(root):  # also through a chain of links
+                    raise ValueError(f"{path} is a link out of the source, to {entry.target}")
             elif found.is_dir():
                 entry = Entry(path, "folder")
                 due.append(path)
             elif found.is_file():
+                paths.check_hard_link(path, place)
                 status = found.stat()
                 entry = Entry(path, "file", status.st_size, bool(status.st_mode & 0o100))
             else:

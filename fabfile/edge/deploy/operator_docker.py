@@ -6,15 +6,17 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from ...core.config.beside import PathRefused
 from ...core.errors import NexusError
 from ...core.model.image import ImageBuild
 from ...core.state.dockerignore import excludes
 from ...core.text import visible
 from ..disk.paths import display_path
+from ..disk.project_paths import ProjectPaths, scan_file
 
 _QUIET = 5.0  # seconds: a build that takes longer shows its output
 _TAIL = 20  # lines of one that failed
@@ -27,10 +29,16 @@ def build(own: ImageBuild, folder: Path, state: Path, tag: str, arch: str | None
 
     folder: that of services.yml; state: the cluster's; arch: of the machines that are to run it, in Docker's words
     """
-    context = folder.absolute() / Path(own.context).expanduser()
+    paths, named = ProjectPaths(folder, state), Path(own.context).expanduser()
+    try:
+        context = paths.resolve(named)
+        paths.resolve(named / own.dockerfile)
+    except PathRefused as error:
+        raise NexusError(f"cannot build the image {tag}: {visible(str(error))}", "see build in services.yml") from None
     if not context.is_dir():
         raise NexusError(f"{own.context}: there is no such folder to build {tag} from", "see build in services.yml")
-    _check_state_stays_out(state.resolve(), context.resolve(), own.dockerfile, tag)
+    for name in _scan_context(paths, context, own.dockerfile, tag):
+        say(f"warning: {visible(name)} in the build context of {tag} looks like a secret; add it to .dockerignore")
     platform = ["--platform", f"linux/{arch}"] if arch and arch != _own_arch() else []
     args = [part for name, value in own.args.items() for part in ("--build-arg", f"{name}={value}")]
     target = ["--target", own.target] if own.target else []
@@ -38,20 +46,36 @@ def build(own: ImageBuild, folder: Path, state: Path, tag: str, arch: str | None
     _follow(["docker", "build", "--tag", tag, *file, *platform, *args, *target, str(context)], tag, say)
 
 
-def _check_state_stays_out(state: Path, context: Path, dockerfile: str, tag: str) -> None:
-    """NexusError: a `COPY . .` would put the cluster's secrets into the image."""
-    if not state.is_relative_to(context):
-        return
-    inside = state.relative_to(context)
-    line = inside.parent if inside.parent.name == ".nexus" else inside  # other clusters have theirs beside it
+def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str) -> Iterator[str]:
+    """Yield the likely secrets that `COPY . .` would copy. Raises NexusError for state files and private keys."""
     own = context / f"{dockerfile}.dockerignore"  # BuildKit reads it in place of the other; the legacy builder never does
-    for file in (context / ".dockerignore", *([own] if own.exists() else [])):
-        text = file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
-        if not excludes(text, inside.parts):
-            raise NexusError(
-                f"the image {tag} is not built: its build context holds {display_path(state)}, with the cluster's secrets",
-                f"add the line {line} at the end of {display_path(file)}" if inside.parts else "build from another folder",
-            )
+    ignore_files = {
+        file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
+        for file in (context / ".dockerignore", *([own] if own.exists() else []))
+    }
+    pending = [context]
+    while pending:
+        for path in sorted(pending.pop().iterdir()):
+            name = path.relative_to(context)
+            including = [file for file, text in ignore_files.items() if not excludes(text, name.parts)]
+            # Docker copies a link, not its target. What this user cannot read, the Docker client cannot send.
+            if not including or path.is_symlink() or not os.access(path, os.R_OK):
+                continue
+            try:
+                if path.is_dir():
+                    if paths.is_state(path):
+                        raise PathRefused(name, "is a state directory, with the cluster's secrets")
+                    pending.append(path)
+                elif path.is_file():
+                    paths.check_hard_link(name, path)
+                    with path.open("rb") as file:
+                        if scan_file(str(name), path, file):
+                            yield str(name)
+            except PathRefused as error:
+                raise NexusError(
+                    f"cannot build the image {tag}: in its build context, {visible(str(error))}",
+                    f"add the line {visible(str(name))} at the end of {display_path(including[0])}",
+                ) from None
 
 
 def _follow(argv: Sequence[str], tag: str, say: Say) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal
 
-from ...core.config import variables
+from ...core.config.beside import PathRefused
 from ...core.config.fault import Fault
 from ...core.config.service_source import PLACE
 from ...core.errors import InputError, NexusError
@@ -18,8 +18,10 @@ from ...core.model.service import Service, Services
 from ...core.state.service_sources import Published, known_static, known_sums, with_sums
 from ...core.state.source_entries import place_fault, program_fault
 from ...core.state.static_entries import folder_fault
+from ...core.text import visible
 from ..artifacts.resolve import cache_dir
 from ..artifacts.source_archive import SourceArchive, pack
+from ..disk.project_paths import ProjectPaths
 
 Say = Callable[[str], None]
 _STDERR = 2
@@ -39,7 +41,7 @@ def make_sources(cluster: Cluster, services: Services, say: Say, known: Publishe
     folder = services.source.parent
     for argv in dict.fromkeys(service.source_build for service in (*due, *shown) if service.source_build):
         _build(argv, folder, say)
-    packer = _Packer(cluster, services.source)
+    packer = _Packer(cluster, services.source, say)
     for service in due:
         if archive := packer.packed(service, "source", str(service.source)):
             sums[service.name] = archive.sha256
@@ -54,8 +56,8 @@ def make_sources(cluster: Cluster, services: Services, say: Say, known: Publishe
 class _Packer:
     """Packs each folder once for each use; `faults` are for people."""
 
-    def __init__(self, cluster: Cluster, file: Path) -> None:
-        self._cluster, self._file = cluster, file
+    def __init__(self, cluster: Cluster, file: Path, say: Say) -> None:
+        self._paths, self._file, self._say = ProjectPaths(file.parent, cluster.state), file, say
         self._archives: dict[tuple[str, str], SourceArchive] = {}
         self.faults: list[str] = []
 
@@ -63,21 +65,33 @@ class _Packer:
         """None where something is wrong with it."""
         try:
             if (key, path) not in self._archives:
-                self._archives[key, path] = self._pack(key, self._file.parent / path)
+                self._archives[key, path] = self._pack(key, path)
             if key == "source":
                 _check(service, self._archives[key, path])
         except (ValueError, OSError) as error:
-            what = f"{error.filename or path}: {error.strerror}" if isinstance(error, OSError) else str(error)
-            fault = Fault(("services", service.name, key), f"{path}: {what}", service.line)
-            self.faults.append(fault.render(self._file.name))
+            self.faults.append(self._located(service, key, _describe(path, error)))
             return None
+        for name in self._archives[key, path].likely_secrets:
+            effect = "published" if key == "static" else "uploaded"
+            text = f"{visible(name)} in {path} looks like a secret and will be {effect}; remove it or add it to .nexusignore"
+            self._say(f"warning: {self._located(service, key, text)}")
         return self._archives[key, path]
 
-    def _pack(self, key: str, folder: Path) -> SourceArchive:
-        if key == "static" and (fault := folder_fault(str(folder.resolve()), str(self._file.resolve()))):
-            raise ValueError(fault)
-        private = (self._cluster.state, self._file.parent / variables.FILE)
-        return pack(folder, cache_dir(os.environ), private, served=key == "static")
+    def _located(self, service: Service, key: str, message: str) -> str:
+        return Fault(("services", service.name, key), message, service.line).render(self._file.name)
+
+    def _pack(self, key: str, path: str) -> SourceArchive:
+        # If services.yml is a link, both its directory and that of its target are private.
+        for file in (self._file.resolve(), self._paths.directory / self._file.name) if key == "static" else ():
+            if fault := folder_fault(str(self._paths.resolve(path)), str(file)):
+                raise ValueError(fault)
+        return pack(Path(path), cache_dir(os.environ), self._paths, served=key == "static")
+
+
+def _describe(path: str, error: ValueError | OSError) -> str:
+    if isinstance(error, PathRefused):
+        return visible(str(error) if error.filename == path else f"{path}: {error}")
+    return f"{path}: {error.filename or path}: {error.strerror}" if isinstance(error, OSError) else f"{path}: {error}"
 
 
 def _build(argv: Sequence[str], folder: Path, say: Say) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from ...core.errors import InputError
 from ...core.imports.beside import Beside
 from ...core.imports.imported import Import, imported
-from .services import reader
+from .project_paths import ProjectPaths
 from .yaml_edit import read
 
 _HINT = "name a compose file, a Kamal deploy.yml, a Procfile, or systemd units"
@@ -28,9 +28,11 @@ def import_files(named: str) -> Import:
 
 def beside(folder: Path) -> Beside:
     """What lies in the folder."""
+    paths = ProjectPaths(folder)
 
     def files_in(name: str) -> list[str]:
-        every = (path for path in sorted((folder / name).rglob("*")) if path.is_file())
-        return [path.relative_to(folder / name).as_posix() for path in islice(every, 100)]
+        directory = paths.resolve(name)
+        every = (path for path in sorted(directory.rglob("*")) if path.is_file())
+        return [path.relative_to(directory).as_posix() for path in islice(every, 100)]
 
-    return Beside(reader(folder), files_in)
+    return Beside(paths.read, files_in)

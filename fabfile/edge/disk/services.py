@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 from collections.abc import Mapping
 from dataclasses import replace
@@ -11,14 +10,13 @@ from pathlib import Path
 import yaml
 
 from ...core.config import schema, services
-from ...core.config.beside import Reader
 from ...core.config.fault import shown
 from ...core.config.service_values import MOST_REPLICAS
-from ...core.config.yaml_tree import MAX_BYTES
 from ...core.errors import InputError, Several
 from ...core.model.cluster import Cluster
 from ...core.model.service import Replicas, Service, Services
 from . import inventory
+from .project_paths import ProjectPaths
 from .text_edit import Edit, Undone, edit
 from .yaml_edit import compose, read, split_mark, value_of, with_scalar
 
@@ -31,7 +29,7 @@ def load(cluster: Cluster, path: Path | None = None) -> Services:
 
     InputError, with all faults, when a file is not valid; also when it cannot be read or `path` is absent.
     """
-    return _beside(cluster.source) if path is None else parse(read(path, HINT), path)
+    return _beside(cluster.source, cluster.state) if path is None else parse(read(path, HINT), path, cluster.state)
 
 
 def load_both(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[Cluster, tuple[str, ...], Services]:
@@ -47,26 +45,14 @@ def load_both(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[Clus
     return cluster, warnings, load(cluster)
 
 
-def parse(text: str, path: Path) -> Services:
+def parse(text: str, path: Path, state: Path | None = None) -> Services:
     """As `core.config.services.parse`, with the files beside `path` and the environment of this process."""
-    return services.parse(text, path, reader(path.parent), os.environ)
+    return services.parse(text, path, ProjectPaths(path.parent, state).read, os.environ)
 
 
-def reader(folder: Path) -> Reader:
-    """Reads files by their names in this folder."""
-
-    def read_beside(name: str) -> bytes:
-        if (folder / name).exists() and not (folder / name).is_file():  # a pipe would be waited for
-            raise OSError(errno.EINVAL, "is no regular file", name)
-        with (folder / name).open("rb") as file:
-            return file.read(MAX_BYTES + 1)
-
-    return read_beside
-
-
-def _beside(hosts: Path) -> Services:
+def _beside(hosts: Path, state: Path | None = None) -> Services:
     source = hosts.parent / FILE
-    return parse(read(source, HINT), source) if os.path.lexists(source) else Services()
+    return parse(read(source, HINT), source, state) if os.path.lexists(source) else Services()
 
 
 def _errors_beside(hosts: Path) -> list[InputError]:

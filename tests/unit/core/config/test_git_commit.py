@@ -10,7 +10,7 @@ import pytest
 from fabfile.core.config import services
 from fabfile.core.config.git_commit import commit
 from fabfile.core.errors import InputError
-from fabfile.edge.disk.services import reader
+from fabfile.edge.disk.project_paths import ProjectPaths
 
 
 def git(folder: Path, *arguments: str) -> str:
@@ -24,16 +24,17 @@ def test_it_is_the_commit_that_is_checked_out(tmp_path: Path, then: tuple[str, .
     """On a branch, whose commit is a file of its own or packed, or on none; also from a folder below."""
     (tmp_path / "deploy").mkdir()
     git(tmp_path, "init", "-q")
-    assert commit(reader(tmp_path)) is None
+    assert commit(ProjectPaths(tmp_path).read) is None
     git(tmp_path, "commit", "-q", "--allow-empty", "-m", "first")
     if then:
         git(tmp_path, *then)
-    assert commit(reader(tmp_path)) == commit(reader(tmp_path / "deploy")) == git(tmp_path, "rev-parse", "HEAD")
+    below = commit(ProjectPaths(tmp_path / "deploy").read)
+    assert commit(ProjectPaths(tmp_path).read) == below == git(tmp_path, "rev-parse", "HEAD")
 
 
 def test_the_environment_goes_first_and_without_a_checkout_it_is_a_fault(tmp_path: Path) -> None:
     text = "services: {web: {command: run, env: {VERSION: '${GIT_COMMIT}'}}}"
-    [web] = services.parse(text, Path("services.yml"), reader(tmp_path), {"GIT_COMMIT": "v7"})
+    [web] = services.parse(text, Path("services.yml"), ProjectPaths(tmp_path).read, {"GIT_COMMIT": "v7"})
     assert web.env == {"VERSION": "v7"}
     with pytest.raises(InputError, match="GIT_COMMIT"):
-        services.parse(text, Path("services.yml"), reader(tmp_path), {})
+        services.parse(text, Path("services.yml"), ProjectPaths(tmp_path).read, {})

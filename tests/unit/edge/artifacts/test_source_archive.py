@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.edge.artifacts.source_archive import SourceArchive, pack
+from fabfile.edge.disk.project_paths import ProjectPaths
 
 Edit = Callable[[tarfile.TarFile], None]
 
@@ -85,7 +86,7 @@ def test_the_state_folder_stays_out_wherever_it_is(tmp_path: Path) -> None:
     folder = make(tmp_path / "dist")
     (folder / "state/prod").mkdir(parents=True)
     (folder / "state/prod/secrets.json").write_text("{}")
-    assert "state/prod" not in members(pack(folder, tmp_path / "cache", [folder / "state/prod"]))
+    assert "state/prod" not in members(pack(folder, tmp_path / "cache", ProjectPaths(folder, folder / "state/prod")))
 
 
 @pytest.mark.parametrize("target", ["/etc/passwd", "..", "../other", "lib/../../x", "/"])

@@ -81,7 +81,7 @@ def sides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sides]:
         remote = remote_of(server, tmp_path)
         host = remote.host
         worker = Host(host.name, host.ssh, ("worker",), port=host.port, user=host.user, key=host.key)
-        cluster = Cluster("c", (worker,), tmp_path / "hosts.yml", tmp_path, "c", ssh=remote.cluster.ssh)
+        cluster = Cluster("c", (worker,), tmp_path / "hosts.yml", tmp_path / "app/state/c", "c", ssh=remote.cluster.ssh)
         with Fleet(cluster) as fleet:
             yield Sides(fleet, ours, theirs, [])
 
@@ -173,14 +173,16 @@ def test_a_moving_tag_is_one_digest_for_all(sides: Sides, monkeypatch: pytest.Mo
 
 def test_no_image_is_built_with_the_state_folder_in_reach(sides: Sides) -> None:
     """The Dockerfile's own ignore file is not enough: not every builder reads it."""
-    above, own = sides.ours.parent.parent, "build: {context: ../.., dockerfile: %s/Dockerfile}"
-    state = sides.fleet.cluster.state.relative_to(above)
+    above, own = sides.fleet.cluster.state.parents[1], "build: {context: ../app, dockerfile: %s/Dockerfile}"
+    sides.fleet.cluster.state.mkdir(parents=True, exist_ok=True)
+    (above / "docker").mkdir()
+    state = "state"
     with pytest.raises(NexusError, match="with the cluster's secrets") as caught:
-        sides.settle(own % state, machine="x86_64")
+        sides.settle(own % "docker", machine="x86_64")
     assert caught.value.hint.startswith(f"add the line {state} ")
     assert log(sides.ours) == []
-    (above / state / "Dockerfile.dockerignore").write_text(f"{state}\n")
+    (above / "docker" / "Dockerfile.dockerignore").write_text(f"{state}\n")
     with pytest.raises(NexusError, match="with the cluster's secrets"):
-        sides.settle(own % state, machine="x86_64")
+        sides.settle(own % "docker", machine="x86_64")
     (above / ".dockerignore").write_text(f"{state}\n")
-    assert sides.settle(own % state, machine="x86_64")[1].found
+    assert sides.settle(own % "docker", machine="x86_64")[1].found

@@ -1,0 +1,58 @@
+"""Recognize private keys and likely secrets in local files before they are uploaded."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+# A header alone is not a key: TLS libraries and their documentation contain it. The body can follow after escaped line
+# breaks (JSON, .env files) or after the header fields of an encrypted key.
+_PEM = re.compile(
+    rb"-----BEGIN [A-Z0-9 ]{0,20}PRIVATE KEY(?: BLOCK)?-----"
+    rb"(?:\s|\\[rn]|(?:Proc-Type|DEK-Info|Version|Comment): [^\n\\]{0,100}(?=[\n\\])){0,200}[A-Za-z0-9+/]{40}"
+)
+_PRIVATE_KEYS = (_PEM, re.compile(rb"AGE-SECRET-KEY-1[0-9A-Z]{58}"), re.compile(rb"PuTTY-User-Key-File-\d: (?:ssh|ecdsa)-"))
+# The start of an unencrypted DER key: SEQUENCE, version, then the algorithm (PKCS #8), modulus (PKCS #1) or scalar (SEC 1).
+_DER = re.compile(
+    rb"\x30(?:[\x20-\x7f]|\x81.|\x82..)\x02\x01(?:\x00\x30.\x06|\x00\x02[\x81\x82]|\x01\x04[\x20\x30\x42])", re.DOTALL
+)
+_EXECUTABLE = b"\x7fELF"  # cryptographic libraries embed keys for their self-tests
+_OVERLAP = 2048  # bytes; enough to match a key that spans two chunks
+
+_SECRET_NAME = re.compile(
+    r"(?:^|/)(?:\.env(?:[.-][^/]*)?|\.envrc|hosts\.yml|\.(?:netrc|npmrc|pypirc|pgpass|htpasswd|git-credentials|my\.cnf)"
+    r"|\.?(?:secrets?|credentials)(?:\.(?:json|ya?ml|toml|ini|txt))?|kubeconfig|id_(?:rsa|dsa|ecdsa|ed25519)"
+    r"|[^/]+\.(?:env|key|p12|pfx|jks|keystore|kdbx|tfstate|tfvars)|\.(?:git|kube)/config|\.docker/config\.json"
+    r"|\.(?:ssh|aws|gnupg)/.+)$",
+    re.IGNORECASE,
+)
+_TEMPLATE_SUFFIXES = (".example", ".sample", ".template", ".dist")
+_SECRET_CONTENT = (
+    re.compile(rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)=[\"']?[^\s$\"']{6}"),
+    re.compile(rb"AKIA[0-9A-Z]{16}\b"),
+    re.compile(rb"gh[pousr]_[A-Za-z0-9]{36}"),
+    re.compile(rb"sk_live_[A-Za-z0-9]{20}"),
+)
+SAMPLE_BYTES = 16 << 10  # how much of a file `looks_secret` examines
+
+
+def has_private_key(chunks: Iterable[bytes]) -> bool:
+    """Return whether a file, given as consecutive chunks, contains a private key (PEM, DER, OpenSSH, PuTTY or age)."""
+    previous = b""
+    for chunk in chunks:
+        if not previous and chunk.startswith(_EXECUTABLE):
+            return False
+        if not previous and _DER.match(chunk):
+            return True
+        window = previous[-_OVERLAP:] + chunk
+        if any(pattern.search(window) for pattern in _PRIVATE_KEYS):
+            return True
+        previous = window
+    return False
+
+
+def looks_secret(path: str, content: bytes) -> bool:
+    """Return whether the name or the start of a file suggests credentials. A heuristic, so it only causes warnings."""
+    if path.endswith(_TEMPLATE_SUFFIXES):
+        return False
+    return bool(_SECRET_NAME.search(path)) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in _SECRET_CONTENT)

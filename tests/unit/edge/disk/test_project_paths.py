@@ -1,0 +1,177 @@
+"""Every key that names a local path refuses state directories, private keys and links that leave the project."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tarfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from fabfile.core.config.secret_detection import has_private_key
+from fabfile.core.config.service_warnings import warnings
+from fabfile.core.errors import NexusError
+from fabfile.edge.deploy import operator_docker
+from fabfile.edge.deploy.sources import make_sources
+from fabfile.edge.disk.foreign_files import import_files
+from fabfile.edge.disk.project_paths import ProjectPaths
+from fabfile.edge.disk.services import load
+from fabfile.edge.disk.vault import Vault
+from tests.support.samples import CLUSTER
+
+KEY = ec.generate_private_key(ec.SECP256R1())
+PEM = KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+# Each entry uses the directory `dist` or the file `dist/data`.
+DIRECTORY_KEYS = ["static: dist, domain: a.test", "source: dist, command: [/bin/true]", "build: dist"]
+FILE_KEYS = [
+    "image: a, files: ['dist/data:/etc/data']",
+    "image: a, env_file: dist/data",
+    "image: a, port: 8000, domain: a.test, tls: {certificate: dist/data, key: KEY}",
+    "image: a, port: 8000, domain: a.test, maintenance: dist/data",
+]
+ATTACKS = {
+    "state": "state directory",
+    "other cluster": "state directory",
+    "default state": "state directory",
+    "hard link": "hard link",
+    "outside": "out of the project",
+    "private key": "private key",
+}
+
+
+class Project:
+    """A project whose state is in `var`, as with NEXUS_STATE=var."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.dist = path, path / "dist"
+        self.cluster = replace(CLUSTER, source=path / "hosts.yml", state=path / "var/prod")
+
+    def write(self, name: str, content: bytes = b"A=b\n") -> Path:
+        file = self.path / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(content)
+        return file
+
+    def attack(self, kind: str) -> None:
+        links = {"state": "var/prod", "other cluster": "var/test", "default state": "sub/.nexus/x", "outside": "../home"}
+        if kind in links:
+            self.write(f"{links[kind]}/data")
+            (self.path / "hop").symlink_to(links[kind])
+            self.dist.symlink_to("hop")
+        elif kind == "hard link":
+            self.dist.mkdir()
+            os.link(self.write("var/prod/token"), self.dist / "data")
+        else:
+            self.write("dist/data", PEM)
+
+    def plan(self, entry: str) -> list[str]:
+        """Run the local steps of a plan, and return the warnings about secrets."""
+        self.write("services.yml", f"services: {{web: {{{entry}}}}}".encode())
+        output: list[str] = []
+        services = make_sources(self.cluster, load(self.cluster), output.append)
+        if build := services.service("web").image_build:
+            operator_docker.build(build, self.path, self.cluster.state, "web", None, output.append)
+        return [line for line in (*output, *warnings(services, self.cluster)) if "looks like a secret" in line]
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
+    (tmp_path / "project").mkdir()
+    (tmp_path / "docker").symlink_to("/bin/true")  # the checks run before Docker does
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("NEXUS_CACHE", str(tmp_path / "cache"))
+    return Project(tmp_path / "project")
+
+
+@pytest.mark.parametrize("attack", ATTACKS)
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS + FILE_KEYS)
+def test_every_key_refuses_every_unsafe_path(project: Project, entry: str, attack: str) -> None:
+    project.attack(attack)
+    with pytest.raises(NexusError, match=ATTACKS[attack]):
+        project.plan(entry)
+
+
+@pytest.mark.parametrize("attack", ATTACKS)
+@pytest.mark.parametrize("entry", ["env_file: dist/data", "volumes: [./dist/data:/etc/a]", "volumes: [./dist:/etc/a:ro]"])
+def test_import_reports_unsafe_paths(project: Project, monkeypatch: pytest.MonkeyPatch, entry: str, attack: str) -> None:
+    monkeypatch.setenv("NEXUS_STATE", str(project.path / "var"))
+    project.attack(attack)
+    made = import_files(str(project.write("compose.yml", f"services: {{web: {{image: a, {entry}}}}}".encode())))
+    assert any(ATTACKS[attack] in note.text for note in made.notes)
+    assert not [line for line in made.text.splitlines() if "dist" in line.partition("#")[0]]
+
+
+def test_a_copy_of_the_cluster_secrets_is_refused_also_in_a_tar(project: Project) -> None:
+    Vault(project.cluster.state).ensure(project.cluster)
+    shutil.copytree(project.cluster.state, project.dist)
+    with tarfile.open(project.path / "site.tgz", "w:gz") as tar:
+        tar.add(project.dist, "backup")
+    for path in ("dist", "site.tgz"):
+        with pytest.raises(NexusError, match=r"secrets\.json contains a private key"):
+            project.plan(f"static: {path}, domain: a.test")
+
+
+def test_a_chain_of_links_cannot_leave_a_source(project: Project) -> None:
+    project.write("dist/data")
+    (project.dist / "here").symlink_to(".")
+    (project.dist / "up").symlink_to("here/..")
+    with pytest.raises(NexusError, match="up is a link out of the source"):
+        project.plan(DIRECTORY_KEYS[1])
+
+
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS + FILE_KEYS[:2])
+def test_a_link_within_the_checkout_is_allowed(project: Project, entry: str) -> None:
+    project.write("../.git/HEAD")
+    project.write("../build/data")
+    project.dist.symlink_to("../build")
+    assert project.plan(entry) == []
+
+
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS)
+def test_an_ignored_key_is_allowed(project: Project, entry: str) -> None:
+    project.write("dist/data")
+    project.write("dist/test.pem", PEM)
+    project.write("dist/.nexusignore", b"*.pem\n")
+    project.write("dist/.dockerignore", b"*.pem\n")
+    assert project.plan(entry) == []
+
+
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS + FILE_KEYS[:1])
+def test_the_plan_lists_a_file_with_a_password(project: Project, entry: str) -> None:
+    project.write("dist/data", b"DB_PASSWORD=correct-horse\n")
+    [warning] = project.plan(entry)
+    assert "data" in warning
+    assert "correct-horse" not in warning
+
+
+def test_the_plan_lists_files_with_secret_names(project: Project) -> None:
+    for name in (".env.production", ".env.example", "hosts.yml", "app.py", "var/test/secrets.json"):
+        project.write(name)
+    listed = [line.split("source: ")[1].split()[0] for line in project.plan("source: ., command: [/bin/true]")]
+    assert listed == [".env.production", "hosts.yml"]
+
+
+@pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER])
+@pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
+def test_key_formats_are_recognized(encoding: Encoding, form: PrivateFormat) -> None:
+    key = KEY.private_bytes(encoding, form, NoEncryption())
+    assert has_private_key([key[:20], key[20:]])
+
+
+def test_code_that_mentions_a_key_header_is_not_a_key() -> None:
+    assert not has_private_key([b'HEADER = "' + PEM.splitlines()[0] + b'"\n'])
+
+
+def test_an_inventory_inside_the_state_root_can_use_its_own_files(project: Project) -> None:
+    """The benchmarks keep their inventories in .nexus, with links to the checkout's sources."""
+    for name in (".git/HEAD", "app/main.py", ".nexus/lab/secrets.json", ".nexus/bench/page/index.html"):
+        project.write(name)
+    (project.path / ".nexus/bench/app").symlink_to(project.path / "app")
+    paths = ProjectPaths(project.path / ".nexus/bench", env={"NEXUS_STATE": str(project.path / ".nexus")})
+    assert paths.read("app/main.py") == paths.read("page/index.html") == b"A=b\n"
+    with pytest.raises(OSError, match="state directory"):
+        paths.read("../lab/secrets.json")
