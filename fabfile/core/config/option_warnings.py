@@ -8,11 +8,9 @@ from ipaddress import ip_address
 
 from ..model.service import Service
 from .home_paths import hidden
+from .root_access import root_access
 from .service_texts import for_a_shell
 
-# Each lets root in the container act on the host itself
-_TAKE_THE_HOST = ("BPF", "DAC_READ_SEARCH", "SYS_ADMIN", "SYS_BOOT", "SYS_MODULE", "SYS_RAWIO", "SYS_TIME")
-_DISKS = re.compile(r"/dev/(sd|vd|xvd|hd|nvme|mmcblk|dm-|md|mapper/|disk/|mem\b|kmem\b|port\b)")
 _PLUGGED_IN = re.compile(r"/dev/(tty(USB|ACM)|serial/|usb|bus/usb|hidraw|video)")
 _OPEN_FILES = 1_048_576  # fs.nr_open, where nobody raised it: more, and the container does not start
 
@@ -21,6 +19,7 @@ Doubts = Iterator[tuple[tuple[str, ...], str]]
 
 def option_doubts(service: Service, fit: int) -> Doubts:
     """(key, message) of each. fit: how many workers may run it."""
+    yield from (((found.key,), found.message) for found in root_access(service))
     if service.image is not None:
         yield from _capabilities(service)
         yield from _devices(service, fit)
@@ -35,9 +34,6 @@ def option_doubts(service: Service, fit: int) -> Doubts:
 
 def _capabilities(service: Service) -> Doubts:
     added = service.options.get("cap_add", ())
-    for name in added:
-        if name in _TAKE_THE_HOST:
-            yield ("cap_add",), f"{name} lets the container act on its whole host"
     user = (service.user or "root").partition(":")[0]
     if added and user not in ("root", "0"):
         yield ("cap_add",), f"has no effect for the user {user}: Docker gives capabilities to a container's root only"
@@ -45,9 +41,7 @@ def _capabilities(service: Service) -> Doubts:
 
 def _devices(service: Service, fit: int) -> Doubts:
     for device in (entry.partition(":")[0] for entry in service.options.get("devices", ())):
-        if _DISKS.match(device):
-            yield ("devices",), f"{device} gives the container all that is on it, past all rights of files"
-        elif _PLUGGED_IN.match(device) and fit > 1 and not service.replicas.all:
+        if _PLUGGED_IN.match(device) and fit > 1 and not service.replicas.all:
             yield ("devices",), f"{device} has to be on each of the {fit} workers that may run it; labels choose one"
 
 

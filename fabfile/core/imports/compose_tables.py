@@ -25,17 +25,19 @@ TOP = frozenset({"version", "name", "networks"})
 _RESOLVERS, _DOCKERS, _CORES = "the host's own hold, beside dns", "it is Docker's own", "the limit is cpu, in cores"
 # Not to be said in services.yml, and the way out where there is one
 LOST: Mapping[str, str] = {
-    "privileged": "it would have its whole host; name what it needs under cap_add and devices",
+    "privileged": "it is equivalent to root on the host; name what it needs under cap_add and devices",
     "dns_search": _RESOLVERS, "dns_opt": _RESOLVERS,
     "gpus": "there is no key for graphics cards; devices names those below /dev",
     "runtime": "Docker's own runtime is used",
-    "ipc": "a container has a memory of its own, of shm_size", "pid": "a container has its own processes",
+    "ipc": "a container has a memory of its own, of shm_size",
+    "pid": "a container has its own PID namespace; sharing the host's is equivalent to root on the host",
     "userns_mode": _DOCKERS, "cgroup_parent": _DOCKERS, "cgroup": _DOCKERS, "mac_address": _DOCKERS, "storage_opt": _DOCKERS,
     "cpuset": _CORES, "cpu_quota": _CORES, "cpu_period": _CORES, "oom_kill_disable": "over its memory it is killed",
     "volumes_from": "name the same volumes in both services",
     "profiles": "it is part of every deploy; a service that is not to run has replicas: 0",
     "extends": "what it names cannot be read here; write the keys out",
-    "device_cgroup_rules": "name the devices under devices", "credential_spec": "it is for Windows",
+    "device_cgroup_rules": "a rule can be equivalent to root on the host; name the devices under devices",
+    "credential_spec": "it is for Windows",
     "post_start": "a script in the image can do it", "pre_stop": "a script in the image can do it",
 }  # fmt: skip
 

@@ -15,9 +15,11 @@ from pathlib import Path
 from ..config import services
 from ..config.beside import PathRefused
 from ..config.fault import shown
+from ..config.root_access import root_access
 from ..config.variables import Variables
 from ..config.yaml_tree import Tree, parse
 from ..errors import InputError
+from ..model.service import Services
 from . import passwords, placing, wide_domains
 from .beside import Beside
 from .compose import read_compose
@@ -65,7 +67,9 @@ def imported(files: Mapping[str, str], beside: Beside, environment: Mapping[str,
     for name, reason in refused.items():
         drafts.note("decide", shown(name), reason)
     tell_once(drafts)
-    text = _accepted(drafts, ", ".join(files), beside, environment, look)
+    source = ", ".join(files)
+    _flag_root_access(drafts, _accepted(drafts, source, beside, environment, look))
+    text = "\n".join(write(drafts, source).text) + "\n"
     notes = [*drafts.notes, *(note for draft in drafts.services for note in draft.notes)]
     told = tuple(note for note in notes if note.kind != "needless")
     return Import(text, told, tuple(needless(drafts)), tuple(to_do(drafts)))
@@ -170,20 +174,25 @@ def _single_names(drafts: Drafts) -> None:
         seen.add(draft.name)
 
 
-def _accepted(drafts: Drafts, source: str, beside: Beside, environment: Mapping[str, str], look: Variables) -> str:
-    """The text, once the checker takes it. Each round takes out what is refused, so it ends."""
+def _accepted(drafts: Drafts, source: str, beside: Beside, environment: Mapping[str, str], look: Variables) -> Services:
+    """The services, once the checker takes their text. Each round takes out what is refused, so it ends."""
     while True:
         lines = write(drafts, source)
         text = "\n".join(lines.text) + "\n"
         given = {name: _stand_in(name, drafts) for name in variables_of(drafts) if not look(name)}
         try:
-            services.parse(text, Path("services.yml"), beside.read, {**environment, **given})
+            return services.parse(text, Path("services.yml"), beside.read, {**environment, **given})
         except InputError as error:
             gone = [_take_out(drafts, fault, lines.places) for fault in reversed(error.faults)]  # places in lists hold so
             if not any(gone):
                 raise
-        else:
-            return text
+
+
+def _flag_root_access(drafts: Drafts, accepted: Services) -> None:
+    by_name = {draft.name: draft for draft in drafts.services}
+    for service in accepted:
+        for found in root_access(service):
+            by_name[service.name].decide(found.key, found.message)
 
 
 def _stand_in(variable: str, drafts: Drafts) -> str:

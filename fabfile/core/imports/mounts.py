@@ -121,7 +121,6 @@ def _named(draft: Draft, name: str, target: str, read_only: bool) -> None:
 
 def _of_host(draft: Draft, source: str, target: str, read_only: bool, key: str) -> None:
     if posixpath.basename(source) == "docker.sock":
-        draft.decide(key, "docker.sock lets it rule its whole host, past what the cluster knows; can it go?")
         if _SHIPS_LOGS.search(str(draft.keys.get("image", ""))):
             draft.lost(key, _NO_LOGS)
     elif source.startswith("/var/lib/docker/containers"):

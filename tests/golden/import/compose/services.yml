@@ -69,7 +69,7 @@ services:
     secrets: [POSTGRES_PASSWORD]
 
   search:
-    # privileged: it would have its whole host; name what it needs under cap_add and devices
+    # privileged: it is equivalent to root on the host; name what it needs under cap_add and devices
     # port: others reach it at search:8080 now, for 80 is taken on the hosts; web has the new address
     image: example/search:1
     port: 8080

@@ -1,0 +1,105 @@
+"""Find the settings of a service that are equivalent to root on its host, for the plan and the importer."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import PurePosixPath
+
+from ..model.service import Service
+from ..model.volume import Volume
+
+_ROOT = ("root", "0")
+_GROUPS = ("docker", "disk", "lxd", "incus-admin", "libvirt", "shadow", "sudo", "wheel")
+_CAPABILITIES = (
+    "BPF",
+    "DAC_READ_SEARCH",
+    "MAC_ADMIN",
+    "MAC_OVERRIDE",
+    "PERFMON",
+    "SYS_ADMIN",
+    "SYS_BOOT",
+    "SYS_MODULE",
+    "SYS_PTRACE",
+    "SYS_RAWIO",
+    "SYS_TIME",
+)
+_RAW_DEVICE = re.compile(
+    r"/dev/?$|/dev/(sd|vd|xvd|hd|nvme|mmcblk|dm-|md|loop|nbd|rbd|zd|sg\d|(mapper|disk|block|bsg|cpu|root|mem|kmem|port)\b)"
+)
+
+# Each table maps what a mount exposes to path patterns. A mount matches if it is such a path, is inside one, or contains
+# one. The first table also applies to read-only mounts: they do not prevent reading a token or connecting to a socket.
+_ANY_MOUNT = {
+    "the container runtime": "/run/docker* /run/containerd /run/podman /run/crio /var/lib/docker /var/lib/containerd",
+    "systemd's control sockets": "/run/systemd/private /run/dbus /run/user/0",
+    "the cluster's credentials and data": (
+        "/etc/nexus /etc/consul.d /etc/caddy /run/nexus* /run/consul* /run/caddy /run/credentials /var/lib/consul "
+        "/var/lib/caddy /var/lib/nexus /var/lib/nexus-alerts /var/lib/nexus-balancer /var/lib/nexus-orchestrator "
+        "/var/lib/nexus-snapshots /var/lib/nexus-worker"
+    ),
+    "login credentials": "/etc/shadow* /etc/ssh /root/.ssh /home/*/.ssh",
+    "the host's processes": "/proc/[0-9]* /proc/kcore",
+}
+_WRITABLE_MOUNT = {
+    "files that root runs or trusts": (
+        "/etc /root /boot /bin /sbin /lib /lib64 /usr/bin /usr/sbin /usr/lib /usr/lib64 /usr/libexec /usr/local/bin "
+        "/usr/local/sbin /usr/local/lib /run/systemd /run/udev /var/spool/cron /var/lib/dpkg"
+    ),
+    "kernel settings": "/proc /sys",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class RootAccess:
+    """A root-equivalent setting: its `key` in services.yml, the offending `value`, and what that value allows."""
+
+    key: str
+    value: str
+    effect: str
+
+    @property
+    def message(self) -> str:
+        return f"{self.value} {self.effect}; treat this service as root on the host, or remove the setting"
+
+
+def root_access(service: Service) -> Iterator[RootAccess]:
+    """Yield each setting that can give the service control of its host."""
+    user, _, group = (service.user or "").partition(":")
+    if service.image is None and user in _ROOT:
+        yield RootAccess("user", user, "runs the command with the host's root account")
+    elif group in _GROUPS or (service.image is None and group in _ROOT):
+        yield RootAccess("user", group, "is a privileged group")
+    for name in service.options.get("group_add", ()):
+        if name in _GROUPS:
+            yield RootAccess("group_add", name, "is a privileged group")
+    for volume in service.volumes:
+        if exposed := _exposed(volume):
+            yield RootAccess("volumes", volume.source, f"exposes {exposed}")
+    for name in service.options.get("cap_add", ()):
+        if name in _CAPABILITIES:
+            yield RootAccess("cap_add", name, "lets the container act on its whole host")
+        elif name == "NET_ADMIN" and service.options.get("network") == "host":
+            yield RootAccess("cap_add", name, "with network: host lets the container change the host's firewall and routes")
+    for device in (entry.partition(":")[0] for entry in service.options.get("devices", ())):
+        if _RAW_DEVICE.match(device):
+            yield RootAccess("devices", device, "gives raw access to the host's disks or memory")
+
+
+def _exposed(volume: Volume) -> str:
+    """Return what a mount of a host path exposes, or an empty string."""
+    if volume.named:
+        return ""
+    if volume.source == "/":
+        return "the host's entire file system"
+    if _RAW_DEVICE.match(volume.source):
+        return "the host's disks or memory"
+    parts = PurePosixPath(re.sub(r"^/var/run(?=/|$)", "/run", volume.source)).parts  # /var/run is a link to /run
+    for table in (_ANY_MOUNT, {} if volume.read_only else _WRITABLE_MOUNT):
+        for exposed, patterns in table.items():
+            # `map` stops at the shorter path, so this matches ancestors as well as descendants.
+            if any(all(map(fnmatchcase, parts, PurePosixPath(pattern).parts)) for pattern in patterns.split()):
+                return exposed
+    return ""

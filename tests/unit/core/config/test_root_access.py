@@ -1,0 +1,71 @@
+"""The plan and the importer flag the same root-equivalent settings."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.core.config import services
+from fabfile.core.config.service_warnings import warnings
+from fabfile.core.imports.beside import Beside
+from fabfile.core.imports.imported import imported
+from tests.support.samples import CLUSTER
+
+FLAG = "root on the host"
+READ_ONLY = (
+    "/ /etc /run /var /var/run /var/run/docker.sock /run/docker.sock /run/systemd /run/systemd/private /proc /dev /dev/sda "
+    "/run/dbus/system_bus_socket /run/containerd/containerd.sock /etc/nexus/tls /var/lib /root /home /home/admin"
+)
+WRITABLE = "/etc/cron.d /usr /usr/local/bin /sys /var/spool /run/systemd/system"
+
+
+def planned(entry: dict[str, Any]) -> list[str]:
+    """Return the keys that the plan flags."""
+    parsed = services.parse(json.dumps({"services": {"web": entry}}), Path("services.yml"))
+    return [line.split("services.web.")[1].partition(":")[0] for line in warnings(parsed, CLUSTER) if FLAG in line]
+
+
+def flagged_by_import(name: str, text: str) -> list[str]:
+    made = imported({name: text}, Beside(), {})
+    keys = [note.key for note in made.notes if FLAG in note.text]
+    assert not keys or "root" in made.text  # the generated file carries the note as a comment
+    return keys
+
+
+@pytest.mark.parametrize(
+    ("settings", "keys"),
+    [
+        *(({"volumes": [f"{path}:/host:ro"]}, ["volumes"]) for path in READ_ONLY.split()),
+        *(({"volumes": [f"{path}:/host"]}, ["volumes"]) for path in WRITABLE.split()),
+        ({"cap_add": ["cap_sys_admin"]}, ["cap_add"]),
+        ({"devices": ["/dev/mem"]}, ["devices"]),
+        ({"group_add": ["docker"]}, ["group_add"]),
+        ({"volumes": ["/etc/localtime:/etc/localtime:ro", "/srv/etc:/a", "/run/app:/b", "etc:/c", "/home/a/data:/d"]}, []),
+        ({"user": "root", "cap_add": ["NET_ADMIN"], "devices": ["/dev/net/tun"], "group_add": ["video"]}, []),
+    ],
+)
+def test_container_settings(settings: dict[str, Any], keys: list[str]) -> None:
+    entry = {"image": "app:1", **settings}
+    assert planned(entry) == keys
+    assert flagged_by_import("compose.yml", json.dumps({"services": {"web": entry}})) == keys
+
+
+@pytest.mark.parametrize(("user", "keys"), [("root", ["user"]), ("app:docker", ["user"]), ("app:app", [])])
+def test_the_user_of_a_command(user: str, keys: list[str]) -> None:
+    assert planned({"command": ["/bin/app"], "user": user}) == keys
+    name, _, group = user.partition(":")
+    unit = f"[Service]\nExecStart=/bin/app\nUser={name}\nGroup={group or name}\n"
+    assert flagged_by_import("web.service", unit) == keys
+
+
+def test_net_admin_in_the_host_network() -> None:
+    assert planned({"image": "app:1", "cap_add": ["NET_ADMIN"], "network": "host"}) == ["cap_add"]
+
+
+@pytest.mark.parametrize("setting", ["privileged: true", "pid: host", "device_cgroup_rules: ['b *:* rwm']"])
+def test_the_importer_flags_the_settings_that_it_drops(setting: str) -> None:
+    text = f"services: {{web: {{image: app, {setting}}}}}"
+    assert flagged_by_import("compose.yml", text) == [setting.partition(":")[0]]
