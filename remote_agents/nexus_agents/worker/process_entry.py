@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import re
 from collections.abc import Callable
@@ -16,7 +17,8 @@ from ..shared.runtime import sleep
 from .instance_units import env_path
 
 _KINDS = ("ipc", "uts", "net", "mnt")  # of namespaces; the view of the files last, for the others are found in it
-_CAPBSET_DROP, _SET_NO_NEW_PRIVS, _CAPABILITIES = 24, 38, 64
+_SET_DUMPABLE, _CAPBSET_DROP, _SET_NO_NEW_PRIVS, _CAPABILITIES = 4, 24, 38, 64
+_CAPABILITY_VERSION_3 = 0x20080522  # see capset(2)
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _GROUPS = "/sys/fs/cgroup"
 _TRIES = 50
@@ -36,22 +38,29 @@ def environment(service: str, pid: int) -> dict[str, str]:
 
 
 def entry(pid: int) -> Callable[[], None]:
-    """What the new process calls. OSError: the instance has just ended."""
-    with open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
-        status = {key: value.split() for key, _, value in (line.partition(":") for line in file)}
+    """Return the function that the new process calls. Raises OSError if the instance has exited or is still starting."""
+    process = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)  # never refers to a later process with the same PID
+    try:
+        with open(os.open("status", os.O_RDONLY, dir_fd=process), encoding="utf-8", errors="replace", newline="\n") as file:
+            status = {key: value.split() for key, _, value in (line.partition(":") for line in file)}
+        # Between fork and exec, the main process is root on the host. systemd sets this flag after dropping privileges.
+        if status["NoNewPrivs"] != ["1"]:
+            raise OSError(errno.EAGAIN, "the instance is still starting; try again")
+        directory = os.readlink("cwd", dir_fd=process)
+        files = [os.open(f"ns/{kind}", os.O_RDONLY, dir_fd=process) for kind in _KINDS if _differs(process, kind)]
+    finally:
+        os.close(process)
     uid, gid, groups = int(status["Uid"][1]), int(status["Gid"][1]), [int(group) for group in status["Groups"]]
-    bounding, folder = int(status["CapBnd"][0], 16), os.readlink(f"/proc/{pid}/cwd")
-    files = [os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in _KINDS if _differs(pid, kind)]
+    bounding, permitted = int(status["CapBnd"][0], 16), int(status["CapPrm"][0], 16)
     libc = ctypes.CDLL(None, use_errno=True)
 
     def enter() -> None:
+        libc.prctl(_SET_DUMPABLE, 0, 0, 0, 0)  # the service must not reach this process through /proc before the exec
         _join_group(pid)
         for file in files:
             if libc.setns(file, 0):
                 raise OSError(ctypes.get_errno(), "setns")
         os.chdir("/")
-        with contextlib.suppress(OSError):
-            os.chdir(folder)
         os.umask(0o022)
         with contextlib.suppress(OSError):  # so that a program finds its own terminal by name
             os.fchown(0, uid, -1) if os.isatty(0) else None
@@ -61,14 +70,27 @@ def entry(pid: int) -> Callable[[], None]:
         os.setgroups(groups)
         os.setresgid(gid, gid, gid)
         os.setresuid(uid, uid, uid)
+        if uid == 0:  # setresuid clears the capabilities of every other user
+            _set_capabilities(libc, permitted)
         if libc.prctl(_SET_NO_NEW_PRIVS, 1, 0, 0, 0):
             raise OSError(ctypes.get_errno(), "prctl")
+        # The service controls this path, so it is resolved last, with the service's own permissions.
+        with contextlib.suppress(OSError):
+            os.chdir(directory)
 
     return enter
 
 
-def _differs(pid: int, kind: str) -> bool:
-    return os.readlink(f"/proc/{pid}/ns/{kind}") != os.readlink(f"/proc/self/ns/{kind}")
+def _set_capabilities(libc: ctypes.CDLL, mask: int) -> None:
+    """Set the effective and permitted capabilities of this process to `mask`, and clear the inheritable ones."""
+    high, low = divmod(mask, 1 << 32)
+    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)(low, low, 0, high, high, 0)
+    if libc.capset(header, sets):
+        raise OSError(ctypes.get_errno(), "capset")
+
+
+def _differs(process: int, kind: str) -> bool:
+    return os.readlink(f"ns/{kind}", dir_fd=process) != os.readlink(f"/proc/self/ns/{kind}")
 
 
 def _join_group(pid: int) -> None:

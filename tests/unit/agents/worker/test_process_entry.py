@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from remote_agents.nexus_agents.worker.instance_units import env_text
 from tests.unit.agents.worker.test_instance_units import HOSTILE, spec
 
 LOOK = "id -u; id -G; pwd; grep -E 'NoNewPrivs|CapEff' /proc/self/status"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
 
 
 def test_the_environment_is_that_of_its_unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,17 +34,47 @@ def test_the_environment_is_that_of_its_unit(tmp_path: Path, monkeypatch: pytest
     assert (found["LANG"], found["NEXUS_SERVICE"], found["PATH"]) == ("C.UTF-8", "web", process_entry._PATH)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
-def test_it_has_the_user_the_groups_and_the_folder_and_no_more(tmp_path: Path) -> None:
-    tmp_path.chmod(0o755)
-    process = subprocess.Popen(["/bin/sleep", "30"], user=65534, group=65533, extra_groups=[65532], cwd="/usr")
-    try:
-        done = subprocess.run(
-            ["sh", "-c", LOOK], preexec_fn=process_entry.entry(process.pid), capture_output=True, text=True, check=True
-        )
-    finally:
-        process.kill()
-        process.wait()
-    uid, groups, folder, capabilities, no_new_privileges = done.stdout.splitlines()
+@contextlib.contextmanager
+def instance(directory: Path, *credentials: str) -> Iterator[int]:
+    """Run a process without privileges, as systemd does, and yield its PID."""
+    argv = ["setpriv", "--no-new-privs", "--bounding-set=-all", *credentials, "sh", "-c", "echo; read line"]
+    with subprocess.Popen(argv, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout
+        assert process.stdout.readline()
+        yield process.pid
+
+
+def run_in(pid: int, script: str) -> str:
+    enter = process_entry.entry(pid)
+    return subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, text=True, check=True).stdout
+
+
+@needs_root
+@pytest.mark.parametrize("uid", [65534, 0])
+def test_a_symlink_in_place_of_the_working_directory_grants_no_access(tmp_path: Path, uid: int) -> None:
+    secrets, deleted = tmp_path / "closed" / "secrets", tmp_path / "d"
+    secrets.mkdir(parents=True)
+    (secrets / "PASSWORD").write_text("hunter2")
+    os.chown(secrets.parent, 65000, 65000)
+    secrets.parent.chmod(0o700)
+    deleted.mkdir()
+    with instance(deleted, f"--reuid={uid}") as pid:
+        deleted.rmdir()
+        (tmp_path / "d (deleted)").symlink_to(secrets)
+        assert run_in(pid, "cat PASSWORD; pwd") == "/\n"
+
+
+def test_a_process_that_has_not_dropped_its_privileges_is_not_entered() -> None:
+    if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():
+        pytest.skip("every process here inherits no_new_privs")
+    with pytest.raises(OSError, match="still starting"):
+        process_entry.entry(os.getpid())
+
+
+@needs_root
+def test_it_has_the_user_the_groups_and_the_folder_and_no_more() -> None:
+    with instance(Path("/usr"), "--reuid=65534", "--regid=65533", "--groups=65532") as pid:
+        output = run_in(pid, LOOK)
+    uid, groups, folder, capabilities, no_new_privileges = output.splitlines()
     assert (uid, set(groups.split()), folder) == ("65534", {"65533", "65532"}, "/usr")
     assert (int(capabilities.split()[1], 16), no_new_privileges.split()[1]) == (0, "1")
