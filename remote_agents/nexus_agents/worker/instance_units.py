@@ -13,6 +13,7 @@ from .instance_files import mounts
 from .instance_ports import has_low_port, published
 from .instance_volumes import docker_options, process_lines, unit_lines
 from .process_check import check_argv
+from .sandbox import sandbox_lines
 from .service_names import hostname
 
 FOLDER = "/run/systemd/system"  # empty after a reboot: then the agent writes the units again, from its orders on disk
@@ -94,11 +95,12 @@ def _process(spec: Spec) -> list[str]:
         *([f"Group={group}"] if group else []),
         f"EnvironmentFile={env_path(spec['name'])}",
         f"StateDirectory={own}",
+        "StateDirectoryMode=0700",
         f"WorkingDirectory={spec.get('working_dir') or f'/var/lib/{own}'}",
         *_homes([path for path in spec.get("home_paths", ()) if path not in written]),
         f"CapabilityBoundingSet={capability}",
+        *sandbox_lines(user, written | {target for _, target in mounts(spec, ENV)}),
         f"BindReadOnlyPaths={hosts_path(spec['name'])}:/etc/hosts",
-        "InaccessiblePaths=-/run/nscd",  # it would answer from the host's own /etc/hosts
         *(f"BindReadOnlyPaths={source}:{target}" for source, target in mounts(spec, ENV)),
     ]
     if low_port:

@@ -22,7 +22,7 @@ from remote_agents.nexus_agents.worker.instance_units import env_path, unit_text
 from tests.support.samples import SECRETS
 
 from .test_agent import fake_systemctl
-from .test_instance_units import argv, docker_environment, systemd_environment, values
+from .test_instance_units import argv, docker_environment, required_binds, systemd_environment, values
 
 PEM = "-----BEGIN 'ü'\nabc\n"
 
@@ -119,7 +119,7 @@ def test_a_unit_has_the_mounts_and_no_value(worker: Worker) -> None:
     text = unit_text(spec)
     folder = env_path("web").replace(".env", ".files")
     digest = spec["files"][0]["sha256"]
-    assert values(text, "BindReadOnlyPaths")[1:] == [f"{folder}/secrets:/run/secrets", f"{folder}/{digest}:/etc/a.conf"]
+    assert required_binds(text)[1:] == [f"{folder}/secrets:/run/secrets", f"{folder}/{digest}:/etc/a.conf"]
     boxed = unit_text(worker.deploy(image="x"))
     flags = argv(values(boxed, "ExecStart")[0])
     assert [flags[n + 1] for n, flag in enumerate(flags) if flag == "--mount"][1:] == [  # the first one is /etc/hosts

@@ -24,7 +24,7 @@ def test_it_sees_its_own_version_at_the_place_of_all() -> None:
     lines = unit_text(spec(source_sha256=SUM)).splitlines()
     assert f"BindReadOnlyPaths=/var/lib/nexus-releases/web/{SUM}:/run/source" in lines
     assert "WorkingDirectory=/run/source" in lines
-    assert "nexus-releases" not in unit_text(spec())
+    assert "nexus-releases/" not in unit_text(spec())
 
 
 def test_what_runs_beside_it_sees_the_same_source() -> None:

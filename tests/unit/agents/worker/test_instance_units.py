@@ -95,6 +95,11 @@ def values(text: str, key: str) -> list[str]:
     return [value for _, known, value in settings(text) if known == key]
 
 
+def required_binds(text: str) -> list[str]:
+    """Return the read-only bind mounts, without the optional ones that every command gets in /run."""
+    return [value for value in values(text, "BindReadOnlyPaths") if not value.startswith("-")]
+
+
 def words(text: str) -> Iterator[str]:
     """The words of a command line, without quotes and C escapes; a bare semicolon would start another command."""
     at = 0

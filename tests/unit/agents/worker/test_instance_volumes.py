@@ -20,7 +20,7 @@ from remote_agents.nexus_agents.worker.instance_volumes import docker_options, l
 from remote_agents.nexus_agents.worker.volume_folders import uid_of, volumes_text
 from tests.support.volume_hosts import can_mount
 
-from .test_instance_units import argv, settings, values
+from .test_instance_units import argv, required_binds, settings, values
 
 DATA = Volume("data", "/srv/data")
 
@@ -32,7 +32,8 @@ def spec(*volumes: Volume, **own: Any) -> dict[str, Any]:
 
 def test_a_service_without_volumes_has_the_unit_of_before() -> None:
     """No line of it tells of volumes, so no instance is restarted for them."""
-    assert "olumes" not in unit_text(spec()) + unit_text(spec(image="x"))
+    text = unit_text(spec()) + unit_text(spec(image="x"))
+    assert "olumes" not in text.replace("InaccessiblePaths=-/var/lib/nexus-volumes\n", "")
     assert volumes_text(spec()) is None
 
 
@@ -40,7 +41,7 @@ def test_a_command_finds_its_volumes_and_writes_there() -> None:
     """A volume, a folder of the host that is only read, and one in a home: the rest of the homes stays hidden."""
     text = unit_text(spec(DATA, Volume("/srv/media", "/media", read_only=True), Volume("/home/a/x", "/home/a/x")))
     assert values(text, "BindPaths") == ["/var/lib/nexus-volumes/data:/srv/data", "/home/a/x:/home/a/x"]
-    assert values(text, "BindReadOnlyPaths")[1:] == ["/srv/media:/media"]
+    assert required_binds(text)[1:] == ["/srv/media:/media"]
     assert values(text, "ProtectHome")[-1] == "tmpfs"
     assert ("Unit", "RequiresMountsFor", "/home/a/x /srv/media /var/lib/nexus-volumes/data") in settings(text)
     assert ("Unit", "Requires", "nexus-volumes-web.service") in settings(text)

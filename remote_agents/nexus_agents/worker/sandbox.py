@@ -1,0 +1,69 @@
+"""Decide which host paths a command service cannot see.
+
+systemd resolves the source of a bind mount on the host, so a service still gets its own source, files, secrets and volumes
+from directories that are hidden here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import PurePosixPath
+
+# /run is replaced as a whole. InaccessiblePaths= would miss a socket that is created, or created again, after the service
+# has started: those of systemd, D-Bus, Docker, containerd, Consul and Caddy. It also hides nscd, which would answer from the
+# host's /etc/hosts.
+_VISIBLE_IN_RUN = (
+    # Targets of an /etc/resolv.conf symlink
+    "/run/systemd/resolve",
+    "/run/resolvconf",
+    "/run/NetworkManager",
+    "/run/connman",
+    # Name lookup for dynamic users
+    "/run/systemd/userdb",
+    # Logging
+    "/run/systemd/journal/dev-log",
+    "/run/systemd/journal/socket",
+    "/run/systemd/journal/stdout",
+    # Default sockets of database clients
+    "/run/postgresql",
+    "/run/mysqld",
+)
+_HIDDEN = ("/etc/nexus", "/etc/consul.d", "/etc/caddy", "/usr/local/lib/nexus", "/var/log/caddy")
+_STATE = "/var/lib"
+_HIDDEN_STATE = (
+    "nexus",
+    "nexus-alerts",
+    "nexus-balancer",
+    "nexus-check",
+    "nexus-displaced",
+    "nexus-orchestrator",
+    "nexus-releases",
+    "nexus-snapshots",
+    "nexus-static",
+    "nexus-volumes",
+    "nexus-worker",
+    "caddy",
+    "consul",
+)
+
+
+def sandbox_lines(user: str, targets: Collection[str]) -> list[str]:
+    """Return the [Service] settings that hide the toolkit's directories and the host's control sockets.
+
+    `user` is empty for a dynamic user. `targets` are the paths at which the service has mounts of its own.
+    """
+    lines = ["TemporaryFileSystem=/run:ro"]
+    lines += [f"BindReadOnlyPaths=-{path}" for path in _VISIBLE_IN_RUN if path not in targets]
+    hidden = list(_HIDDEN)
+    if user not in ("root", "0"):
+        hidden += [f"{_STATE}/{name}" for name in _HIDDEN_STATE]
+    elif _STATE not in targets:
+        # File permissions do not keep root out of a directory that is created later, such as that of the first volume.
+        lines.append(f"TemporaryFileSystem={_STATE}:ro")
+    for path in hidden:
+        if path in targets:
+            continue
+        # systemd drops every mount below an inaccessible path.
+        has_mounts = any(PurePosixPath(target).is_relative_to(path) for target in targets)
+        lines.append(f"TemporaryFileSystem={path}:ro" if has_mounts else f"InaccessiblePaths=-{path}")
+    return lines
