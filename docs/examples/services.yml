@@ -47,7 +47,7 @@ services:
       QUEUE_URL: amqp://web:${secret:QUEUE_PASSWORD}@queue  # a secret in the midst of a value; see secrets below
     env_file: web.env            # more of them, NAME=value in each line; or a list of files. env goes first
     # Passwords and keys: names in the cluster's vault, set with `inv secrets.set DB_PASSWORD`. Each arrives as the file
-    # /run/secrets/DB_PASSWORD and, if it is one line, as an environment variable, here PGPASSWORD; as both of one name
+    # /run/secrets/DB_PASSWORD and (one line only) as an environment variable, here PGPASSWORD; as both of one name
     # with `[DB_PASSWORD]`. secret_files: as files alone.
     secrets: {PGPASSWORD: DB_PASSWORD}
     secret_files: [TLS_KEY]

@@ -64,7 +64,7 @@ SERVICE_KEYS = (
         "`/srv/media:/media` a folder of the host", "none: what it writes is its own, and may go with it"),
     Key("secrets", x.secrets,
         "[secrets](#secrets) from the vault (`inv secrets.set NAME`): a list of names, or `{VARIABLE: NAME}`. Each is the "
-        "file `/run/secrets/NAME`, and one of one line also an environment variable", "none"),
+        "file `/run/secrets/NAME`, and an environment variable, so it must be a single line", "none"),
     Key("secret_files", x.secret_files, "secrets that arrive as `/run/secrets/NAME` alone, and as no variable", "none"),
     Key("files", f.files,
         "[files](#files) beside `services.yml`, or in a folder there, mounted read-only: a list of "

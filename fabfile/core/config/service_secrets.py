@@ -92,7 +92,7 @@ def _faults(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, 
         yield from ((key, _unset(name)) for name in names if name not in values)
     yield from unfit_secrets(service, values)
     for variable_, name in service.secrets.items():
-        if variable_ != name and name in values and not fits_variable(values[name]):
+        if name in values and not fits_variable(values[name]):
             yield (
                 "secrets",
                 (

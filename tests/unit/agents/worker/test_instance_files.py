@@ -40,7 +40,7 @@ class Worker:
         monkeypatch.setattr(systemd, "env_path", lambda name: str(self.run / f"{name}.env"))
 
     def deploy(self, value: str = "hunter2", conf: bytes = b"\xff one", arrives: bool = True, **own: Any) -> dict[str, Any]:
-        entry = {"secrets": {"PGPASSWORD": "DB", "PEM": "PEM"}, "files": ["c/a.conf:/etc/a.conf"], **own}
+        entry = {"secrets": {"PGPASSWORD": "DB"}, "secret_files": ["PEM"], "files": ["c/a.conf:/etc/a.conf"], **own}
         text = json.dumps({"services": {"web": entry if "image" in entry else {"command": ["run"], **entry}}})
         stored = {"DB": ServiceSecret(value, 1, 1), "PEM": ServiceSecret(PEM, 1, 1)}
         secrets = type(SECRETS)(SECRETS.gossip, SECRETS.authority, (), services=ServiceSecrets("ab" * 32, 1, stored))

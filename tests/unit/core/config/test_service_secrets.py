@@ -72,11 +72,13 @@ def test_a_secret_that_is_not_set_is_told_with_the_way_out() -> None:
 
 
 def test_a_variable_that_could_not_carry_its_value_is_a_fault() -> None:
-    """Where the variable was asked for by a name of its own; the list form gives a file, as documented."""
+    """Both forms of `secrets` are refused; `secret_files` accepts the value."""
     with pytest.raises(InputError, match=r"read /run/secrets/KEY") as caught:
         check_secrets(with_web(secrets={"TLS": "KEY"}), stored(KEY="HUSH\nHUSH"))
     assert "HUSH" not in caught.value.message
-    check_secrets(with_web(secrets=["KEY"]), stored(KEY="a\nb"))
+    with pytest.raises(InputError, match=r"services\.web\.secrets: KEY .* under secret_files"):
+        check_secrets(with_web(secrets=["KEY"]), stored(KEY="a\nb"))
+    check_secrets(with_web(secret_files=["KEY"]), stored(KEY="a\nb"))
 
 
 def test_who_uses_a_secret() -> None:
