@@ -19,6 +19,7 @@ from .service_names import hostname
 FOLDER = "/run/systemd/system"  # empty after a reboot: then the agent writes the units again, from its orders on disk
 ENV = "/run/nexus-worker"
 REVISION = "X-Nexus-Revision="
+OPEN_FILES = (65536, 524288)  # soft and hard limit of a command; the hard one is systemd's default
 Spec = Mapping[str, Any]
 
 _HEAD = """\
@@ -113,7 +114,16 @@ def _process(spec: Spec) -> list[str]:
         lines.append(f"CPUQuota={max(1, round(spec['cpu'] * 100, 2)):g}%")  # with more decimals, systemd ignores it
     if pids := spec.get("pids_limit"):
         lines.append(f"TasksMax={pids}")
-    return lines
+    return lines + _limits(spec)
+
+
+def _limits(spec: Spec) -> list[str]:
+    """Translate `ulimits` to systemd settings. Both use the units of setrlimit(2); -1 means unlimited."""
+    limits = {"nofile": OPEN_FILES, **spec.get("options", {}).get("ulimits", {})}
+    return [
+        f"Limit{name.upper()}=" + ":".join("infinity" if value == -1 else str(value) for value in pair)
+        for name, pair in sorted(limits.items())
+    ]
 
 
 def _homes(paths: Sequence[str]) -> list[str]:

@@ -11,6 +11,7 @@ import ctypes
 import errno
 import os
 import re
+import resource
 from collections.abc import Callable
 
 from ..shared.runtime import sleep
@@ -57,6 +58,7 @@ def entry(pid: int) -> Callable[[], None]:
     def enter() -> None:
         libc.prctl(_SET_DUMPABLE, 0, 0, 0, 0)  # the service must not reach this process through /proc before the exec
         _join_group(pid)
+        _copy_open_file_limit(pid)
         for file in files:
             if libc.setns(file, 0):
                 raise OSError(ctypes.get_errno(), "setns")
@@ -79,6 +81,13 @@ def entry(pid: int) -> Callable[[], None]:
             os.chdir(directory)
 
     return enter
+
+
+def _copy_open_file_limit(pid: int) -> None:
+    """Use the instance's limit instead of that of the SSH session, as far as the host allows."""
+    with contextlib.suppress(OSError, ValueError), open(f"/proc/{pid}/limits", encoding="utf-8") as file:
+        if found := re.search(r"^Max open files +(\d+) +(\d+)", file.read(), re.M):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (int(found[1]), int(found[2])))
 
 
 def _set_capabilities(libc: ctypes.CDLL, mask: int) -> None:

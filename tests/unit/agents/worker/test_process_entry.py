@@ -78,3 +78,9 @@ def test_it_has_the_user_the_groups_and_the_folder_and_no_more() -> None:
     uid, groups, folder, capabilities, no_new_privileges = output.splitlines()
     assert (uid, set(groups.split()), folder) == ("65534", {"65533", "65532"}, "/usr")
     assert (int(capabilities.split()[1], 16), no_new_privileges.split()[1]) == (0, "1")
+
+
+@needs_root
+def test_it_has_the_open_file_limit_of_the_instance() -> None:
+    with instance(Path("/usr"), "--reuid=65534", "prlimit", "--nofile=300:400") as pid:
+        assert run_in(pid, "ulimit -Sn; ulimit -Hn").split() == ["300", "400"]

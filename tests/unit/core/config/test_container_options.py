@@ -13,6 +13,7 @@ from fabfile.core.config.option_warnings import option_doubts
 from fabfile.core.errors import InputError
 from fabfile.core.model.service import Service, Services, wanted
 from fabfile.core.model.service_changes import differences
+from remote_agents.nexus_agents.worker.instance_units import unit_text
 
 
 def parse(own: Any) -> Services:
@@ -153,3 +154,13 @@ def test_what_is_hardly_meant_is_a_warning(own: dict[str, Any], warning: str | N
     found = [message for _, message in option_doubts(web(own), fit=2)]
     assert len(found) == (warning is not None)
     assert all(message.startswith(str(warning)) for message in found)
+
+
+def test_a_command_has_a_high_open_file_limit_and_accepts_ulimits() -> None:
+    def limits(**own: Any) -> list[str]:
+        text = unit_text(parse({"command": "run", **own}).service("web").spec())
+        return [line for line in text.splitlines() if line.startswith("Limit")]
+
+    assert limits() == ["LimitNOFILE=65536:524288"]
+    own = {"nofile": {"soft": 10, "hard": 20}, "memlock": -1}
+    assert limits(ulimits=own) == ["LimitMEMLOCK=infinity:infinity", "LimitNOFILE=10:20"]
