@@ -34,6 +34,10 @@ def main(argv: list[str]) -> int:
         from .worker import assets
 
         return assets.main(argv[1:])
+    if argv[:1] == ["secret-owner"] and len(argv) == 4:
+        from .worker import secret_owner
+
+        return secret_owner.main(argv[1:])
     if argv[:1] == ["check"] and len(argv) == 3:
         from .drift import check
 

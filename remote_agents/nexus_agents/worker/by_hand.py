@@ -17,7 +17,7 @@ from ..shared.atomic_files import write_atomically
 from ..shared.kv_schema import instance_id, unit_name
 from .attached import NOT_RUN, Attached
 from .beside import clear_away, lay_out, program_of, unit_beside
-from .instance_units import FOLDER, hosts_path
+from .instance_units import FOLDER, hosts_path, secret_owner_argv
 from .process_entry import entry, environment
 from .systemd import systemctl
 
@@ -68,6 +68,8 @@ class ByHand:
             lay_out(self._spec, name, self._host)
             if in_image:
                 systemctl("start", "docker.service")  # no container may have run here since the boot
+                if owner := secret_owner_argv({**self._spec, "name": name}):
+                    subprocess.run(owner, stdin=subprocess.DEVNULL, check=False)
                 docker, verb, *options = program_of(text)
                 return self._attached.run([docker, verb, *self._of_docker, *options])
             write_atomically(f"{FOLDER}/{unit}", text, 0o644)

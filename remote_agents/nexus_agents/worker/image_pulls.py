@@ -17,7 +17,7 @@ from typing import Any, Literal
 
 from . import image_data
 from .asset_versions import service_of
-from .instance_units import ENV, quoted
+from .instance_units import ENV, PROGRAM, quoted
 
 LIMIT = 30  # minutes for one try
 RETRY_PAUSE = 15  # seconds until the next one
@@ -52,7 +52,6 @@ SyslogIdentifier={name}
 ExecStart=:{command}
 """
 _HERE = ("Already exists", "Download complete", "Pull complete")  # Docker's words for a layer that has come
-PROGRAM = ("/usr/bin/python3", "-I", "/usr/local/lib/nexus/nexus-agents.pyz")
 _ASSETS = 'said=$1; shift; "$@" 2>"$said" || { cat "$said" >&2; exit 1; }'
 # An image that is there is not asked for again: neither a reboot nor a registry that is away stops a service.
 # $1: the image; $2: the file for Docker's words; $3: its registry, as the logins name it; $4: the logins; $5: its note;

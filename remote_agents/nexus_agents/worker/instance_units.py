@@ -9,7 +9,7 @@ from typing import Any
 
 from ..shared.kv_schema import instance_id
 from . import container_options
-from .instance_files import mounts
+from .instance_files import SECRETS, mounts
 from .instance_ports import has_low_port, published
 from .instance_volumes import docker_options, process_lines, unit_lines
 from .process_check import check_argv
@@ -19,6 +19,8 @@ from .service_names import hostname
 FOLDER = "/run/systemd/system"  # empty after a reboot: then the agent writes the units again, from its orders on disk
 ENV = "/run/nexus-worker"
 REVISION = "X-Nexus-Revision="
+PROGRAM = ("/usr/bin/python3", "-I", "/usr/local/lib/nexus/nexus-agents.pyz")
+_STAGED_SECRETS = "/run/.secrets"
 OPEN_FILES = (65536, 524288)  # soft and hard limit of a command; the hard one is systemd's default
 Spec = Mapping[str, Any]
 
@@ -102,7 +104,8 @@ def _process(spec: Spec) -> list[str]:
         f"CapabilityBoundingSet={capability}",
         *sandbox_lines(user, written | {target for _, target in mounts(spec, ENV)}),
         f"BindReadOnlyPaths={hosts_path(spec['name'])}:/etc/hosts",
-        *(f"BindReadOnlyPaths={source}:{target}" for source, target in mounts(spec, ENV)),
+        *(f"BindReadOnlyPaths={source}:{_staged(target)}" for source, target in mounts(spec, ENV)),
+        *_secret_copies(spec),
     ]
     if low_port:
         lines.append(f"AmbientCapabilities={capability}")
@@ -115,6 +118,28 @@ def _process(spec: Spec) -> list[str]:
     if pids := spec.get("pids_limit"):
         lines.append(f"TasksMax={pids}")
     return lines + _limits(spec)
+
+
+def _staged(target: str) -> str:
+    return _STAGED_SECRETS if target == SECRETS else target
+
+
+def _secret_copies(spec: Spec) -> list[str]:
+    """Return the settings with which a command's user copies the secret files before each start, and so owns them.
+
+    The ID of a dynamic user is unknown until then, and a chown as root would run with the service's environment.
+    """
+    if not spec.get("secrets_digest"):
+        return []
+    name = f"{instance_id(spec['name'])}.secrets"
+    install = ["/usr/bin/install", "-m", "0400", "-t", f"/run/{name}"]
+    copy = ["/usr/bin/find", _STAGED_SECRETS, "-type", "f", "-exec", *install, "{}", "+"]
+    return [f"RuntimeDirectory={name}", f"BindReadOnlyPaths=/run/{name}:{SECRETS}", f"ExecStartPre=:{quoted(copy)}"]
+
+
+def secret_owner_argv(spec: Spec) -> list[str]:
+    """Return the command that gives a container's secret files to its user. Empty if it has no secrets."""
+    return [*PROGRAM, "secret-owner", spec["name"], spec["image"], spec["user"] or ""] if spec.get("secrets_digest") else []
 
 
 def _limits(spec: Spec) -> list[str]:
@@ -161,6 +186,8 @@ def _container(spec: Spec, host: str) -> list[str]:
     run += [spec["image"], *container_options.first_arguments(options), *(spec["command"] or ())]
     return [
         f"ExecStartPre=-/usr/bin/docker rm --force {own}",
+        # On failure the files stay readable inside the container, and the error is in the service's log.
+        *([f"ExecStartPre=-:{quoted(owner)}"] if (owner := secret_owner_argv(spec)) else []),
         f"ExecStart=:{quoted(run)}",
         f"ExecStop=-/usr/bin/docker stop -t {math.ceil(spec['stop_timeout'])} {own}",
         f"ExecStopPost=-/usr/bin/docker rm --force {own}",

@@ -119,7 +119,11 @@ def test_a_unit_has_the_mounts_and_no_value(worker: Worker) -> None:
     text = unit_text(spec)
     folder = env_path("web").replace(".env", ".files")
     digest = spec["files"][0]["sha256"]
-    assert required_binds(text)[1:] == [f"{folder}/secrets:/run/secrets", f"{folder}/{digest}:/etc/a.conf"]
+    assert required_binds(text)[1:] == [
+        f"{folder}/secrets:/run/.secrets",
+        f"{folder}/{digest}:/etc/a.conf",
+        "/run/nexus-svc-web.secrets:/run/secrets",
+    ]
     boxed = unit_text(worker.deploy(image="x"))
     flags = argv(values(boxed, "ExecStart")[0])
     assert [flags[n + 1] for n, flag in enumerate(flags) if flag == "--mount"][1:] == [  # the first one is /etc/hosts
