@@ -63,10 +63,12 @@ class Left:
 
     ports: some are open still for versions that run on them: `close_left_ports`, once the services are as wanted
     new:   the services that the cluster has not had before, for `wait_for_services`
+    summary: the success message, to print after the last step that can fail
     """
 
     ports: bool = False
     new: tuple[Service, ...] = ()
+    summary: Callable[[], str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +110,20 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         _ask(fleet, planned, options, progress)
         _carry_out(fleet, planned, options, progress)
         _settle(fleet, planned, options.wait)
-    changed = len(planned.draft.changing)
-    say(f"deployed: {changed} of {len(planned.selected)} hosts changed, verified ({progress.seconds:.1f} s)")
+
+    def summary() -> str:
+        changed = len(planned.draft.changing)
+        return f"deployed: {changed} of {len(planned.selected)} hosts changed, verified ({progress.seconds:.1f} s)"
+
     if is_behind(cluster):
         say(f"the secrets have changed since {path_of(cluster).name} was written: inv secrets.sync, and commit it")
     leaving = bool(planned.published and planned.published.get("leaving"))
-    if leaving and options.wait:
+    if not options.wait:
+        return Left(leaving, planned.new, summary)
+    if leaving:
         close_left_ports(cluster, planned.services, planned.selected, options.what, progress)
-    return Left() if options.wait else Left(leaving, planned.new)
+    say(summary())
+    return Left()
 
 
 def _plan(fleet: Fleet, services: Services, selected: tuple[Host, ...], options: Options) -> _Planned:

@@ -133,6 +133,8 @@ def _wait(cluster: Cluster, services: Services, names: set[str] | None, left: Le
         wait_for_services(fleet, services, names, left.new)
     if left.ports:
         close_left_ports(cluster, services, cluster.hosts, "service.deploy")
+    if left.summary:
+        say(left.summary())
 
 
 @command(positional=["name"], help={"name": "the service"})

@@ -8,8 +8,9 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from invoke.exceptions import Exit
 
-from fabfile.cli.flows import deploy
+from fabfile.cli.flows import deploy, service_wait
 from fabfile.core.errors import HostError
 from fabfile.core.model.image import ServiceImages
 from fabfile.core.state.plan import diff
@@ -70,3 +71,24 @@ def test_silent_servers_have_the_last_version_and_wiped_ones_none(seen: Mock, ty
     assert "do not go back" in typed("deploy", "--yes")[2]
     seen.facts["m1"] = bare_facts()
     assert typed("deploy", "--yes")[0] == 0
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_service_deploy_reports_success_only_after_the_wait(
+    seen: Mock, typed: Typed, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    seen.versions.return_value = {"m1": "1.21.0"}
+    monkeypatch.setattr(service_wait, "wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
+    result, _, stderr = typed("service.deploy", "--yes")
+    assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_deploy_reports_success_only_after_closing_old_ports(
+    seen: Mock, typed: Typed, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    seen.versions.return_value = {"m1": "1.21.0"}
+    monkeypatch.setattr(deploy, "published_services", lambda *_: {"leaving": [8080]})
+    monkeypatch.setattr(deploy, "close_left_ports", Mock(side_effect=Exit(code=code) if code else None))
+    result, _, stderr = typed("deploy", "--yes")
+    assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
