@@ -53,6 +53,7 @@ def _load() -> SimpleNamespace:
         "orchestrator.session_lease", "orchestrator.lock_release", "worker.agent", "worker.cpu_meter",
         "worker.failure_reason", "worker.instance_steps", "worker.reports", "balancer.caddy_admin",
         "orchestrator.belief_log",
+        "worker.restarts",
     )  # fmt: skip
     loaded = {name.rpartition(".")[2] if name != "orchestrator.agent" else "orchestrator":
               importlib.import_module(f"{NAME}.{name}") for name in names if name != "worker.agent"}  # fmt: skip
@@ -105,3 +106,4 @@ loaded.caddy_admin.Caddy._request, loaded.caddy_admin.Caddy.validation_error = _
 loaded.belief_log.LINES = 16  # each election reads them all, and no night has that many on one host
 loaded.cpu_meter.CpuMeter.start = lambda self: None  # Docker and /proc: not of this world
 loaded.failure_reason.read_log = lambda service: []
+loaded.restarts.read_causes = lambda services: {}

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show the services: wanted, passing, hosts. Exit code 1 when one lacks an instance."""
-    from ...core.judge.service_health import maintenance_lines
+    from ...core.judge.service_health import maintenance_lines, restart_notes
     from ...edge.consul.known_state import refuse_blind
     from ...edge.consul.overview import services_health
     from ...edge.consul.service_operations import managers
@@ -44,6 +44,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
             for instance in service.instances:
                 if instance.note:
                     say(f"{service.name} on {instance.host}: {instance.note}")
+        for line in restart_notes(health):
+            say(line)
         for line in (*waiting_lines(health), *kept_off_lines(health), *job_lines(health), *maintenance_lines(health)):
             say(line)
     if not all(s.settled for s in health.services):

@@ -81,7 +81,7 @@ _RULES = (
     _lasting("host_dead", "a host is dead", "10 s"),
     _lasting("quorum", "one manager more, and there is no majority", "10 s"),
     _lasting("service_short", "a service lacks instances", "60 s"),
-    _switch("loop", "an instance crashes in a loop"),
+    _switch("loop", "an instance crashes, or restarts in a loop"),
     _switch("release", "the release of a new version has failed"),
     _switch("job", "a run of a job failed, timed out or was missed"),
     Key("disk", _or_off(number(1, 99, "a number of percent from 1 to 99")), "a disk is fuller; percent", "85"),

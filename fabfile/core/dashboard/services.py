@@ -81,6 +81,7 @@ def _why(service: ServiceHealth) -> Iterator[str]:
     if service.releasing:
         yield f"its release runs on {service.releasing}"
     yield from (f"{i.host}: {i.note}" for i in service.instances if i.note)
+    yield from service.restart_lines()
     yield from (f"kept off {host} for now: {why}" for host, why in service.kept_off)
     if service.short:
         yield f"{service.short} fewer than wanted, while hosts are drained"

@@ -13,7 +13,7 @@ from ..state.left_faults import LeftoverFault
 from ..state.metrics import SERVICE as METRICS
 from ..state.other_firewalls import strict_firewalls
 from .daily_checks import check_lines
-from .service_health import ServiceHealth, ServicesHealth, maintenance_lines
+from .service_health import ServiceHealth, ServicesHealth, maintenance_lines, restart_notes
 
 CANNOT = "cannot "  # an agent's word of trouble begins with it (nexus_agents/shared/consul_liveness.py)
 
@@ -107,7 +107,7 @@ class Health:
         )  # fmt: skip
         services = self.consul.services_health
         own = {host.host.name: services.checks[host.host.name] for host in self.hosts if host.host.name in services.checks}
-        return (*maintenance_lines(services), *check_lines(own), *faults, *firewalls)
+        return (*maintenance_lines(services), *restart_notes(services), *check_lines(own), *faults, *firewalls)
 
     def json(self) -> dict[str, object]:
         """The keys that scripts may rely on."""

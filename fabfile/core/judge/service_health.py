@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from ..text import visible
@@ -26,6 +26,19 @@ KV_PREFIXES = (
 
 
 @dataclass(frozen=True, slots=True)
+class RecentRestarts:
+    """An instance's restarts in the last 15 minutes. `loop`: they are a crash loop, even if its check passes now."""
+
+    count: int
+    causes: str
+    loop: bool
+
+    @property
+    def text(self) -> str:
+        return f"{self.count} restart{'s' * (self.count != 1)} in the last 15 min ({self.causes})"
+
+
+@dataclass(frozen=True, slots=True)
 class Instance:
     """state: as its worker reports it (unknown: no report yet)
     passing: it serves by its worker's report, and all of its checks in Consul pass
@@ -39,10 +52,13 @@ class Instance:
     current: bool
     note: str = ""
     paused: bool = False
+    restarts: RecentRestarts | None = None
 
     @property
     def stuck(self) -> bool:
         """Whether it needs an operator. One that waits for another's stop does not (the worker's volume_handover.py)."""
+        if self.restarts and self.restarts.loop and not self.current:
+            return False  # the rollout replaces it in its turn
         return self.state in ("looping", "pull-failed", "waiting") and not self.note.startswith("waits until ")
 
 
@@ -92,6 +108,10 @@ class ServiceHealth:
             i.state == "running" and i.passing and not i.current for i in self.instances
         )
 
+    def restart_lines(self) -> list[str]:
+        """Describe the recent restarts of each instance whose note does not already include them."""
+        return [f"{i.host}: {i.restarts.text}" for i in self.instances if i.restarts and not i.restarts.loop]
+
     def reasons(self) -> list[str]:
         """Why it is not as wanted, as far as the cluster says; for people."""
         by_host = dict(self.kept_off) | {i.host: visible(i.note) for i in self.instances if i.note}
@@ -108,7 +128,9 @@ class ServiceHealth:
             "name": self.name, "wanted": "all" if self.wanted is None else self.wanted, "passing": self.passing,
             "hosts": [i.host for i in self.instances if i.passing],
             "instances": [
-                {"host": i.host, "state": i.state, "passing": i.passing, "note": i.note} for i in self.instances
+                {"host": i.host, "state": i.state, "passing": i.passing, "note": i.note}
+                | ({"restarts": asdict(i.restarts)} if i.restarts else {})
+                for i in self.instances
             ],
             "kept_off": [{"host": host, "why": why} for host, why in self.kept_off],
             "waits": self.waits or None,
@@ -179,6 +201,11 @@ def maintenance_lines(health: ServicesHealth) -> list[str]:
     return [*paused, *(f"{host.text}; inv host.undrain {host.host}" for host in health.drained), *short, *held]
 
 
+def restart_notes(health: ServicesHealth) -> list[str]:
+    """List the recent restarts that do not make a service unhealthy."""
+    return [f"service {service.name} on {line}" for service in health.services for line in service.restart_lines()]
+
+
 def _by_host(prefix: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """Of keys `nexus/KIND/HOST/NAME` the values by host; what a worker is to release is no order of an instance."""
     return {key.split("/")[2]: value for key, value in values.items()
@@ -214,7 +241,19 @@ def _instance(
     report = report or {"state": "unknown"}
     state = str(report["state"])
     current = spec is not None and report.get("revision") == spec.get("revision")
-    return Instance(host, state, checks_pass and state in SERVING, current, str(report.get("note", "")), paused)
+    note, restarts = str(report.get("note", "")), _recent_restarts(report.get("recent_restarts"))
+    loop = restarts is not None and restarts.loop
+    if restarts and loop:
+        note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
+        state = "looping" if state in ("running", "starting") else state
+    return Instance(host, state, checks_pass and state in SERVING and not loop, current, note, paused, restarts)
+
+
+def _recent_restarts(value: Any) -> RecentRestarts | None:
+    """None if there were no restarts, or if the worker is too old to report them."""
+    recent = _mapping(value)
+    count = _count(recent.get("count"))
+    return RecentRestarts(count, visible(str(recent.get("causes", ""))), recent.get("loop") is True) if count else None
 
 
 def _releasing(spec: Mapping[str, Any] | None, record: Any) -> str:

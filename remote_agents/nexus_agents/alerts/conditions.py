@@ -168,12 +168,31 @@ def _due_everywhere(seen: Seen, name: str) -> int:
 def _loops(seen: Seen, patience: float) -> Iterator[Condition]:
     for host, report in _reports(seen):
         for name, own in sorted(_reported(report).items()):
-            if isinstance(own, dict) and own.get("state") == "looping" and seen.alive.get(host):
-                yield Condition(
-                    f"loop:{name}:{host}", "loop", f"{name} on {host} crashes in a loop: {plain(own, 'note')}".rstrip(": "),
-                    f"{name} on {host} crashes no more", "the worker tries again, after longer and longer pauses",
-                    f"inv service.logs {name}; inv service.rollback {name}", host, patience,
-                )  # fmt: skip
+            if isinstance(own, dict) and seen.alive.get(host) and (found := _crash(name, host, own, patience)):
+                yield found
+
+
+def _crash(name: str, host: str, report: Mapping[str, Any], patience: float) -> Condition | None:
+    """A crash and a crash loop are one incident, which is sent again when the first becomes the second."""
+    recent = report.get("recent_restarts")
+    recent = recent if isinstance(recent, dict) else {}
+    restarts = f"restarts in the last 15 min: {plain(recent, 'count')} ({plain(recent, 'causes')})" if recent else ""
+    paused = report.get("state") == "looping"
+    loop = paused or recent.get("loop") is True
+    if not loop and not recent.get("crashes"):
+        return None
+    details = "; ".join(filter(None, (plain(report, "note"), restarts)))
+    return Condition(
+        id=f"loop:{name}:{host}",
+        rule="loop",
+        text=f"{name} on {host} {'crashes in a loop' if loop else 'crashed'}: {details}".rstrip(": "),
+        over=f"{name} on {host} crashes no more",
+        action="the worker tries again, after longer and longer pauses" if paused else "systemd restarts it",
+        next=f"inv service.logs {name}; inv service.rollback {name}",
+        host=host,
+        patience=patience,
+        level=int(loop),
+    )
 
 
 def _reports(seen: Seen) -> list[tuple[str, Mapping[str, Any]]]:

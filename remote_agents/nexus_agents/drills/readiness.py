@@ -82,6 +82,8 @@ def _unsettled(name: str, spec: Mapping[str, Any], values: Values) -> Iterator[s
         report = _mapping(_mapping(_mapping(values.get(kv_schema.report_key(host))).get("services")).get(name))
         if report.get("state") != "running" or report.get("revision") != spec.get("revision"):
             yield f"{name} on {host} does not run as wanted"
+        elif _mapping(report.get("recent_restarts")).get("loop"):
+            yield f"{name} on {host} is in a crash loop"
 
 
 def placed(name: str, values: Values) -> list[str]:

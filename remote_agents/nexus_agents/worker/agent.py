@@ -26,6 +26,7 @@ from .instance_units import ENV
 from .job_runs import JobRuns
 from .releases import Releases
 from .reports import Reporter, service_reports
+from .restarts import RestartTracker
 from .service_use import ServiceUse
 from .unit_poll import UnitPoll
 from .volume_handover import VolumeHandover
@@ -50,6 +51,7 @@ class Worker:
         self._orders: dict[str, Any] | None = self._load_orders()
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
+        self._restarts = RestartTracker()
         self._stop_threads: dict[str, Thread] = {}  # a stop may take long; the other services do not wait
         self._unit_poll = UnitPoll()
         self._cpu_usage = CpuUsage()
@@ -137,6 +139,7 @@ class Worker:
         cpus = {**self._cpu_usage.percents(from_systemd, read_at), **self._cpu_meter.percents}
         evaluations = {}
         self._reasons.new_turn()
+        self._restarts.update(specs, units, now())
         for name in sorted(units.keys() | specs.keys()):
             unit, spec = units.get(name, Unit(None, "inactive")), specs.get(name)
             if self._is_stopping(name):
@@ -152,6 +155,7 @@ class Worker:
             lacks = self._lacking(spec) if spec and _has_to_start(spec, unit) else ""
             evaluation = evaluate(name, spec, unit, self._passing(name), history, now(), pulls.get(name), lacks)
             self._histories[name] = evaluation.history
+            self._restarts.observe(name, evaluation)
             if evaluation.step:
                 self._execute(evaluation.step, spec)
             answer = self._registrar.answers.get(name, "")
@@ -173,6 +177,8 @@ class Worker:
                 report["run"] = run
             if report["state"] == "running" and name in specs and (unkept := self._image_data.unkept(specs[name])):
                 report["unkept"] = unkept
+            if recent := self._restarts.report(name, specs.get(name, {}).get("memory_mb"), now()):
+                report["recent_restarts"] = recent
         releases = {"releases": self._releases.report} if self._releases.report else {}
         self._reporter.update({"epoch": self._orders["epoch"], "services": services, "jobs": True, **releases})
 

@@ -11,6 +11,7 @@ from .image_pulls import RETRY_PAUSE, Pull, wanted
 CRASH_LIMIT = 5  # restarts in a row without a pass that make a crash loop
 FIRST_PAUSE, LONGEST_PAUSE = 5.0, 300.0  # seconds: the back-off doubles from the first to the longest
 START_GRACE = 60.0  # seconds that an instance may take until it passes for the first time; a start_period may be longer
+MIN_UPTIME = 5.0  # seconds that an instance without a check must stay up before it counts as running
 DRAIN_TIME = 1.5  # seconds from leaving Consul to the stop: the balancer's upstreams follow within one second
 NOT_BEGUN = "it does not start; systemctl status says why"
 Verb = Literal["pull", "start", "stop", "kill", "pause"]
@@ -39,6 +40,7 @@ class InstanceHistory:
     paused_until: float | None = None
     critical_since: float | None = None
     draining_since: float | None = None
+    active_since: float | None = None  # when the current process was first seen active
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,9 @@ def evaluate(
 ) -> Evaluation:  # fmt: skip
     """`spec` None: the service is not ordered on this host. `passing` None: the state of its checks is unknown. `lacks`:
     what has to come first from elsewhere, for people."""
+    history = _track_uptime(unit, history, now)
+    if passing and spec is not None and spec["check"]["kind"] == "ttl":
+        passing = _has_stayed_up(unit, history, now) or None  # not False: its check is not critical
     history = _update_history(unit, passing, history, now)
     if spec is None:
         return _drain_then(name, unit, history, now, "stop", "it is not to run here")
@@ -126,6 +131,20 @@ def _wait_for_image(
         return Evaluation(history, None, False, "pull-failed", note, kept, pull=True)
     note = f"pulling {spec['image']}" + f": {pull.layers}" * bool(pull.layers)
     return Evaluation(history, None, False, "pulling", note, kept, pull=True)
+
+
+def _track_uptime(unit: Unit, history: InstanceHistory, now: float) -> InstanceHistory:
+    if unit.active != "active":
+        return replace(history, active_since=None)
+    is_new = history.active_since is None or unit.restarts != history.restarts
+    return replace(history, active_since=now) if is_new else history
+
+
+def _has_stayed_up(unit: Unit, history: InstanceHistory, now: float) -> bool:
+    """A TTL check passes as soon as the process exists, so uptime is the only evidence that the program works."""
+    if history.active_since is None:
+        return False
+    return (history.passed and unit.restarts == history.restarts) or now - history.active_since >= MIN_UPTIME
 
 
 def _update_history(unit: Unit, passing: bool | None, history: InstanceHistory, now: float) -> InstanceHistory:

@@ -48,7 +48,7 @@ class Reporter(Thread):
     def update(self, report: dict[str, Any]) -> None:
         """The report to write next; returns at once."""
         self._report = report
-        services = {n: (s["state"], s["revision"]) for n, s in report["services"].items()}
+        services = {n: (s["state"], s["revision"], s.get("recent_restarts")) for n, s in report["services"].items()}
         states = (report["epoch"], services, report.get("releases"))
         if states != self._states:
             self._states = states

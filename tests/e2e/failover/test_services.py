@@ -48,7 +48,7 @@ _BACK = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {be
 
 
 def test_many_kills_in_a_row(services_lab: Lab) -> None:
-    """An instance that is killed 50 times restarts each time and is not reported as a crash loop. The other one serves."""
+    """An instance that is killed 50 times restarts each time, is never paused, and recovers. The other one serves."""
     with Load(HELLO, rate=10) as load:
         kills(services_lab, hosts_of(services_lab, "hello")[0], 50)
     eventually(lambda: settled(services_lab))

@@ -63,6 +63,19 @@ RUNS = {"w1": {"web": report()}}
 ALL_WELL = "@w1 web@w1"
 
 
+@pytest.mark.parametrize("junk", [None, 7, {"count": "many", "loop": True}])
+def test_missing_or_damaged_restart_history_is_ignored(junk: object) -> None:
+    service = one(WEB, ON_W1, {"w1": {"web": report() | {"recent_restarts": junk}}}, ALL_WELL)
+    assert (service.settled, service.restart_lines()) == (True, [])
+
+
+@pytest.mark.parametrize(("revision", "stuck"), [("r1", True), ("r0", False)])
+def test_a_crash_loop_fails_a_deploy_unless_the_deploy_replaces_it(revision: str, stuck: bool) -> None:
+    looping = report(revision=revision) | {"recent_restarts": {"count": 3, "causes": "exit code 1", "loop": True}}
+    [instance] = one(WEB, ON_W1, {"w1": {"web": looping}}, ALL_WELL).instances
+    assert (instance.passing, instance.stuck) == (False, stuck)
+
+
 def test_the_names_are_those_of_the_agents() -> None:
     """What the operator's side reads are the keys that the agents write: both sides have a copy of the names."""
     keys = (

@@ -1,0 +1,152 @@
+"""Restarts and crash loops, from the worker's loop to `status`, `doctor` and the alerts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.core.judge.doctor import diagnose
+from fabfile.core.judge.findings import Harm
+from fabfile.core.judge.seen import Seen
+from fabfile.core.judge.service_health import ServicesHealth
+from remote_agents.nexus_agents.alerts.conditions import _crash
+from remote_agents.nexus_agents.worker import failure_reason, restarts
+from remote_agents.nexus_agents.worker.instance_steps import MIN_UPTIME, Unit
+from remote_agents.nexus_agents.worker.restart_causes import Cause, Kind, parse_causes
+from tests.support.doctor_cases import seen, status
+from tests.unit.core.judge.test_service_health import ALL_WELL, ON_W1, WEB, one
+
+from .test_agent import Host, orders, spec
+
+EXIT_1, SIGKILL, OOM = Cause(Kind.EXIT_CODE, 1), Cause(Kind.SIGNAL, 9), Cause(Kind.OUT_OF_MEMORY)
+
+
+class Service:
+    """The real worker loop with one service whose check in Consul always passes."""
+
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.host = Host(directory, monkeypatch)
+        self.causes: dict[int, Cause] = {}
+        self.states: list[str] = []
+        monkeypatch.setattr(restarts, "read_causes", lambda _: {"web": self.causes})
+        monkeypatch.setattr(failure_reason, "read_log", lambda _: [])
+
+    def start(self, check: str = "http") -> None:
+        self.host.store_orders(orders(1, spec(kind=check) | {"memory_mb": 48}))
+        self.agent = self.host.agent(web=True)
+        self.run(2)
+
+    def run(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.host.turns(self.agent, 1)
+            self.states.append(self.report["state"])
+
+    def crash(self, cause: Cause, then_run: int) -> None:
+        count = self.host.units["web"].restarts + 1
+        self.host.units["web"], self.causes[count] = Unit("r1", "active", count, 100 + count), cause
+        self.run(then_run)
+
+    @property
+    def report(self) -> Any:
+        return self.agent._reporter.last()["services"]["web"]
+
+    def cluster(self) -> Seen:
+        service = one(WEB, ON_W1, {"w1": {"web": self.report}}, ALL_WELL)
+        return seen(consul=status(services_health=ServicesHealth((service,), "m1", 3)))
+
+
+@pytest.fixture
+def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Service:
+    return Service(tmp_path, monkeypatch)
+
+
+def test_an_instance_without_a_check_that_exits_early_is_never_running(service: Service) -> None:
+    service.start("ttl")
+    for _ in range(5):
+        service.crash(EXIT_1, then_run=2)
+    assert set(service.states) == {"starting", "looping"}
+    assert service.host.calls == ["start web", "pause web"]
+
+
+def test_an_instance_without_a_check_is_running_after_the_minimum_uptime(service: Service) -> None:
+    service.start("ttl")
+    service.run(int(MIN_UPTIME))
+    assert service.states[-2:] == ["starting", "running"]
+
+
+def test_repeated_oom_kills_are_unhealthy_although_the_check_passes(service: Service) -> None:
+    service.start()
+    for _ in range(3):
+        service.crash(OOM, then_run=12)
+    text = "3 restarts in the last 15 min (out of memory at the limit of 48M)"
+    assert any(text in problem for problem in service.cluster().health.problems)
+    assert any(text in finding.text for finding in diagnose(service.cluster()).faults)
+    alert = _crash("web", "w1", service.report, 0)
+    assert alert is not None
+    assert (alert.level, "out of memory" in alert.text) == (1, True)
+    service.run(13)
+    assert service.cluster().health.problems == ()
+
+
+@pytest.mark.parametrize(
+    ("cause", "times", "gap", "healthy", "alerts"),
+    [
+        (SIGKILL, 1, 2, True, False),
+        (SIGKILL, 4, 10, True, False),
+        (SIGKILL, 6, 40, True, False),
+        (SIGKILL, 5, 12, False, True),
+        (Cause(Kind.CLEAN_EXIT), 5, 12, False, True),
+        (EXIT_1, 1, 2, True, True),
+        (Cause(Kind.SIGNAL, 11), 3, 60, False, True),
+    ],
+)
+def test_every_restart_is_shown_and_only_a_loop_is_unhealthy(
+    service: Service, cause: Cause, times: int, gap: int, healthy: bool, alerts: bool
+) -> None:
+    service.start()
+    for _ in range(times):
+        service.crash(cause, then_run=gap)
+    cluster = service.cluster()
+    assert (not cluster.health.problems) == healthy
+    [finding] = (f for f in diagnose(cluster).findings if cause.describe(48) in f.text)
+    assert finding.harm is (Harm.RISK if healthy else Harm.BROKEN)
+    assert (_crash("web", "w1", service.report, 0) is not None) == alerts
+
+
+def test_a_manual_restart_is_shown_ends_a_loop_and_expires(service: Service) -> None:
+    service.start()
+    for _ in range(3):
+        service.crash(EXIT_1, then_run=2)
+    assert service.report["recent_restarts"]["loop"]
+    service.host.units["web"] = Unit("r1", "active", 0, 999)
+    service.run(1)
+    recent = service.report["recent_restarts"]
+    assert (recent["count"], recent["causes"], recent["loop"]) == (4, "manual restart; exit code 1", False)
+    service.host.at += restarts.WINDOW
+    service.run(1)
+    assert "recent_restarts" not in service.report
+
+
+def exited(code: str, number: int, command: str = "ExecStart") -> dict[str, str]:
+    return {"COMMAND": command, "EXIT_CODE": code, "EXIT_STATUS": str(number)}
+
+
+@pytest.mark.parametrize(
+    ("entries", "container", "oom_times", "cause"),
+    [
+        ([exited("exited", 1), exited("exited", 2, "ExecStop"), {"UNIT_RESULT": "exit-code"}], True, [], EXIT_1),
+        ([exited("killed", 9), {"UNIT_RESULT": "signal"}], False, [], SIGKILL),
+        ([exited("killed", 9), {"UNIT_RESULT": "oom-kill"}], False, [], OOM),
+        ([exited("exited", 137)], True, [19.0], OOM),
+        ([exited("exited", 137)], True, [9.0], SIGKILL),  # that event belongs to the previous run
+        ([{"MESSAGE_ID": "7ad2d189f7e94e70a38c781354912448"}], False, [], Cause(Kind.CLEAN_EXIT)),
+        ([], False, [], Cause(Kind.UNKNOWN)),
+    ],
+)
+def test_the_cause_is_read_from_the_journal(
+    entries: list[dict[str, str]], container: bool, oom_times: list[float], cause: Cause
+) -> None:
+    first, second = ({"N_RESTARTS": str(n), "__REALTIME_TIMESTAMP": f"{n}0000000"} for n in (1, 2))
+    assert parse_causes([exited("exited", 7), first, *entries, second], container, oom_times)[2] == cause
