@@ -48,7 +48,7 @@ def caddy_of(version: str | None, folder: Path) -> str:
 def _download(version: str | None) -> Artifact | Unreachable:
     """Failures are cached too, so that each process waits for an unreachable source only once."""
     try:
-        return fetch("caddy", Binary(version), ARCH, cache_dir(os.environ), print)
+        return fetch("caddy", Binary(version), ARCH, cache_dir(os.environ), print, fallback=True)
     except Unreachable as error:
         return error
 

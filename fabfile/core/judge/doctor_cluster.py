@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from ..state.agents import PROGRAM
+from ..state.vulnerabilities import vulnerabilities
 from .daily_checks import shortened
 from .findings import Case, Check, Harm, Remedy, on_hosts
 from .seen import Seen
@@ -79,6 +80,12 @@ def _mixed(seen: Seen) -> Iterator[Case]:
     if len(versions) > 1:
         which = (f"{version} on {', '.join(names)}" for version, names in sorted(versions.items()))
         yield Case((), {"which": "; ".join(which)})
+
+
+def _vulnerable(seen: Seen) -> Iterator[Case]:
+    for program, (version, _) in seen.versions.items():
+        for known in vulnerabilities(program, version):
+            yield Case((), {"description": known.describe(version)})
 
 
 def _behind(seen: Seen) -> Iterator[Case]:
@@ -171,6 +178,8 @@ CHECKS: tuple[Check[Seen], ...] = (
           _test_services),
     Check("mixed versions", "all hosts run one version of Consul", Harm.RISK, "Consul is {which}",
           "inv deploy --hosts all", _mixed),
+    Check("vulnerabilities", "Consul and Caddy have no vulnerability that the toolkit lists", Harm.RISK,
+          "{description}", "inv outdated", _vulnerable),
     Check("versions", "Consul and Caddy are those that the toolkit brings", Harm.RISK,
           "{program} is {has}; {newest} is there", "inv outdated", _behind),
     Check("agents", "the agents are those of this toolkit", Harm.RISK,

@@ -5,6 +5,7 @@ Only values that passed `core.config.inventory` get this far, so nothing here ch
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -15,6 +16,9 @@ ROLES: tuple[Role, ...] = get_args(Role)
 
 Arch = Literal["amd64", "arm64", "armv7"]
 ARCHES: tuple[Arch, ...] = get_args(Arch)
+
+# The lab's containers and its virtual machine. 127.0.0.1 is excluded: it is usually a tunnel to a real host.
+_LAB_ADDRESS = re.compile(r"(127\.0\.7|198\.18\.7)\.\d+|127\.0\.8\.1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +58,7 @@ class Host:
 class Binary:
     """Which build of a program to install: a version to fetch, or a file that the operator names.
 
-    version: None asks for the toolkit's default, with the fallbacks that `edge.artifacts.resolve` documents.
+    version: None asks for the toolkit's default; see `edge.artifacts.resolve`.
     """
 
     version: str | None = None
@@ -145,6 +149,11 @@ class Cluster:
     drills: DrillSchedule | None = None
     alerts: Alerts | None = None
     metrics_from: tuple[str, ...] = ()
+
+    @property
+    def is_lab(self) -> bool:
+        """Whether every host is a lab machine. The addresses decide, because a real cluster can have any name."""
+        return all(_LAB_ADDRESS.fullmatch(host.ssh) for host in self.hosts)
 
     def host(self, name: str) -> Host:
         """The host of that name; KeyError when there is none."""

@@ -4,8 +4,8 @@ Sources, in order of preference: the file that the operator names; the publisher
 tarball); Debian's package through the operator's own apt mirror. Everything fetched must match a sum pinned in
 `pins.json`, which also says where each sum comes from. A release without a pinned sum is accepted only as a named file.
 
-A version that the operator asks for is that version or an error. Only where none is asked for may another version, of
-a Debian package, replace the default release, and the operator is told so.
+A version that the operator asks for is that version or an error. Debian's older packages have known vulnerabilities, so
+they replace the default release only in the lab.
 """
 
 from __future__ import annotations

@@ -39,9 +39,11 @@ def load_pins(program: Program) -> Pins:
     return parse_pins(raw[program])
 
 
-def fetch(program: Program, wanted: Binary, arch: Arch, cache: Path, say: Say, pins: Pins | None = None) -> Artifact:
+def fetch(
+    program: Program, wanted: Binary, arch: Arch, cache: Path, say: Say, pins: Pins | None = None, *, fallback: bool = False
+) -> Artifact:
     """`resolve` for a single architecture of a cluster that has no binary yet."""
-    return resolve(program, wanted, (arch,), cache, None, say, pins)[arch]
+    return resolve(program, wanted, (arch,), cache, None, say, pins, fallback=fallback)[arch]
 
 
 def resolve(
@@ -52,18 +54,26 @@ def resolve(
     chosen: str | None,
     say: Say,
     pins: Pins | None = None,
+    *,
+    fallback: bool = False,
 ) -> dict[Arch, Artifact]:
     """The binaries for all architectures, of one version. The caller records that version for the next call.
 
     chosen: the `version_text` that the cluster got before. When hosts.yml names no version, this one stays:
     a cluster does not change its version because a network fails or comes back.
+    fallback: accept another version from Debian if no version is named or chosen and the default is unreachable.
     Unreachable: no source has the binary. ArtifactError: it does not match its pin (then no fallback is tried).
     """
     pins = pins or load_pins(program)
     kept = chosen if wanted.file is None and wanted.version is None else None
     unreachable: list[str] = []
-    hint = f"try again, or name a file of your own: `{program}: {{binary: FILE}}` in hosts.yml"
-    for sources_by_arch in common_candidates(program, Binary(version=kept) if kept else wanted, arches, pins):
+    hint = (
+        f"try again, or download the release on another machine, unpack `{program}` from it, "
+        f"and add `{program}: {{binary: FILE}}` to hosts.yml"
+    )
+    if wanted == Binary():
+        wanted = Binary(version=kept or (None if fallback else pins.default))
+    for sources_by_arch in common_candidates(program, wanted, arches, pins):
         try:
             found = _all_of(program, sources_by_arch, cache, say)
         except Unreachable as fault:

@@ -7,8 +7,10 @@ from collections.abc import Callable, Collection, Mapping
 
 from ...core.model.cluster import Arch, Binary, Cluster, Host
 from ...core.state.artifacts import Artifact, Program
+from ...core.state.consul import CONSUL
 from ...core.state.facts import Facts
 from ...core.state.manifest import CADDY
+from ...core.state.vulnerabilities import vulnerabilities
 from ..artifacts import resolve as artifacts
 from ..disk.state import State
 
@@ -23,7 +25,11 @@ def resolve_binaries(
 
     Another one, which hosts.yml asks for, may only be looked at. Consul's is the cluster's when one host has it.
     """
-    versions = state.versions()
+    versions = {
+        program: version
+        for program, version in state.versions().items()
+        if cluster.is_lab or not vulnerabilities(program, version) or _may_be_installed(program, cluster, facts)
+    }
     there = {file.sha256 for fact in facts.values() for file in fact.files.values()}
     cache = artifacts.cache_dir(os.environ)
     wanted: dict[Program, Binary] = {"consul": cluster.consul}
@@ -33,13 +39,30 @@ def resolve_binaries(
     for program, binary in wanted.items():
         hosts = [h for h in selected if program == "consul" or h.has("loadbalancer")]
         arches = sorted({a for h in hosts if (a := facts[h.name].arch)})
-        builds[program] = artifacts.resolve(program, binary, arches, cache, versions.get(program), say)
+        chosen = versions.get(program)
+        builds[program] = artifacts.resolve(program, binary, arches, cache, chosen, say, fallback=cluster.is_lab)
     keep_versions(state, {
         program: build for program, build in builds.items()
         if program not in versions or (program == "consul" and any(artifact.sha256 in there for artifact in build.values()))
     })  # fmt: skip
     keep_caddy_version(state, cluster, builds, facts)
     return builds
+
+
+def _may_be_installed(program: str, cluster: Cluster, facts: Mapping[str, Facts]) -> bool:
+    """Return whether a host has the program, or could not be probed. A `plan` records a version without installing it."""
+    hosts, path = (cluster.hosts, CONSUL) if program == "consul" else (cluster.having("loadbalancer"), CADDY)
+    return any(host.name not in facts or path in facts[host.name].files for host in hosts)
+
+
+def vulnerability_warnings(builds: Builds) -> list[str]:
+    """Return one warning for each known vulnerability of these builds."""
+    return [
+        f"{known.describe(version)}; run `inv outdated` for the upgrade steps"
+        for program, by_arch in builds.items()
+        for version in {artifact.version_text for artifact in by_arch.values()}
+        for known in vulnerabilities(program, version)
+    ]
 
 
 def keep_versions(state: State, builds: Builds) -> None:

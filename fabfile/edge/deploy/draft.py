@@ -46,7 +46,7 @@ from ..artifacts import resolve as artifacts
 from ..disk import services
 from ..disk.state import State
 from ..disk.vault import Vault
-from .binaries import Builds, Say, resolve_binaries
+from .binaries import Builds, Say, resolve_binaries, vulnerability_warnings
 from .source_uploads import due_releases
 
 
@@ -155,7 +155,7 @@ def draft(
         check_agents(for_balancers(specs, routes(offered)["routes"]), known, hint)
     releases = {} if step is Step.LET_IN else due_releases(offered, selected, facts, published, say)
     if level is None:
-        for line in (*kept_lines(offered), *changed_users(offered, published)):
+        for line in (*vulnerability_warnings(builds), *kept_lines(offered), *changed_users(offered, published)):
             say(f"warning: {line}")
         for warning in (*warnings(offered, cluster), *reported_data(offered, published), *ending_soon(offered, time.time())):
             say(f"warning: {warning}")

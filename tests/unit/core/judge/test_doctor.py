@@ -227,6 +227,8 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (members(Member("w1", "10.0.0.9", True, "1.21.0")), "mixed versions", "risk", "Consul is 1.21.0 on w1; 1.22.7 on m1"),
     ({"consul": status(foreign_services={"nexus-verify-a1b2c3": (1, 1)})}, "test service", "risk", "a test service"),
     ({"messages": (UNSENT,)}, "alerts", "broken", "alerts are not delivered by slack"),
+    ({"versions": {"consul": ("1.8.7", "1.22.7")}}, "vulnerabilities", "risk", "Consul 1.8.7 is vulnerable to CVE-2021-372"),
+    ({"versions": {"caddy": ("2.6.2", "2.11.2")}}, "vulnerabilities", "risk", "Caddy 2.6.2 is vulnerable to CVE-2023-44487"),
     ({"versions": {"consul": ("1.8.7", "1.22.7")}}, "versions", "risk", "Consul is 1.8.7; 1.22.7 is there"),
     (
         {

@@ -92,7 +92,7 @@ def resolved(
     pins: Pins, cache: Path, *arches: Arch, version: str | None = None, chosen: str | None = None
 ) -> dict[Arch, str]:
     """Where each architecture's binary comes from."""
-    found = artifacts.resolve("caddy", Binary(version), arches, cache, chosen, lambda _: None, pins)
+    found = artifacts.resolve("caddy", Binary(version), arches, cache, chosen, lambda _: None, pins, fallback=True)
     return {arch: artifact.origin for arch, artifact in found.items()}
 
 

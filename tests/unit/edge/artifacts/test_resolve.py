@@ -40,10 +40,17 @@ from fabfile.core.state.artifacts import (
     elf_fault,
     embedded_version,
 )
+from fabfile.core.state.facts import Facts
 from fabfile.edge.artifacts import debian
 from fabfile.edge.artifacts import fetch as obtain
 from fabfile.edge.artifacts import resolve as artifacts
+from fabfile.edge.deploy.binaries import resolve_binaries
+from fabfile.edge.disk.state import State
+from fabfile.lab import vm
+from fabfile.lab.compose import NODES
 from tests.support.polling import wait_for
+from tests.support.samples import bare_facts, cluster_of, facts_of
+from tests.support.samples import wanted as desired_state
 
 MACHINES = {"amd64": (2, 62), "arm64": (2, 183), "armv7": (1, 40)}
 
@@ -356,7 +363,7 @@ def test_fallback_is_said_and_stays(server: Server, tmp_path: Path) -> None:
     pins = server.pins(amd64=ZIP, arm64=zipped(elf("arm64")))
     del server.files["/1.22.7/arm64.zip"]
     lines: list[str] = []
-    got = artifacts.resolve("consul", Binary(), ["amd64", "arm64"], tmp_path, None, lines.append, pins)
+    got = artifacts.resolve("consul", Binary(), ["amd64", "arm64"], tmp_path, None, lines.append, pins, fallback=True)
     assert {a: x.version_text for a, x in got.items()} == {"amd64": "1.8.7", "arm64": "1.8.7"}
     assert got["arm64"].origin == "Debian package 1.8.7 (HashiCorp's release 1.22.7 could not be reached)"
     assert any("could not be reached" in line for line in lines)
@@ -374,7 +381,7 @@ def test_no_silent_fallback(server: Server, tmp_path: Path, version: str | None,
     pins = server.pins(amd64=ZIP)
     server.files = {}
     with pytest.raises(ArtifactError, match=r"release 1\.22\.7 could not be reached") as caught:
-        artifacts.resolve("consul", Binary(version), ["amd64"], tmp_path, chosen, mute, pins)
+        artifacts.resolve("consul", Binary(version), ["amd64"], tmp_path, chosen, mute, pins, fallback=True)
     assert "binary: FILE" in caught.value.hint
     assert left(tmp_path) == []
 
@@ -385,7 +392,48 @@ def test_wrong_sum_takes_no_fallback(server: Server, tmp_path: Path) -> None:
     pins = server.pins(amd64=ZIP)
     server.files = dict.fromkeys(server.files, zipped(b"other"))
     with pytest.raises(ArtifactError, match="pinned is"):
-        fetch(pins, tmp_path, Binary())
+        artifacts.fetch("consul", Binary(), "amd64", tmp_path, mute, pins, fallback=True)
+
+
+@pytest.fixture
+def offline(server: Server, deb: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> State:
+    """Return an empty state directory on a machine that reaches Debian's mirror but not the publisher."""
+    pins = server.pins(amd64=ZIP)
+    server.files = {}
+    monkeypatch.setattr(artifacts, "load_pins", lambda _: pins)
+    monkeypatch.setenv("NEXUS_CACHE", str(tmp_path / "cache"))
+    return State(tmp_path / "state")
+
+
+def deployed_version(state: State, *addresses: str, named: str | None = None, facts: Facts | None = None) -> str:
+    """Return the Consul version that a deploy selects for managers at these addresses, in a cluster named `lab`."""
+    template = cluster_of(m1="manager")
+    hosts = tuple(replace(template.hosts[0], name=f"m{n}", ssh=address) for n, address in enumerate(addresses))
+    cluster = replace(template, name="lab", hosts=hosts, consul=Binary(named))
+    probed = {host.name: facts or bare_facts() for host in hosts}
+    return resolve_binaries(cluster, hosts, probed, state, mute)["consul"]["amd64"].version_text
+
+
+@pytest.mark.parametrize("addresses", [["10.0.0.1"], ["127.0.0.1"], ["127.0.7.1", "10.0.0.1"], ["127.0.7.1.example.org"]])
+def test_real_cluster_never_falls_back(offline: State, addresses: list[str]) -> None:
+    with pytest.raises(ArtifactError, match=r"release 1\.22\.7 could not be reached \(http") as caught:
+        deployed_version(offline, *addresses)
+    assert "`consul: {binary: FILE}`" in caught.value.hint
+    assert offline.versions() == {}
+    assert deployed_version(offline, *addresses, named="1.8.7") == "1.8.7"
+
+
+@pytest.mark.parametrize("addresses", [[node.ssh for node in NODES], [node.cluster for node in NODES], [vm.ADDRESS]])
+def test_lab_falls_back(offline: State, addresses: list[str]) -> None:
+    assert deployed_version(offline, *addresses) == "1.8.7"
+
+
+def test_recorded_vulnerable_version_is_used_only_if_it_is_installed(offline: State) -> None:
+    """An existing cluster must still deploy, but a version that only a `plan` recorded must not be installed."""
+    offline.keep_versions({"consul": "1.8.7"})
+    assert deployed_version(offline, "10.0.0.1", facts=facts_of(desired_state("m1", "1.8.7"))) == "1.8.7"
+    with pytest.raises(ArtifactError, match=r"release 1\.22\.7 could not be reached"):
+        deployed_version(offline, "10.0.0.1")
 
 
 # a file that the operator names

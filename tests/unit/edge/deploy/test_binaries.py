@@ -17,7 +17,7 @@ from tests.support.samples import artifact, bare_facts, cluster_of, facts_of, wa
 def test_a_version_that_was_only_looked_at_is_not_the_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the next deploy would bring it, once hosts.yml does not name it any more; and Consul's data do not go back."""
 
-    def resolve(program: Any, asked: Binary, _: object, __: object, chosen: str | None, ___: object) -> object:
+    def resolve(program: Any, asked: Binary, _: object, __: object, chosen: str | None, *___: Any, fallback: bool) -> object:
         return {"amd64": artifact(program, asked.version or chosen or "1.17.0")}
 
     monkeypatch.setattr(binaries.artifacts, "resolve", resolve)
@@ -39,7 +39,7 @@ def test_a_version_that_was_only_looked_at_is_not_the_clusters(tmp_path: Path, m
 
 def test_caddys_version_counts_once_all_balancers_have_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else an upgrade that failed half way would look done."""
-    monkeypatch.setattr(binaries.artifacts, "resolve", lambda program, *_: {"amd64": artifact(program, "2.11.2")})
+    monkeypatch.setattr(binaries.artifacts, "resolve", lambda program, *_, **__: {"amd64": artifact(program, "2.11.2")})
     cluster, state = cluster_of(m1="manager", lb1="loadbalancer", lb2="loadbalancer"), State(tmp_path)
     state.keep_versions({"caddy": "2.6.2"})
     for second in ("2.6.2", "2.11.2"):
@@ -51,7 +51,7 @@ def test_caddys_version_counts_once_all_balancers_have_it(tmp_path: Path, monkey
 def test_caddy_is_resolved_only_for_load_balancers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker of another architecture must not require a second `caddy.binary` file."""
 
-    def resolve(program: Any, _: Binary, arches: Any, *__: object) -> object:
+    def resolve(program: Any, _: Binary, arches: Any, *__: object, fallback: bool) -> object:
         return {arch: artifact(program, "2.11.2") for arch in arches}
 
     monkeypatch.setattr(binaries.artifacts, "resolve", resolve)
@@ -62,3 +62,20 @@ def test_caddy_is_resolved_only_for_load_balancers(tmp_path: Path, monkeypatch: 
         "consul": ["amd64", "arm64"],
         "caddy": ["amd64"],
     }
+
+
+@pytest.mark.parametrize(
+    ("program", "cve", "affected", "fixed"),
+    [
+        ("consul", "CVE-2021-37219", ["1.8.7", "1.9.0", "1.10.1"], ["1.8.15", "1.9.9", "1.10.2", "1.11.0", "1.22.7"]),
+        ("caddy", "CVE-2023-44487", ["2.6.2", "2.7.4"], ["2.7.5", "2.11.2"]),
+    ],
+)
+def test_warning_names_the_vulnerability(program: Any, cve: str, affected: list[str], fixed: list[str]) -> None:
+    def warnings(version: str) -> list[str]:
+        return binaries.vulnerability_warnings({program: dict.fromkeys(("amd64", "arm64"), artifact(program, version))})
+
+    for version in affected:
+        [warning] = warnings(version)
+        assert cve in warning
+    assert [version for version in fixed if warnings(version)] == []
