@@ -1,7 +1,7 @@
 """Who may see the page: the browser that has opened the printed link, and nobody else who can reach this machine's loopback.
 
-A link opens once and leaves a cookie. The link that a browser is started with stands in the list of processes, which all
-users of this machine can read, so it opens only for our own. The page lies below a path that nobody can guess, and the
+The link opens once and leaves a cookie. It must never appear in a command line, which every local user can read.
+The page is served below an unguessable path, and the
 cookie goes only there: browsers send cookies to every port of a host, so that another user's server on this machine could
 read it otherwise. A Host header of another name is a site whose name leads here (DNS rebinding); another Origin is a page of
 another site.
@@ -14,27 +14,23 @@ from collections.abc import Mapping
 from http.cookies import CookieError, SimpleCookie
 from typing import Any
 
-from .peers import is_own
-
 COOKIE = "nexus"
 HEADER = "HTTP_X_NEXUS"  # other sites cannot add one without asking us first (CORS), and we never answer that
 
 
 class Doors:
-    """port: at which the page is; link: for the terminal; own_link: for a browser that we start. Of all that open one of
-    them, one gets in."""
+    """Authentication for the dashboard on `port`. `link` admits the first request that uses it."""
 
     def __init__(self, port: int) -> None:
         self._hosts = (f"127.0.0.1:{port}", f"localhost:{port}")
-        self._links, self._uses = (secrets.token_urlsafe(24), secrets.token_urlsafe(24)), [1]
+        self._token, self._uses = secrets.token_urlsafe(24), [1]
         self._cookie = secrets.token_urlsafe(32)
         self.folder = f"/{secrets.token_urlsafe(16)}/"
-        self.link, self.own_link = (f"http://{self._hosts[0]}/open/{link}" for link in self._links)
+        self.link = f"http://{self._hosts[0]}/open/{self._token}"
 
-    def open(self, token: str, request: Mapping[str, Any]) -> bool:
-        """Whether this is the first use of a link, by somebody whom it is for."""
-        printed, own = (secrets.compare_digest(link.encode(), token.encode()) for link in self._links)
-        if not printed and not (own and is_own(request)):
+    def open(self, token: str) -> bool:
+        """Return whether this is the first use of the link."""
+        if not secrets.compare_digest(self._token.encode(), token.encode()):
             return False
         try:
             self._uses.pop()

@@ -73,7 +73,7 @@ class Site:
         if why := self._doors.refusal(request):
             return text("403 Forbidden", f"Refused: {why}.")
         path, folder = str(request.get("PATH_INFO", "")), self._doors.folder
-        if path.startswith("/open/") and self._doors.open(path.removeprefix("/open/"), request):
+        if path.startswith("/open/") and self._doors.open(path.removeprefix("/open/")):
             headers = (("Location", folder), ("Set-Cookie", self._doors.cookie))
             return Reply("303 See Other", "text/plain", [b""], headers)
         if not path.startswith(folder) or not self._doors.knows(request):

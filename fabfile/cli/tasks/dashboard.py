@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -33,6 +31,7 @@ def dashboard(
     """Open a page that shows the whole cluster, live, until Ctrl-C. Only this machine can reach it."""
     from ...core.dashboard.observed import Observed
     from ...dashboard.board import Board
+    from ...dashboard.browser import opened_in_browser
     from ...dashboard.doors import Doors
     from ...dashboard.feed import Feed
     from ...dashboard.runs import Runs
@@ -55,10 +54,9 @@ def dashboard(
         with served(site, listening):
             print(doors.link, flush=True)
             say(f"{cluster.name} on one page. The link opens once, on this machine only. Ctrl-C ends it.")
-            if not no_open:
-                _open(doors.own_link)
             try:
-                _wait()
+                with nullcontext() if no_open else opened_in_browser(doors.link):
+                    _wait()
             finally:
                 feed.stop()
                 if runs:
@@ -80,14 +78,6 @@ def _logs(fleet: Fleet, board: Board, kind: str, name: str) -> Iterator[list[str
 
     status = board.observed.status
     return lines(*source_of(fleet, status.services_health if status else ServicesHealth(), kind, name))
-
-
-def _open(link: str) -> None:
-    """Where there is a screen: without one, a browser of the terminal would take the terminal."""
-    import webbrowser
-
-    if sys.platform == "darwin" or os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"):
-        webbrowser.open(link)
 
 
 def _wait() -> None:

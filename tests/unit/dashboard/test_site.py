@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.dashboard.peers import owner_of
+from fabfile.core.resources import ROOT
 from tests.e2e.support.timings import Timings
 from tests.support.dashboards import one_dead
 
@@ -33,28 +33,25 @@ def test_the_link_opens_once(run_dashboard: Start) -> None:
     assert (again[0], "opens once" in again[1], "Set-Cookie" in again[2]) == (403, True, False)
 
 
-def test_a_browsers_link_is_of_no_use_to_other_users(run_dashboard: Start) -> None:
-    """Any of them can read it in the list of processes, and be faster than the browser."""
+def test_browser_arguments_do_not_contain_the_link(run_dashboard: Start, tmp_path: Path) -> None:
+    """Other users can read a browser's arguments, so the browser gets a private file that redirects to the link."""
     running = run_dashboard()
-    if os.getuid():
-        pytest.skip("only root can be another user")
-    ask = ["/usr/bin/python3", "-Ic", "import sys, urllib.request; urllib.request.urlopen(sys.argv[1])"]
-    thief = subprocess.run([*ask, running.doors.own_link], user=65534, capture_output=True, text=True)
-    assert "403: Forbidden" in thief.stderr
-    path = running.doors.own_link.partition(str(running.port))[2]
-    assert running.get(path)[0] == 303
-    assert running.get(running.doors.link.partition(str(running.port))[2])[0] == 403
-
-
-def test_the_kernel_tells_whose_a_connection_is() -> None:
-    """By IPv4, and by IPv6 sockets that speak it."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
-        for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::ffff:127.0.0.1")):
-            with socket.socket(family) as client:
-                client.connect((address, port))
-                assert owner_of("127.0.0.1", client.getsockname()[1], port) == os.getuid()
-        assert owner_of("127.0.0.1", 1, port) is None
+    browser = tmp_path / "browser"
+    browser.write_text('#!/bin/sh\necho "$@"\nstat -c %a "${1#file://}"\ncat "${1#file://}"\n')
+    browser.chmod(0o755)
+    # A separate process, because webbrowser reads BROWSER only once.
+    script = "from fabfile.dashboard.browser import opened_in_browser\nwith opened_in_browser(input()): pass"
+    env = {"PATH": os.environ["PATH"], "DISPLAY": ":0", "BROWSER": str(browser)}
+    done = subprocess.run(
+        [sys.executable, "-c", script], input=running.doors.link, cwd=ROOT, env=env, capture_output=True, text=True
+    )
+    arguments, mode, page = done.stdout.splitlines()
+    assert running.doors.link.rpartition("/")[2] not in arguments
+    assert mode == "600"
+    assert f'content="0;url={running.doors.link}"' in page
+    assert not Path(arguments.removeprefix("file://")).exists()
+    path = running.doors.link.partition(str(running.port))[2]
+    assert running.get(path, Sec_Fetch_Site="cross-site", Sec_Fetch_Mode="navigate")[0] == 303
 
 
 def test_the_cookie_goes_to_the_page_only(run_dashboard: Start) -> None:
