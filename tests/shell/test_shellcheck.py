@@ -55,7 +55,7 @@ SENT = [path for path in WHOLE if path.parent == SCRIPTS]
 
 
 def shellcheck(text: str, *options: str) -> tuple[str, int]:
-    """Output and exit code of shellcheck, which requirements.lock installs beside the interpreter."""
+    """Output and exit code of shellcheck, which requirements-dev.lock installs beside the interpreter."""
     places = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     program = shutil.which("shellcheck", path=places)
     assert program is not None

@@ -67,7 +67,10 @@ def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("environment")
     subprocess.run([sys.executable, "-m", "venv", str(folder)], check=True)
     pip = [str(folder / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-    words = [*pip, "-c", str(ROOT / "requirements.lock"), str(wheel)]
+    # Hashes in a constraints file would make pip require one for the wheel as well.
+    constraints = folder / "constraints.txt"
+    constraints.write_text(re.sub(r" \\\n +--hash=\S+", "", (ROOT / "requirements.lock").read_text()))
+    words = [*pip, "-c", str(constraints), str(wheel)]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return folder

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+from importlib.metadata import requires
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from fabfile.core.resources import ROOT
 
@@ -21,7 +25,7 @@ def copy(tmp_path: Path) -> Path:
     """The top-level files of a checkout, in a directory whose name contains a space."""
     target = tmp_path / "nexus ops"
     target.mkdir()
-    for name in ("inv", "tasks.py", "requirements.lock", "hosts.yml"):
+    for name in ("inv", "tasks.py", "requirements.lock", "requirements-dev.lock", "hosts.yml"):
         shutil.copy2(ROOT / name, target / name)
     return target
 
@@ -179,6 +183,41 @@ def test_a_first_run_is_told_and_stamped(copy: Path, bare: Path) -> None:
     assert (copy / ".venv/.stamp").read_bytes() == (copy / "requirements.lock").read_bytes()
     second = inv(copy, "plan", path=bare)
     assert (second.stdout, second.stderr) == (first.stdout, "")
+
+
+@pytest.mark.parametrize("command", ["test", "bench.timings"])
+def test_test_tools_are_installed_only_to_run_tests(copy: Path, bare: Path, command: str) -> None:
+    program(bare / "python3", PRETENDER.replace("PIP", 'echo "$*" >>pip.log'))
+
+    def installed_after(*words: str) -> list[str]:
+        assert inv(copy, *words, path=bare).returncode == 0
+        return re.findall(r"--no-deps --require-hashes -r .*/(.*)", (copy / "pip.log").read_text())
+
+    assert installed_after("service.logs", command) == ["requirements.lock"]
+    assert installed_after(command, "--help") == ["requirements.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
+
+
+def locked(name: str) -> set[str]:
+    """Return the packages of a lock file, and check that each has an exact version and hashes."""
+    entries = [line for line in (ROOT / name).read_text().replace("\\\n", "").splitlines() if not line.startswith("#")]
+    assert [entry for entry in entries if not re.fullmatch(r"\S+==.+?( +--hash=sha256:[0-9a-f]{64})+", entry)] == []
+    return {canonicalize_name(entry.partition("==")[0]) for entry in entries}
+
+
+def test_runtime_lock_has_only_the_runtime_dependencies() -> None:
+    declared = (ROOT / "pyproject.toml").read_text().partition("\ndependencies = [")[2].partition("\n]")[0]
+    pending, needed = re.findall(r'^  "(.+?)"', declared, re.MULTILINE), set()
+    while pending:
+        requirement = Requirement(pending.pop())
+        name = canonicalize_name(requirement.name)
+        oldest = {"extra": "", "python_version": "3.10", "python_full_version": "3.10.0"}
+        if name not in needed and (requirement.marker is None or requirement.marker.evaluate(oldest)):
+            needed.add(name)
+            pending += requires(name) or []
+    assert locked("requirements.lock") == needed
+    assert locked("requirements-dev.lock").isdisjoint(needed)
 
 
 def test_a_broken_first_run_is_redone(copy: Path, bare: Path) -> None:
