@@ -4,7 +4,7 @@
 #
 # Secrets to set:  SSH_KEY (a key that the hosts take), KNOWN_HOSTS (`ssh-keyscan` compared with `inv trust`),
 #                  STATE_PASSPHRASE (that of secrets.sync)
-# Variable to set: NEXUS (what pipx installs, pinned: git+https://…/nexus-ops@v0.2.0, or the URL of a wheel)
+# Variables to set: NEXUS_REPOSITORY (the toolkit's Git URL), NEXUS_COMMIT (the full commit hash; a tag can be moved)
 # Whoever may push a branch can read these secrets: they are the whole cluster. The runner must reach the hosts by SSH: see
 # admin_from in hosts.yml, or let a runner of your own do it.
 name: deploy
@@ -20,15 +20,29 @@ jobs:
     if: github.event_name == 'pull_request' && github.event.pull_request.head.repo.full_name == github.repository
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - &install
+        name: Install the toolkit and its locked packages, before any secret is available
+        env:
+          NEXUS_REPOSITORY: ${{ vars.NEXUS_REPOSITORY }}
+          NEXUS_COMMIT: ${{ vars.NEXUS_COMMIT }}
+        run: |
+          [[ $NEXUS_COMMIT =~ ^[0-9a-f]{40}$ ]] || { echo "NEXUS_COMMIT must be a full commit hash" >&2; exit 1; }
+          git init --quiet "$RUNNER_TEMP/toolkit"
+          git -C "$RUNNER_TEMP/toolkit" fetch --quiet --depth 1 "$NEXUS_REPOSITORY" "$NEXUS_COMMIT"
+          git -C "$RUNNER_TEMP/toolkit" checkout --quiet "$NEXUS_COMMIT"
+          "$RUNNER_TEMP/toolkit/inv" --list >/dev/null
+          mkdir -p "$RUNNER_TEMP/bin"
+          printf '#!/bin/sh\nexec "%s" "$@"\n' "$RUNNER_TEMP/toolkit/inv" >"$RUNNER_TEMP/bin/nexus"
+          chmod +x "$RUNNER_TEMP/bin/nexus"
+          echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - &ready
-        name: The toolkit, the keys, the cluster's secrets
+        name: Write the SSH key and decrypt the cluster's secrets
         env:
           SSH_KEY: ${{ secrets.SSH_KEY }}
           KNOWN_HOSTS: ${{ secrets.KNOWN_HOSTS }}
           STATE_PASSPHRASE: ${{ secrets.STATE_PASSPHRASE }}
         run: |
-          pipx install "${{ vars.NEXUS }}"
           umask 077
           mkdir -p ~/.ssh
           printf '%s\n' "$SSH_KEY" >~/.ssh/id_ed25519
@@ -41,7 +55,7 @@ jobs:
           nexus plan --out plan.bin >plan.txt || code=$?
           { echo '```diff'; cat plan.txt; echo '```'; } >>"$GITHUB_STEP_SUMMARY"
           [ "$code" -eq 0 ] || [ "$code" -eq 2 ]
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with: {name: plan, path: plan.bin}
 
   deploy:
@@ -51,7 +65,8 @@ jobs:
     environment: production
     permissions: {contents: write, actions: read, pull-requests: read}
     steps:
-      - uses: actions/checkout@v4
+      - *install
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - *ready
       - name: The plan of the pull request
         if: github.event_name == 'push'

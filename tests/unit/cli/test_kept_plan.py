@@ -201,6 +201,35 @@ def test_the_workflow_keeps_the_secrets_where_somebody_has_pushed_meanwhile(tmp_
     assert run("git ls-tree --name-only main", "origin").split() == ["hosts.yml", "prod.secrets.age", "services.yml"]
 
 
+def test_example_workflow_runs_only_pinned_code(tmp_path: Path) -> None:
+    """Actions and the toolkit are selected by commit hash, and the installation runs before any step with a secret."""
+    import yaml
+
+    from fabfile.core.resources import ROOT
+
+    jobs = yaml.safe_load((ROOT / "docs/examples/github/deploy.yml").read_text())["jobs"]
+    install = jobs["plan"]["steps"][0]
+    assert "secrets." not in str(install)
+    for job in jobs.values():
+        first, *rest = job["steps"]
+        assert first == install
+        assert [step for step in rest if "install" in step.get("run", "")] == []
+        assert {len(step["uses"].partition("@")[2]) for step in rest if "uses" in step} == {40}
+
+    def run(script: str, commit: str = "") -> subprocess.CompletedProcess[str]:
+        env = {"PATH": os.environ["PATH"], "RUNNER_TEMP": str(tmp_path), "GITHUB_PATH": "path"}
+        env |= {"NEXUS_REPOSITORY": str(tmp_path / "origin"), "NEXUS_COMMIT": commit}
+        return subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=env, capture_output=True, text=True)
+
+    pinned = run("""
+        git init -q -b main origin; cd origin; git config user.name x; git config user.email x
+        echo 'echo pinned "$@"' >inv; chmod +x inv; git add inv; git commit -qm 1; git rev-parse HEAD
+        echo 'echo newer' >inv; git commit -qam 2
+    """).stdout.strip()
+    assert "must be a full commit hash" in run(install["run"], "main").stderr
+    assert run(install["run"] + '"$(cat path)/nexus" plan', pinned).stdout == "pinned plan\n"
+
+
 def test_the_workflow_that_we_ship_types_commands_that_exist(typed: Typed) -> None:
     """Each of its lines that calls `nexus`, with its options."""
     import yaml
