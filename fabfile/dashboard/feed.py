@@ -26,7 +26,6 @@ from ..core.judge.health import ConsulStatus
 from ..edge.consul.overview import consul_status
 from ..edge.consul.service_operations import managers
 from ..edge.deploy.examination import OperatorFiles, ask, examine
-from ..edge.disk.vault import Vault
 from ..edge.ssh.connection import Remote
 from ..edge.ssh.fanout import for_each_host
 from ..edge.ssh.fleet import Fleet
@@ -96,9 +95,7 @@ class Feed:
     def _take_token(self) -> None:
         """As it is now: the first deploy makes it, and a rotation another one, while the page is open."""
         with suppress(NexusError, OSError):
-            secrets = Vault(self._fleet.cluster.state).load()
-            for remote in self._fleet:
-                remote.token = secrets.management if secrets else None
+            self._fleet.read_token()
 
     def _watch_checks(self, remote: Remote) -> None:
         for _ in self._while_on(changes(remote, CHECKS)):

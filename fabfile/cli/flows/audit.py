@@ -12,7 +12,8 @@ import shlex
 import socket
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from threading import Lock, Thread
 from typing import TYPE_CHECKING
@@ -97,11 +98,12 @@ class Trail:
             return ""
         records, remotes = waiting.all(), self._connected()
         self._journal(record, remotes)
-        if why := audit.write(remotes, records):
-            return why
-        waiting.forget(records)
-        with suppress(Exception):  # a later command prunes
-            audit.prune(remotes[0], records[-1])
+        with _managers(cluster, remotes) as managers:
+            if why := audit.write(managers, records):
+                return why
+            waiting.forget(records)
+            with suppress(Exception):  # a later command prunes
+                audit.prune(managers[0], records[-1])
         return ""
 
     def _journal(self, record: Record, remotes: list[Remote]) -> None:
@@ -132,6 +134,23 @@ class Trail:
 
         there = [*self._kept.values(), *(remote for each in reversed(fleet.in_use) for remote in each)]
         return sorted((r for r in there if not r.is_lost), key=lambda r: not r.host.has("manager"))
+
+
+@contextmanager
+def _managers(cluster: Cluster, connected: list[Remote]) -> Iterator[list[Remote]]:
+    """Yield the connected managers, or new connections if the command uses only other hosts.
+
+    Writing a record needs the management token, which only managers may receive.
+    """
+    from ...edge.ssh.connection import Remote
+
+    managers = [remote for remote in connected if remote.host.has("manager")]
+    extra = [Remote(cluster, host) for host in cluster.having("manager")] if connected and not managers else []
+    try:
+        yield managers or extra
+    finally:
+        for remote in extra:
+            remote.close()
 
 
 def _user() -> str:

@@ -22,6 +22,9 @@ def ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: b
     from ...edge.disk.vault import FILE
 
     cluster = load_inventory(inventory_)
+    if any(h.name == host and not h.has("manager") for h in cluster.hosts):
+        problem = f"--host: {host} is not a manager, and would see the token that you log in with"
+        raise InputError([problem], "name a manager, or omit --host")
     local = _free_port(port)
     with open_manager(cluster, host) as remote, forwarded_port(remote, local):
         say(f"Consul of {cluster.name}, by way of {remote.host.name}:  http://127.0.0.1:{local}/ui/")

@@ -63,7 +63,8 @@ def rules(name: str, managers: Iterable[str]) -> Mapping[str, Any]:
     """The rules of one token, by its name `kind/host`. `managers`: names of all managers. KeyError: unknown kind."""
     kind, _, host = name.partition("/")
     if kind == "agent":  # Consul's own agent: writes its node, reads the catalogue for DNS and checks
-        return {**_READ_CATALOGUE, "node": {host: _WRITE}}
+        # The toolkit also uses this token on hosts that are not managers. `/v1/agent/leave` needs agent:write.
+        return {**_READ_CATALOGUE, "node": {host: _WRITE}, "agent": {host: _WRITE}}
     if kind == "orchestrator":  # elects, places, records; may neither register services nor write nodes
         own_service = {"service": {"nexus-orchestrator": _WRITE}}  # has the check that its session is bound to
         sessions = {"session": dict.fromkeys(managers, _WRITE)}  # a standby ends the session of a silent primary

@@ -55,5 +55,7 @@ def forwarded_port(remote: Remote, local: int) -> Iterator[None]:
 
 def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], None], stdin: Iterable[bytes] = ()) -> Result:
     """Runs `consul ARGS` on the host. The token goes ahead of `stdin`, so it is in no argument list and no environment."""
-    given = chain([f"{remote.token or ''}\n".encode()], stdin)
+    token = remote.tokens.select("worker") if args[0] == "services" else remote.token
+    remote.tokens.check(token)
+    given = chain([f"{token or ''}\n".encode()], stdin)
     return remote.run(["sh", "-c", _WITH_TOKEN, "consul", *args], given, on_line=on_line, limit=WATCHED)

@@ -174,7 +174,7 @@ def _service_registers(workers: Sequence[Remote], managers: Sequence[Remote]) ->
     if not managers:
         return False, "no manager could be reached, so nobody can be asked"
     name = f"nexus-verify-{secrets.token_hex(3)}"
-    worker, manager = Consul(workers[0]), Consul(managers[0])
+    worker, manager = Consul(workers[0], workers[0].tokens.select("worker")), Consul(managers[0])
     if not manager.status.leader():  # the agent would register the service later, maybe after we removed it
         return False, "there is no raft leader, so nothing was registered"
     began = time.monotonic()

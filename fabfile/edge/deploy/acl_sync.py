@@ -49,7 +49,7 @@ class AclSync:
             self._progress.step(servers[0].host.name, "bringing Consul's ACLs in line")
             secrets = acl.sync(servers, cluster, self._draft.secrets)
             for remote in self._fleet:
-                remote.token = secrets.management
+                remote.use_secrets(secrets)
             State(cluster.state).keep_acl(digest(wanted(cluster, secrets)))
             Vault(cluster.state).forget_removed(cluster)  # Consul knows their tokens no more
             self._due, self.has_synced = False, True

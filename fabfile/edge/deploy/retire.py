@@ -38,7 +38,7 @@ def _retire(remote: Remote) -> None:
     result = remote.run(["systemctl", "stop", UNIT])
     if result.code != 0:
         raise command_fault(remote.host, result)
-    consul = Consul(remote)
+    consul = Consul(remote, remote.tokens.select("orchestrator"))
     try:
         with understood(remote.host.name, "Consul's list of services"):
             if SERVICE in consul.request("GET", "/v1/agent/services"):

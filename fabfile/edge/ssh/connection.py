@@ -9,15 +9,17 @@ from __future__ import annotations
 import shlex
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ...core.errors import HostError
 from ...core.model.cluster import Cluster, Host
+from ...core.model.secrets import Secrets
 from .command_fault import command_fault
 from .connect import TIMEOUT, close_all, open_channel
 from .errors import explain
 from .exec_channel import Limit, Result, has_ended, run_command
+from .host_tokens import HostTokens
 from .http_channel import Http
 from .login_shell import NotRun, login_fault, one_line
 from .opening import Opening
@@ -42,13 +44,22 @@ class Remote:
         self.cluster = cluster
         self.host = host
         self.token: str | None = None  # for Consul's API, where the cluster has ACLs
-        self.http = Http(self.tunnel, lambda: self.is_lost)
+        self.tokens = HostTokens(host)
+        self.http = Http(self.tunnel, lambda: self.is_lost, self._check_request)
         self._connection: Any = None
         self._opens = threading.RLock()
         self._opening = Opening(cluster, host)
         self.forwarding_refused = False  # by the sshd of this connection
         self._failed: tuple[float, HostError] | None = None
         self.reopened = 0  # times that the connection was lost, and opened anew
+
+    def use_secrets(self, secrets: Secrets | None) -> None:
+        """Take the tokens for this host's Consul agent from `secrets`."""
+        self.tokens = HostTokens(self.host, secrets)
+        self.token = self.tokens.select()
+
+    def _check_request(self, target: str, headers: Mapping[str, str]) -> None:
+        self.tokens.check_request(target, headers)
 
     def open(self) -> None:
         """Connects and authenticates, unless it is open. HostError says why not."""

@@ -41,10 +41,10 @@ class Fleet:
                 remote.close()
 
     def read_token(self) -> None:
-        """Consul's management token as it is now: another process may have made the managers anew, and it with them."""
+        """Reload each host's Consul token from the vault, which another process may have changed."""
         secrets = Vault(self.cluster.state).load()
         for remote in self:
-            remote.token = secrets.management if secrets else None
+            remote.use_secrets(secrets)
 
     def __getitem__(self, name: str) -> Remote:
         """HostError: no such host, as when Consul names one that has left the inventory."""

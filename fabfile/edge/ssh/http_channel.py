@@ -35,14 +35,21 @@ class Http:
     for ever (paramiko's issue 247).
     """
 
-    def __init__(self, tunnel: Callable[[int], Channel], is_lost: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self,
+        tunnel: Callable[[int], Channel],
+        is_lost: Callable[[], bool] = lambda: False,
+        check: Callable[[str, Mapping[str, str]], None] = lambda _target, _headers: None,
+    ) -> None:
         """`tunnel` opens a channel to a port; `is_lost`: whether the SSH connection was lost, and the next one is new."""
         self._tunnel, self._is_lost = tunnel, is_lost
+        self._check = check  # raises if a request carries a token that the host must not see
         self._idle: deque[_ChannelConnection] = deque()
 
     def request(self, method: str, target: str, body: str | bytes | None, headers: Mapping[str, str]) -> HttpResponse:
         """Sends a request and reads the response. OSError or http.client.HTTPException when no whole response came;
         whatever the tunnel raises when it does not open. A GET is sent again where the SSH connection was lost."""
+        self._check(target, headers)
         try:
             return self._request(method, target, body, headers)
         except (OSError, http.client.HTTPException):

@@ -33,7 +33,7 @@ ACTIONS: dict[str, tuple[str, str, str]] = {
     "session on another manager": ("PUT", "session/create", '{"Node": "m2", "TTL": "10s", "NodeChecks": []}'),
     "session on w2": ("PUT", "session/create", '{"Node": "w2", "TTL": "10s", "NodeChecks": []}'),
     "deregister w2": ("PUT", "catalog/deregister", '{"Node": "w2"}'),
-    "make the agent leave": ("PUT", "agent/leave", ""),
+    "control the agent": ("PUT", "agent/reload", ""),  # needs agent:write, as agent/leave does
     "read raft": ("GET", "operator/raft/configuration", ""),
     "list the keyring": ("GET", "operator/keyring", ""),
     "take a snapshot": ("GET", "snapshot", ""),
@@ -41,7 +41,7 @@ ACTIONS: dict[str, tuple[str, str, str]] = {
 }
 MAY = {
     "none": {"read the catalogue"},
-    "agent/w1": {"read the catalogue"},
+    "agent/w1": {"read the catalogue", "control the agent"},
     "worker/w1": {"read the catalogue", "register a service", "read w1's placement", "report for w1"},
     "orchestrator/m1": {
         "read the catalogue", "write the primary", "lock the primary", "delete the primary", "place on w1",
@@ -79,7 +79,7 @@ def test_each_token_may_do_its_job_and_nothing_else(lab: Lab, playground: str, k
     done, odd = set(), {}
     for name, (method, path, body) in ACTIONS.items():
         code, answer = call(lab, KINDS[kind], token, (method, path.replace("SESSION", playground), body))
-        if code == 200 and (answer not in EMPTY or name == "make the agent leave"):
+        if code == 200 and (answer not in EMPTY or name == "control the agent"):
             done.add(name)
         elif code == 200 and method == "PUT" and name != "lock the primary" and not answer:
             done.add(name)  # register and the like answer 200 and nothing
@@ -110,8 +110,11 @@ def test_a_workers_token_cannot_become_primary(lab: Lab, playground: str) -> Non
 
 
 def test_a_consul_command_reads_the_operators_stdin_and_not_the_token(lab: Lab) -> None:
-    """On a host that is reached with sudo, too."""
+    """w2 is reached with sudo, and is not a manager."""
     argv = lab.argv("consul", "--host", "w2", "--", "kv", "put", "mine/piped", "-")
+    refused = subprocess.run(argv, cwd=ROOT, env=lab.env(), input="x", text=True, capture_output=True, check=False)
+    assert "403" in refused.stderr, "a worker gets its own token, which cannot write this key"
+    argv = lab.argv("consul", "--", "kv", "put", "mine/piped", "-")
     done = subprocess.run(argv, cwd=ROOT, env=lab.env(), input="two\nlines", text=True, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr
     assert lab.consul("m1", "kv get mine/piped") == "two\nlines\n"

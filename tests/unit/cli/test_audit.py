@@ -195,3 +195,14 @@ def test_a_ci_says_for_whom_it_runs() -> None:
 def test_bad_options_are_refused(typed: Typed) -> None:
     code, _, said = typed("audit", "--since", "7x")
     assert (code, "is neither a while, such as 10m or 2h, nor a time" in said) == (1, True)
+
+
+def test_a_command_on_a_worker_is_recorded_through_a_manager(m1: Manager, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Writing a record needs the management token, which a worker must not receive."""
+    worker = Manager(m1.cluster, 1)
+    worker.host = m1.cluster.host("w1")
+    monkeypatch.setattr(fleets, "in_use", [[worker]])
+    monkeypatch.setattr("fabfile.edge.ssh.connection.Remote", lambda _cluster, _host: m1)
+    assert run(m1, lambda: None, monkeypatch, "host.exec") == 0
+    assert [record.command for record in on_record(m1)] == ["host.exec"]
+    assert m1.closed

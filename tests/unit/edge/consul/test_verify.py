@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.core.judge.health import ConsulStatus, assess
+from fabfile.core.model.cluster import Host
 from fabfile.core.state.facts import RulesFact
 from fabfile.core.state.left_faults import LeftoverFault
 from fabfile.edge.consul import verify
@@ -16,6 +17,7 @@ from fabfile.edge.consul.client import ConsulApiError
 from fabfile.edge.consul.verify import Check
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import Result
+from fabfile.edge.ssh.host_tokens import HostTokens
 from tests.support.samples import bare_facts, cluster_of, facts_of, wanted
 
 CLUSTER = cluster_of(m1="manager worker", m2="manager", w1="worker")
@@ -31,7 +33,7 @@ class Answering:
     known = False
     leader = "198.18.7.11:8300"
 
-    def __init__(self, _remote: object) -> None:
+    def __init__(self, _remote: object, _token: str | None = None) -> None:
         self.status = SimpleNamespace(leader=lambda: Answering.leader)
         self.agent = SimpleNamespace(self=lambda: None, service=SimpleNamespace(deregister=self._forget))
 
@@ -43,9 +45,13 @@ class Answering:
         Answering.known = False
 
 
+def remote(host: Host) -> SimpleNamespace:
+    return SimpleNamespace(host=host, tokens=HostTokens(host), run=lambda *_, **__: Result(1, b"", ""))
+
+
 def checks(*reachable: str) -> dict[str, Check]:
     """The verdicts by their names where these hosts answer."""
-    remotes: Any = {h.name: SimpleNamespace(host=h, run=lambda *_, **__: Result(1, b"", "")) for h in CLUSTER.hosts}
+    remotes: Any = {h.name: remote(h) for h in CLUSTER.hosts}
     health = assess(CLUSTER, {name: bare_facts() for name in reachable}, {}, ConsulStatus())
     return {check.name: check for check in verify.verify(remotes, health)}
 
@@ -107,7 +113,7 @@ def test_without_a_leader_nothing_is_registered(monkeypatch: pytest.MonkeyPatch)
 def test_what_consul_refuses_is_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """The check fails with Consul's own words, and the others are made all the same."""
 
-    def failing(remote: Remote) -> None:
+    def failing(remote: Remote, _token: str | None = None) -> None:
         raise ConsulApiError(remote.host.name, "/v1/status/leader", 500, "No cluster leader\n")
 
     monkeypatch.setattr(verify, "Consul", failing)
@@ -120,7 +126,7 @@ def test_a_deaf_agent_and_a_lost_token_fail_their_check(monkeypatch: pytest.Monk
     monkeypatch.setattr(verify, "Consul", Answering)
     words = {"nexus-worker.service": "cannot read nexus/placement/w1/orders since now: 403 ACL not found"}
     facts = {h.name: bare_facts(said=words) for h in CLUSTER.hosts}
-    remotes: Any = {h.name: SimpleNamespace(host=h, run=lambda *_, **__: Result(1, b"", "")) for h in CLUSTER.hosts}
+    remotes: Any = {h.name: remote(h) for h in CLUSTER.hosts}
     health = assess(CLUSTER, facts, {}, ConsulStatus(acls=("+ token worker/w1",)))
     found = {check.name: check for check in verify.verify(remotes, health)}["the agents read and write Consul"]
     assert not found.passed

@@ -21,6 +21,7 @@ from fabfile.edge.deploy.draft import Draft
 from fabfile.edge.deploy.retire import _retire
 from fabfile.edge.deploy.wave_gates import WaveGates
 from fabfile.edge.ssh.exec_channel import Result
+from fabfile.edge.ssh.host_tokens import HostTokens
 from fabfile.edge.ssh.http_channel import HttpResponse
 from tests.support.samples import SECRETS, active, bare_facts, cluster_of, facts_of, wanted
 
@@ -34,6 +35,7 @@ class Server:
 
     def __init__(self, name: str, answers: Mapping[str, tuple[int, str]], cluster: Cluster = CLUSTER) -> None:
         self.host, self.token, self._answers = cluster.host(name), None, answers
+        self.tokens = HostTokens(self.host)
 
     @property
     def http(self) -> Server:
