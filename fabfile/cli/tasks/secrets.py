@@ -48,6 +48,8 @@ def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug
     require_secrets(cluster, services)  # later, the rotation would stand half done
     with Fleet(cluster) as fleet:  # the deploy would notice it half way
         refuse_outdated(managers(fleet), cluster)
+    if kind == "tokens":
+        say("This also deletes every ACL token that the toolkit did not create. `inv doctor` lists them.")
     confirm(f"Replace the {kind} of cluster {cluster.name} on all its hosts?", yes)
 
     def deploy() -> None:

@@ -17,7 +17,7 @@ from ..model.cluster import Cluster, Host
 from ..model.secrets import Secrets
 from ..state.agents import AGENT_OF_ROLE
 
-MARK = "Nexus Ops: "  # descriptions of our tokens and policies begin with it; those without it are never dropped
+MARK = "Nexus Ops: "  # descriptions of our tokens and policies begin with it; a deploy drops no others
 DESCRIPTION = MARK + "least privilege"  # of each policy
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 DNS = "nexus-dns"
@@ -136,7 +136,7 @@ def changes(want: Wanted, policies: Sequence[Mapping[str, Any]], tokens: Sequenc
         (p, existing.get(p.name, {}).get("ID")) for p in want.policies if existing.get(p.name, {}).get("Rules") != p.rules
     )
     by_accessor = {t["AccessorID"]: t for t in tokens}
-    put_grants = tuple(g for g in want.grants if _policy_names(by_accessor.get(g.accessor)) != [g.policy])
+    put_grants = tuple(g for g in want.grants if not _has_only(by_accessor.get(g.accessor), g.policy))
     kept_tokens = {g.accessor for g in want.grants}
     our_tokens = [t["AccessorID"] for t in tokens if _has_mark(t) and not is_management(t)]
     kept_policies = {p.name for p in want.policies}
@@ -175,7 +175,7 @@ def drift(
     return (
         *(f"{'~' if known else '+'} policy {policy.name}" for policy, known in todo.put_policies),
         *(f"{'~' if g.accessor in present else '+'} token {g.name}" for g in todo.put_grants),
-        *(() if DNS in _policy_names(anonymous) else ("~ the anonymous token",)),
+        *(() if _has_only(anonymous, DNS) else ("~ the anonymous token",)),
         *(f"- token {present[a].removeprefix(MARK)}" for a in todo.drop_tokens if a not in retired),
         *(f"- policy {names[policy]}" for policy in todo.drop_policies),
     )
@@ -200,6 +200,12 @@ def is_management(token: Mapping[str, Any]) -> bool:
 def _policy_names(token: Mapping[str, Any] | None) -> list[str]:
     policies: Iterable[Mapping[str, Any]] = (token or {}).get("Policies") or ()
     return [p["Name"] for p in policies]
+
+
+def _has_only(token: Mapping[str, Any] | None, policy: str) -> bool:
+    """Return whether the token gets its permissions from this policy and from nothing else."""
+    other_links = ("Roles", "ServiceIdentities", "NodeIdentities")
+    return token is not None and _policy_names(token) == [policy] and not any(map(token.get, other_links))
 
 
 def _has_mark(entry: Mapping[str, Any]) -> bool:

@@ -11,6 +11,7 @@ from ..state.topology import Address
 from ..state.vitals import Vitals
 from .alerts import Sent
 from .health import Health
+from .unknown_tokens import UnknownToken
 
 CertificateKind = Literal["agent", "authority", "own", "users"]
 
@@ -77,6 +78,7 @@ class Seen:
     agents: the sum of the agents' program as the toolkit has it; empty: not known
     unusable: what is wrong in services.yml or the state folder, so that a deploy refuses it; warnings: what it takes
     messages: of the alerts' outbox
+    unknown_tokens: ACL tokens that the toolkit did not create
     """
 
     health: Health
@@ -98,3 +100,4 @@ class Seen:
     unusable: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     messages: tuple[Sent, ...] = ()
+    unknown_tokens: tuple[UnknownToken, ...] = ()

@@ -14,6 +14,7 @@ from ...core.deadline import ProgressDeadline
 from ...core.errors import ApplyError, NexusError
 from ...core.foreign import understood
 from ...core.judge import acl
+from ...core.judge.unknown_tokens import UnknownToken, unknown_tokens
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
 from ..disk.vault import Vault
@@ -49,6 +50,13 @@ def sync(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secre
     drop = [("DELETE", f"/v1/acl/token/{a}", None) for a in todo.drop_tokens if a not in secrets.retired]
     _request_all(server, [*drop, *(("DELETE", f"/v1/acl/policy/{p}", None) for p in todo.drop_policies)])
     return secrets
+
+
+def find_unknown_tokens(server: Remote, secrets: Secrets) -> tuple[UnknownToken, ...]:
+    """Return the tokens that Consul has and the vault does not. Raises HostError if Consul cannot list them."""
+    with understood(server.host.name, "what Consul answers"):
+        own = str(_request(server, "GET", "/v1/acl/token/self")["AccessorID"])
+        return unknown_tokens(_request(server, "GET", "/v1/acl/tokens"), secrets, own)
 
 
 def _compare(server: Remote, wanted: acl.Wanted) -> tuple[acl.Changes, set[str]]:

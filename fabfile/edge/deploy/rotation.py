@@ -5,7 +5,7 @@ secrets.json, written before it is used, so that running an interrupted rotation
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -14,6 +14,7 @@ from ...core.foreign import understood
 from ...core.judge import acl
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
+from ..consul.acl import find_unknown_tokens
 from ..consul.client import Consul, ConsulApiError, members
 from ..consul.snapshots import save_before
 from ..disk.pki import issue, make_authority
@@ -24,6 +25,7 @@ from ..ssh.fleet import Fleet
 Deploy = Callable[[], None]  # brings all hosts to what the vault says now
 Say = Callable[[str], None]
 PATIENCE = 30.0  # seconds for an agent that was just started to become alive
+_SWEEPS = 5  # passes over the token list before a rotation gives up
 _KEYRING = "/v1/operator/keyring"
 _ANSWER = "what Consul answers"  # as an error names it
 
@@ -71,13 +73,8 @@ def tokens(cluster: Cluster, vault: Vault, deploy: Deploy, say: Say) -> None:
     deploy()
     with Fleet(cluster) as fleet:
         server = _reachable_manager(fleet)
-        mine = _renew_management(server, vault, secrets.retired, say)
-        now = _load_secrets(vault)  # the deploy may have made tokens for a new host
-        keep = {t.accessor for t in now.tokens.values()} | {mine, acl.ANONYMOUS}
-        consul = Consul(server)
-        for accessor in _accessors_of_ours(consul, secrets.retired):
-            if accessor not in keep:
-                consul.request("DELETE", f"/v1/acl/token/{accessor}")
+        _renew_management(server, vault, secrets.retired, say)
+        _delete_other_tokens(server, _load_secrets(vault), say)  # reloaded: the deploy may have added a host
     say("the old tokens are void")
     vault.update(lambda now: replace(now, retired=()))
 
@@ -88,11 +85,24 @@ def _own_accessor(server: Remote) -> str:
         return str(Consul(server).request("GET", "/v1/acl/token/self")["AccessorID"])
 
 
-def _accessors_of_ours(consul: Consul, retired: Collection[str]) -> list[str]:
-    """Of all tokens that Consul has: those with our mark, and the retired ones."""
-    with understood(consul.host, _ANSWER):
-        tokens = {str(t["AccessorID"]): str(t.get("Description", "")) for t in consul.request("GET", "/v1/acl/tokens")}
-    return [accessor for accessor, text in tokens.items() if text.startswith(acl.MARK) or accessor in retired]
+def _delete_other_tokens(server: Remote, secrets: Secrets, say: Say) -> None:
+    """Delete the retired tokens and all tokens that the toolkit did not create.
+
+    A stolen token can create another until it is deleted, so the list is read again until it is clean.
+    """
+    for _ in range(_SWEEPS):
+        others = find_unknown_tokens(server, replace(secrets, retired=()))
+        if not others:
+            return
+        for token in others:
+            if token.accessor:  # empty for a moment on a token from the legacy API
+                Consul(server).request("DELETE", f"/v1/acl/token/{token.accessor}")
+                if token.accessor not in secrets.retired:
+                    say(f"deleted token {token.label}, which the toolkit did not create")
+    raise NexusError(
+        "new ACL tokens keep appearing in Consul while the old ones are deleted",
+        "find their source with `inv consul -- acl token list`, stop it, and run the same command again",
+    )
 
 
 def _with_new_tokens(now: Secrets, management: str) -> Secrets:
@@ -186,11 +196,10 @@ def _keyring(consul: Consul, method: str = "GET", key: str = "") -> list[dict[st
         time.sleep(1)
 
 
-def _renew_management(server: Remote, vault: Vault, retired: tuple[str, ...], say: Say) -> str:
-    """Makes a second management token, on disk before the first one is deleted. Returns the accessor in use."""
-    mine = _own_accessor(server)
-    if mine not in retired:
-        return mine
+def _renew_management(server: Remote, vault: Vault, retired: tuple[str, ...], say: Say) -> None:
+    """Create a second management token, and save it before the first one is deleted."""
+    if _own_accessor(server) not in retired:
+        return
     token = new_token()
     body = {
         "AccessorID": token.accessor, "SecretID": token.secret, "Description": acl.MARK + "management",
@@ -200,4 +209,3 @@ def _renew_management(server: Remote, vault: Vault, retired: tuple[str, ...], sa
     vault.update(lambda now: replace(now, management=token.secret))
     server.token = token.secret
     say("you have a new management token")
-    return token.accessor

@@ -81,11 +81,11 @@ def nothing(*_: object) -> None:
 
 @pytest.mark.parametrize("cluster", [SMALL, GROWN])
 def test_a_token_rotation_ends_with_the_tokens_of_the_vault(server: Server, vault: Vault, cluster: Cluster) -> None:
-    """The old ones are void, ours alone; those of a host that its deploy has brought in live."""
+    """All other tokens are deleted. Those of a host that the deploy has added are kept."""
     rotation.tokens(cluster, vault, lambda: server.take(vault, cluster), nothing)
     secrets = vault.load()
     assert secrets is not None
-    assert {t.accessor for t in secrets.tokens.values()} | {"theirs", server.management} == server.tokens.keys()
+    assert {t.accessor for t in secrets.tokens.values()} | {server.management} == server.tokens.keys()
     assert (server.management != "boss", secrets.retired) == (True, ())
 
 
@@ -105,7 +105,7 @@ def test_an_odd_answer_stops_a_rotation_that_goes_on_later(server: Server, vault
         rotation.tokens(SMALL, vault, deploy, nothing)
     server.odd.clear()
     rotation.tokens(SMALL, vault, deploy, nothing)
-    assert len(server.tokens) == len(vault.ensure(SMALL).tokens) + 2
+    assert len(server.tokens) == len(vault.ensure(SMALL).tokens) + 1
 
 
 @pytest.mark.parametrize("odd", [odd for odd in ODD if odd != "x"])

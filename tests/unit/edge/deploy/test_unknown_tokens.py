@@ -1,0 +1,63 @@
+"""Doctor and token rotation against a real Consul in which an attacker has used the management token."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from fabfile.core.judge.acl import ANONYMOUS, DNS, MARK
+from fabfile.edge.consul import acl
+from fabfile.edge.consul.acl_drift import drift
+from fabfile.edge.consul.client import Consul
+from fabfile.edge.deploy import examination, rotation
+from fabfile.edge.disk.vault import Vault
+from fabfile.edge.ssh.fleet import Fleet
+from tests.support.real_api import Api, real_consul
+from tests.support.samples import cluster_of
+
+MANAGEMENT = "11111111-2222-3333-4444-555555555555"
+EVERYTHING = [{"Name": "global-management"}]
+
+
+def test_doctor_finds_and_rotation_deletes_an_attackers_tokens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, vault = replace(cluster_of(m1="manager"), state=tmp_path), Vault(tmp_path)
+    vault.ensure(cluster)
+    vault.update(lambda now: replace(now, management=MANAGEMENT))
+    fleet = Fleet(cluster)
+    server: Any = fleet["m1"]
+    health: Any = SimpleNamespace(consul=SimpleNamespace(server="m1", leader="m1"))
+    monkeypatch.setattr(rotation, "_reachable_manager", lambda _: server)
+
+    def deploy() -> None:
+        acl.sync([server], cluster, vault.ensure(cluster))
+
+    def put(path: str, **body: object) -> Any:
+        return Consul(server).request("PUT", f"/v1/acl/{path}", body)
+
+    with real_consul(tmp_path, acl={"enabled": True, "default_policy": "allow", "tokens": {"master": MANAGEMENT}}) as consul:
+        server.http = Api(consul)
+        deploy()
+        assert examination._unknown_tokens(fleet, health) == ()
+        made = {
+            put("token", Description="monitoring", Policies=[{"Name": DNS}])["AccessorID"]: False,
+            put("token", Description="", Policies=EVERYTHING)["AccessorID"]: True,
+            put("token", Description=MARK + "management", Policies=EVERYTHING)["AccessorID"]: True,
+            put("token", Description=MARK + "agent/m1", Policies=[{"Name": DNS}])["AccessorID"]: True,
+        }
+        put("role", Name="all", Policies=EVERYTHING)
+        put(f"token/{ANONYMOUS}", Policies=[{"Name": DNS}, *EVERYTHING])
+        check = vault.ensure(cluster).tokens["check/m1"].accessor
+        put(f"token/{check}", Policies=[{"Name": "nexus-check-m1"}], Roles=[{"Name": "all"}])
+        assert {t.accessor: t.suspicious for t in examination._unknown_tokens(fleet, health)} == made
+        assert {"~ the anonymous token", "~ token check/m1"} <= set(drift([server], cluster, vault.load()) or ())
+
+        said: list[str] = []
+        rotation.tokens(cluster, vault, deploy, said.append)
+        assert not made.keys() & {t["AccessorID"] for t in Consul(server).request("GET", "/v1/acl/tokens")}
+        assert any("'monitoring'" in line for line in said)
+        assert examination._unknown_tokens(fleet, health) == ()
+        assert drift([server], cluster, vault.load()) == ()
