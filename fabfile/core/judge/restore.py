@@ -22,7 +22,10 @@ OF_THEN = (EVENTS, "nexus/audit/", "nexus/hosts/", "nexus/rounds/")
 _OF_A_PRIMARY = ("nexus/primary", "nexus/beat", "nexus/promote")
 LEAP = 100  # epochs that may have been given by those who cannot be asked, or who start while it goes on
 UNHEARD = 10_000  # epochs of which no worker may have heard: it hears of one with the next order that changes
-MAX_EPOCH = 10**9  # what is larger is wrong: the orchestrators take no notice of it, either
+MAX_EPOCH = 10**9  # larger values are damaged
+# How far a host's disk may be ahead of the managers' records: each loss of all managers adds UNHEARD. A larger lead is
+# ignored, so that a compromised worker cannot use up the epochs.
+MAX_LEAD = 100 * UNHEARD
 Values = Mapping[str, bytes]  # of the KV store
 
 
@@ -47,7 +50,12 @@ def is_wish(key: str) -> bool:
 
 def next_epoch(now: Values, old: Values, hosts: Hosts) -> int:
     """From which the epochs go on: beyond every one that anybody has seen."""
-    return max(epoch_of(now), epoch_of(old), _newest(host.epoch for host in hosts.values())) + LEAP
+    return _newest_plausible(hosts, max(epoch_of(now), epoch_of(old))) + LEAP
+
+
+def _newest_plausible(hosts: Hosts, trusted: int) -> int:
+    """Return the newest of `trusted` and the hosts' epochs that are at most MAX_LEAD ahead of it."""
+    return _newest([trusted, *(host.epoch for host in hosts.values() if host.epoch <= trusted + MAX_LEAD)])
 
 
 def _newest(epochs: Iterable[object]) -> int:
@@ -56,8 +64,8 @@ def _newest(epochs: Iterable[object]) -> int:
 
 def epoch_to_give(hosts: Hosts, managers: Iterable[str]) -> int | None:
     """What managers are to remember that start without any memory, while workers have seen an epoch; None: they know."""
-    newest = _newest(host.epoch for host in hosts.values())
     own = _newest(hosts[name].epoch for name in managers if name in hosts)
+    newest = _newest_plausible(hosts, own)
     return newest + UNHEARD if newest > own else None
 
 
@@ -71,9 +79,8 @@ def forgotten(now: Values, hosts: Hosts) -> list[str]:
 
 def epoch_of(values: Values) -> int:
     epochs = [json_of(values.get(EPOCH))]
-    epochs += [
-        mapping_of(json_of(value)).get("epoch") for key, value in values.items() if key.startswith((PLACEMENT, REPORTS))
-    ]
+    # Reports do not count, because workers write them.
+    epochs += [mapping_of(json_of(value)).get("epoch") for key, value in values.items() if key.startswith(PLACEMENT)]
     return _newest(epochs)
 
 

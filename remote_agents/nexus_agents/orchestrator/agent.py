@@ -136,7 +136,7 @@ class Orchestrator:
 
     def _acquire_lock(self) -> None:
         try:
-            self._lock.acquire(self._view.newest_epoch())
+            self._lock.acquire(self._view.reported_epochs())
         except (ConsulError, NotPrimary, OSError) as error:
             self._log_sentence(f"the lock is free, but not ours yet: {error}")
             self._view.changed.wait(RETRY_DELAY)

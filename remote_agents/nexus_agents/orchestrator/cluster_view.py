@@ -19,7 +19,7 @@ from .releases import Release, Reports, read_releases
 from .session_lease import CHECK
 from .volume_homes import read_homes
 
-MAX_CPU, MAX_EPOCH = 1e6, 10**9  # percent of one core; larger values in a report are wrong
+MAX_CPU = 1e6  # percent of one core; larger values in a report are wrong
 MAX_NOTE = 300  # characters
 DEAD_AFTER = 6.0  # seconds that Consul must call a worker dead: an agent that only restarts costs no move
 # name -> (path, whether any server may answer)
@@ -78,11 +78,10 @@ class ClusterView:
         """The primary's newest, kv_schema.BEAT; None where there never was one."""
         return self._kv_value("heartbeat", None)
 
-    def newest_epoch(self) -> int:
-        """The newest epoch in the workers' reports; 0 without any."""
+    def reported_epochs(self) -> list[int]:
+        """Return the epochs in the workers' reports. A compromised worker can report any number."""
         reports = [decode_entry(entry) for entry in self._values.get("reports") or ()]
-        epochs = [r["epoch"] for r in reports if isinstance(r, dict) and type(r.get("epoch")) is int]
-        return max((e for e in epochs if e < MAX_EPOCH), default=0)
+        return [r["epoch"] for r in reports if isinstance(r, dict) and type(r.get("epoch")) is int]
 
     def can_be_primary(self, host: str) -> bool:
         """Whether Consul calls this host alive and its orchestrator passing."""

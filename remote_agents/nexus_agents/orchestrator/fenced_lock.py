@@ -23,6 +23,9 @@ KEPT_EVENTS = 500
 PRUNE_AFTER = 50  # events; a new primary prunes at once
 FENCE = 2  # operations at the head of each transaction, which ask whether the lock is still ours
 MAX_OPERATIONS = 60  # that we put into one transaction; Consul takes 64
+# A worker is ahead of the managers only by the elections that a restored snapshot has lost. A larger lead is ignored,
+# so that a compromised worker cannot choose the epoch.
+MAX_REPORTED_LEAD = 1000
 
 
 class NotPrimary(Exception):
@@ -54,13 +57,13 @@ class FencedLock:
             and self._lease.remaining(now()) > 0
         )  # fmt: skip
 
-    def acquire(self, known_epoch: int = 0) -> None:
+    def acquire(self, reported: Iterable[int] = ()) -> None:
         """Lock, new epoch and event in one transaction; our session may hold the lock already.
 
         Consul looks at the lock-delay before a transaction goes to the other servers. Where the session of a living primary
         ends just then, we would have the lock at once. So the transaction also wants the lock's key as it was read before.
 
-        known_epoch: the newest epoch seen anywhere else; ours goes beyond it.
+        reported: epochs that workers claim to have seen; the new epoch exceeds those within MAX_REPORTED_LEAD.
         ConsulError: not free yet (lock-delay), or another was faster; OSError: the epoch cannot be stored.
         """
         session = self._session.id
@@ -70,6 +73,7 @@ class FencedLock:
         lock_index, _ = self._consul.read(kv_schema.PRIMARY)
         stored = self._read_epoch()  # newer than the KV store's after a restored snapshot
         kept = kv_epoch if type(kv_epoch) is int else 0  # anything else somebody has written there by hand
+        known_epoch = max((e for e in reported if e <= max(kept, stored) + MAX_REPORTED_LEAD), default=0)
         epoch = max(kept, stored, known_epoch) + 1
         self._write_epoch(epoch)
         self._events = 0

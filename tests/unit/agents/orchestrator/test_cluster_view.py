@@ -267,13 +267,13 @@ def test_a_damaged_heartbeat_ends_nobody(beat: object) -> None:
     assert not Standby(consul, Held(), view, "m2").end_silent_primary()  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("reports", "newest"), [
-    ([], 0), ([{"epoch": 3}, {"epoch": 7}, {"epoch": 5}], 7), ([{"epoch": "9"}, {"epoch": True}, {}, b"no json", [9]], 0),
-    ([{"epoch": 10**12}, {"epoch": 4}], 4)])  # fmt: skip
-def test_the_newest_epoch_that_workers_report(reports: list[object], newest: int) -> None:
-    """Only a number counts, and only one that a real epoch can reach."""
+@pytest.mark.parametrize(
+    ("reports", "epochs"),
+    [([], []), ([{"epoch": 3}, {"epoch": 7}], [3, 7]), ([{"epoch": "9"}, {"epoch": True}, {}, b"no json", [9]], [])],
+)
+def test_only_integers_count_as_reported_epochs(reports: list[object], epochs: list[int]) -> None:
     entries = [entry(kv_schema.report_key(f"w{n}"), value) for n, value in enumerate(reports)]
-    assert view_of(reports=entries).newest_epoch() == newest
+    assert view_of(reports=entries).reported_epochs() == epochs
 
 
 def test_a_new_primary_reads_its_input_again() -> None:
@@ -793,7 +793,7 @@ def test_a_new_epoch_is_beyond_all_known_ones(tmp_path: Path, stored: int | None
     lock.acquire()
     assert lock.epoch == epoch
     assert lock.held
-    lock.acquire(known_epoch=20)
+    lock.acquire([20, 5000, 10**9 - 1])  # a false report neither counts nor hides a true one
     assert lock.epoch == 21
     assert store.operations[2] == {"Verb": "cas", "Key": kv_schema.EPOCH, "Index": 7,
                               "Value": base64.b64encode(b"21").decode()}  # fmt: skip

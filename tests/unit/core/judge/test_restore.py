@@ -77,6 +77,14 @@ def test_damaged_epochs_count_for_none() -> None:
     assert next_epoch({"nexus/epoch": b"\xff"}, old, {"w1": Remembered(10**9)}) == LEAP
 
 
+def test_a_worker_cannot_choose_the_epoch() -> None:
+    """Neither through its report nor through the orders on its disk."""
+    now = values(nexus__epoch=7, nexus__report__w1__state={"epoch": 500_000})
+    hosts = {"w1": Remembered(10**9 - 1), "w2": Remembered(9)}
+    assert next_epoch(now, {}, hosts) == 9 + LEAP
+    assert epoch_to_give(hosts, ["m1"]) == 9 + UNHEARD
+
+
 def test_new_managers_learn_from_the_workers() -> None:
     """What runs there, and whose data are there, whatever the snapshot says of it: the service may have moved since."""
     old = values(
