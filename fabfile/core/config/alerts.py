@@ -103,7 +103,7 @@ _KEYS = (
     Key(
         "heartbeat",
         v.url,
-        "is called every minute while there is a primary and alerts get through, whatever else is wrong: "
+        "is called by a manager every minute while there is a primary and alerts get through, whatever else is wrong: "
         "who watches it notices when nobody can tell",
         "none",
     ),

@@ -85,7 +85,7 @@ def rules(name: str, managers: Iterable[str]) -> Mapping[str, Any]:
         if host in managers:
             keys = {"nexus/": _READ, "nexus/alerts/": _WRITE, "nexus/alerts/silence/": _READ}
             return {**_READ_CATALOGUE, "key_prefix": keys}
-        own = {f"nexus/alerts/hosts/{host}": _WRITE}
+        own = {f"nexus/alerts/hosts/{host}": _WRITE, "nexus/alerts/outbox/heartbeat": _READ}
         keys = {"nexus/alerts/outbox/": _WRITE, "nexus/alerts/silence/": _READ, "nexus/hosts/": _READ}
         return {"node_prefix": {"": _READ}, "key_prefix": keys, "key": own}
     if kind == "metrics":  # reads what Consul's own agent there counts, and keeps this host's history

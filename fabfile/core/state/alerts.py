@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 
 from ..config.alerts import filled_in, secrets_of_alerts
 from ..model.cluster import Alerts, Cluster, Host
@@ -29,6 +30,8 @@ def alerts_part(
     cluster: Cluster, alerts: Alerts, host: Host, addresses: Mapping[str, Address], secrets: Secrets, program: AgentProgram
 ) -> Manifest:
     """`addresses`: of all hosts, by name"""
+    if not host.has("manager"):  # anyone who holds the heartbeat URL can hide an outage from the external monitor
+        alerts = replace(alerts, heartbeat=None)
     values = {name: secret.value for name, secret in secrets.services.values.items()} if secrets.services else {}
     token = secrets.tokens[f"alerts/{host.name}"].secret
     settings = {

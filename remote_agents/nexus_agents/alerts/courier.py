@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ..shared.consul_api import Consul, ConsulError, decode_entry, encode_value
+from ..shared.kv_schema import OUTBOX
 from ..shared.notify import log
 from ..shared.runtime import Event, Thread, now, wall_time
 from . import errand, outbox
@@ -66,6 +67,9 @@ class Courier(Thread):
             self._send(key, index, message, held[key])
 
     def _is_due(self, key: str, message: Mapping[str, Any], held: set[str]) -> bool:
+        # Only managers hold the heartbeat URL, and only they can write this key. Any host can write the other keys.
+        if message["left"] == [HEARTBEAT] and not (key == OUTBOX + HEARTBEAT and self._settings.get("heartbeat")):
+            return False
         if held.issuperset(message["left"]) and key not in self._outcomes:
             return False
         unchanged = now() - max(self._since[key][1], self._hears_since)

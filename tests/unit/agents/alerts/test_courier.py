@@ -94,6 +94,15 @@ def test_a_dead_receiver_keeps_no_new_message_waiting(
     assert sorted(path for path, _, _ in posted.requests) == ["/hook", "/ping"]
 
 
+def test_a_heartbeat_is_sent_only_from_its_own_key_by_a_host_with_the_url(consul: Consul, posted: Posted) -> None:
+    put(consul, "forged", time.time(), [HEARTBEAT])
+    sender(consul, {}, heartbeat=f"{posted.address}/ping")()
+    put(consul, HEARTBEAT, time.time(), [HEARTBEAT])
+    before = entries(consul)
+    sender(consul, {}, heartbeat=None)()
+    assert (posted.requests, entries(consul)) == ([], before)
+
+
 def test_who_was_without_the_cluster_gives_the_other_time_to_say_what_it_has_sent(
     consul: Consul, posted: Posted, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

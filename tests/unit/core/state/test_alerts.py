@@ -40,6 +40,15 @@ def test_every_host_may_have_to_send(host: str) -> None:
     assert "s3cr3t" not in "".join((f.content or b"").decode() for f in files.values() if not f.secret)
 
 
+@pytest.mark.parametrize(("host", "holds"), [("m1", True), ("w1", False), ("lb1", False)])
+def test_only_managers_hold_the_heartbeat_url(host: str, holds: bool) -> None:
+    cluster = replace(CLUSTER, alerts=replace(ALERTS, heartbeat="https://ping.example/${secret:PING}"))
+    stored = replace(STORED, values={**STORED.values, "PING": ServiceSecret("p1ng-key", 1, 1)})
+    context = replace(WITH, cluster=cluster, secrets=replace(WITH.secrets, services=stored))
+    content = b"".join(file.content or b"" for file in wanted(host, context=context).files)
+    assert (b"ping.example" in content, b"p1ng-key" in content) == (holds, holds)
+
+
 def test_who_watches_the_disks_sees_those_of_homes() -> None:
     """systemd unmounts them for a unit with ProtectHome=yes."""
     files = {file.path: (file.content or b"").decode() for file in wanted("m1", context=WITH).files}
@@ -56,6 +65,6 @@ def test_a_worker_may_send_and_not_decide() -> None:
     keys = rules("alerts/w1", ["m1"])
     assert [key for key, rule in keys["key_prefix"].items() if rule == {"policy": "write"}] == ["nexus/alerts/outbox/"]
     assert set(keys["key_prefix"]) == {"nexus/alerts/outbox/", "nexus/alerts/silence/", "nexus/hosts/"}
-    assert set(keys["key"]) == {"nexus/alerts/hosts/w1"}
+    assert keys["key"] == {"nexus/alerts/hosts/w1": {"policy": "write"}, "nexus/alerts/outbox/heartbeat": {"policy": "read"}}
     manager = rules("alerts/m1", ["m1"])["key_prefix"]
     assert manager["nexus/alerts/silence/"] == manager["nexus/"] == {"policy": "read"}
