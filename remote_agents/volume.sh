@@ -2,6 +2,8 @@
 # The named volumes of services on this host: a folder each in /var/lib/nexus-volumes.
 #
 # usage: volume.sh ROOT list [NAME...]   `free BYTES`, and `folder BYTES CHANGED mount|- NAME` of each; CHANGED: unix s
+#                                        A mount point has the free bytes of its disk as a further field
+#        volume.sh ROOT layout NAME      `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`, `linked PATH`
 #        volume.sh ROOT users NAME       what may still write there: `orders JSON`, `unit NAME STATE`, `process PID NAME`
 #        volume.sh ROOT pack NAME        its content as tar.gz on stdout. Exit code 1: a file changed meanwhile
 #        volume.sh ROOT unpack NAME ID   the same from stdin, beside the volume
@@ -17,11 +19,16 @@
 #        volume.sh ROOT load SERVICE PROGRAM [ARGUMENT...]   the same, with what comes as gzip on stdin as its input
 # Names that begin with a dot are under way. Only `commit`, `aside`, `empty`, `back` and `drop` touch a volume, by renames and under a lock.
 # A commit that was cut off between its two renames is finished by whatever comes next.
+#
+# A volume that is a mount point cannot be renamed, so its entries are exchanged instead (see `exchange`). Incoming copies, and old
+# ones that fit nowhere else, are stored in NAME/.nexus-ops. A service can write there, so no symlink in it is followed.
+# Nothing that contains a mount point is renamed or deleted.
 set -eu
 umask 022
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
+STORE=.nexus-ops
 
 fail() {
   printf '%s\n' "$1" >&2
@@ -32,10 +39,92 @@ room() {
   printf 'free %s\n' "$(df --output=avail --block-size=1 "$1" | tail -n 1 | tr -d ' ')"
 }
 
+# Print the mount points below a directory, escaped as in mountinfo. Device numbers would miss a bind mount from the same
+# file system, and so does `rm --one-file-system`.
+mounts_in() {
+  [ -d "$1" ] || return 0
+  below=$(readlink -fz "$1" | sed -z 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g; s/\n/\\012/g' | tr '\0' /) \
+    awk -F '[ ]' 'index($5, ENVIRON["below"]) == 1 { print $5 }' /proc/self/mountinfo
+}
+
+is_directory() { [ -d "$1" ] && [ ! -L "$1" ]; }
+is_disk() { is_directory "$1" && mountpoint -q "$1"; }
+exists() { [ -e "$1" ] || [ -L "$1" ]; }
+
+refuse_mounts() {
+  inner=$(mounts_in "$1") || fail "cannot read the list of mounts"
+  [ -z "$inner" ] || fail "$1 contains a mount point; unmount it first: $inner"
+}
+
+# Fail unless a rename or a recursive delete of the path affects only its own data.
+require_plain() {
+  [ ! -L "$1" ] || fail "$1 is a symlink; replace it with a bind mount"
+  ! is_disk "$1" || fail "$1 is a mount point; unmount it first"
+  refuse_mounts "$1"
+}
+
+require_replaceable() {
+  if [ -n "$disk" ]; then refuse_mounts "$disk"; else require_plain "$1"; fi
+  ! lacks_its_disk "$1" || fail "$volumes/$1 is not mounted; mount its disk, or delete $volumes/.disk-$1"
+}
+
+# The only recursive delete in this script.
+delete() {
+  for doomed; do
+    [ -L "$doomed" ] || require_plain "$doomed"
+    rm -rf --one-file-system "./$doomed"
+  done
+}
+
+# Change to the store of a volume that is a mount point. The check comes after `cd`, so a running service cannot race it.
+enter_store() {
+  expected=$(readlink -f "$volumes")/$1/$STORE
+  if cd -P "$expected" 2>/dev/null && [ "$(pwd -P)" = "$expected" ]; then return 0; fi
+  cd "$volumes"
+  return 1
+}
+
+# Change to the directory where the volume's copies are created.
+open_store() {
+  [ -n "$disk" ] || return 0
+  exists "$disk/$STORE" || mkdir -m 0700 "$disk/$STORE"
+  enter_store "$1" || fail "$disk/$STORE is not a directory; delete it"
+}
+
+close_store() {
+  cd "$volumes"
+  if is_disk "$1"; then rmdir "$1/$STORE" 2>/dev/null || :; fi
+}
+
+# Change to the store that has the old copy of this name, if there is one.
+find_copy() {
+  if ! exists "$1" && is_disk "${1%.*}"; then enter_store "${1%.*}" || :; fi
+}
+
+layout() {
+  for link in "$volumes"/*; do
+    [ -L "$link" ] || continue
+    if [ "$link" = "$volumes/$1" ]; then
+      printf 'symlink %s\n' "$(readlink -m "$link")"
+    else
+      case "$(readlink -m "$link")/" in "$(readlink -f "$volumes")/$1/"*) printf 'linked %s\n' "$link" ;; esac
+    fi
+  done
+  if lacks_its_disk "$1"; then printf 'disk-missing\n'; fi
+  find_copy "$1"
+  if is_disk "$1"; then
+    printf 'disk\n'
+    if exists "$1/$STORE" && ! is_directory "$1/$STORE"; then printf 'reserved %s\n' "$volumes/$1/$STORE"; fi
+  fi
+  mounts_in "$1" | sed 's/^/mount /'
+}
+
 # The worker leaves a mark where a disk was mounted. Without that disk the empty folder is no volume: saved or moved, it would
 # take the place of the data.
 lacks_its_disk() {
-  [ -e ".disk-$1" ] && ! mountpoint -q "$1" && [ -z "$(find "$1/" -mindepth 1 -maxdepth 1 ! -name lost+found -print -quit)" ]
+  if [ -e "$volumes/.exchange-$1" ] && ! is_disk "$volumes/$1"; then return 0; fi
+  [ -e "$volumes/.disk-$1" ] && ! mountpoint -q "$volumes/$1" &&
+    [ -z "$(find "$volumes/$1/" -mindepth 1 -maxdepth 1 ! -name lost+found -print -quit)" ]
 }
 
 list() {
@@ -43,13 +132,37 @@ list() {
   [ $# -gt 0 ] || set -- *
   for folder in "$@"; do
     if [ ! -d "$folder" ] || lacks_its_disk "$folder"; then continue; fi
-    if mountpoint -q "$folder"; then mount=mount; else mount=-; fi
-    # a file with several names counts once
-    find "$folder/" -printf '%n %D:%i %b %Ts\n' 2>/dev/null | awk -v name="$folder" -v mount="$mount" '
-      $4 > changed { changed = $4 }
-      $1 == 1 || !seen[$2]++ { blocks += $3 }
-      END { printf "folder %.0f %.0f %s %s\n", blocks * 512, changed, mount, name }'
+    if is_disk "$folder"; then
+      measure "$folder/" "mount $folder $(room "$folder" | cut -d ' ' -f 2)"
+    else
+      measure "$folder/" "- $folder"
+    fi
   done
+  for folder in *; do
+    if is_disk "$folder" && enter_store "$folder"; then
+      for copy in "$folder".*; do
+        case "${copy#"$folder".}" in *[!A-Za-z0-9-]*) continue ;; esac
+        if is_directory "$copy" && is_listed "$copy" "$@"; then measure "./$copy" "- $copy"; fi
+      done
+      cd "$volumes"
+    fi
+  done
+}
+
+is_listed() {
+  [ -n "$name" ] || return 0
+  sought=$1
+  shift
+  for each; do [ "$each" != "$sought" ] || return 0; done
+  return 1
+}
+
+measure() {
+  # a file with several names counts once
+  find "$1" -path "$1$STORE" -prune -o -printf '%n %D:%i %b %Ts\n' 2>/dev/null | awk -v rest="$2" '
+    $4 > changed { changed = $4 }
+    $1 == 1 || !seen[$2]++ { blocks += $3 }
+    END { printf "folder %.0f %.0f %s\n", blocks * 512, changed, rest }'
 }
 
 # How mountinfo names the volume where it is bound: `DEVICE PATH/`, with the path inside its own file system.
@@ -86,12 +199,15 @@ users() {
 pack() {
   ! lacks_its_disk "$1" || fail "$volumes/$1 is not mounted, as it was"
   cd "$1/"
-  exec tar --create --file=- --format=posix --numeric-owner --sparse --acls --xattrs --use-compress-program='gzip -1' .
+  exec tar --create --file=- --format=posix --numeric-owner --sparse --acls --xattrs --use-compress-program='gzip -1' \
+    --anchored --exclude="./$STORE" .
 }
 
 unpack() {
   id=$2
-  trap 'rm -rf ".incoming-$name-$id"' EXIT
+  require_replaceable "$1"
+  open_store "$1"
+  trap 'delete ".incoming-$name-$id"; close_store "$name"' EXIT
   trap 'exit 129' HUP INT TERM PIPE
   mkdir -m 0700 ".incoming-$1-$2"
   # a dot for each 10 MB: a sign of life
@@ -104,33 +220,90 @@ unpack() {
 }
 
 sum() {
+  [ -z "${2-}" ] || open_store "$1"
   cd "${2:+.incoming-}$1${2:+-$2}/"
   {
     # whole seconds, and no size of a folder: file systems differ there. tar leaves sockets out
-    find . ! -type s \( -type d -printf 'd %m %U %G %Ts %P\0' -o -printf '%y %m %U %G %Ts %s %P -> %l\0' \) | sort -z
-    find . -type f -print0 | sort -z | xargs -0 -r sha256sum --zero --
+    find . -path "./$STORE" -prune -o ! -type s \( -type d -printf 'd %m %U %G %Ts %P\0' -o -printf '%y %m %U %G %Ts %s %P -> %l\0' \) | sort -z
+    find . -path "./$STORE" -prune -o -type f -print0 | sort -z | xargs -0 -r sha256sum --zero --
   } | sha256sum | cut -d ' ' -f 1
 }
 
 commit() {
   trap '' HUP INT TERM PIPE # a lost connection must not part the renames
-  [ -d ".incoming-$1-$2" ] || fail "what came for $1 is gone"
-  ! mountpoint -q "$1" || fail "$volumes/$1 is a disk of its own, which cannot be renamed"
-  rm -rf ".ready-$1"
+  require_replaceable "$1"
+  open_store "$1"
+  is_directory ".incoming-$1-$2" || fail "what came for $1 is gone"
+  delete ".ready-$1"
   mv -T ".incoming-$1-$2" ".ready-$1"
-  aside "$1" "$3" >.said
-  finish "$1"
-  sync -f .
-  cat .said
+  activate "$1" "$3"
+}
+
+# `activate NAME KEPT`: .ready-NAME becomes the volume, and its previous content becomes NAME.KEPT.
+activate() {
+  if [ -n "$disk" ]; then
+    if exists "$1.$2" || exists "$volumes/$1.$2"; then fail "$1.$2 already exists"; fi
+    journal "$1" out "$2"
+    finish "$1"
+    evict "$1" "$1.$2"
+    printf 'kept %s\n' "$1.$2"
+  else
+    aside "$1" "$2" >.said
+    finish "$1"
+    sync -f .
+    cat .said
+  fi
 }
 
 finish() {
-  if [ -d ".ready-$1" ] && [ ! -e "$1" ]; then mv -T ".ready-$1" "$1"; fi
+  cd "$volumes"
+  if [ -e ".exchange-$1" ]; then
+    if is_disk "$1"; then exchange "$1"; fi
+  elif [ -d ".ready-$1" ] && ! exists "$1"; then
+    mv -T ".ready-$1" "$1"
+  fi
+}
+
+# `journal NAME PHASE KEPT`: record the next phase of an exchange, outside the volume. While the record exists, the
+# worker does not start the volume's services.
+journal() {
+  sync -f "$volumes/$1"
+  printf '%s %s\n' "$2" "$3" >"$volumes/.journal"
+  sync "$volumes/.journal"
+  mv -T "$volumes/.journal" "$volumes/.exchange-$1"
+  sync "$volumes"
+}
+
+# Move the old entries of a mount point out and the new ones in. Each phase is safe to repeat after an interruption.
+exchange() {
+  read -r phase suffix <".exchange-$1"
+  refuse_mounts "$volumes/$1"
+  stuck="cannot resume the restore of $1: check $volumes/$1/$STORE, then delete $volumes/.exchange-$1"
+  enter_store "$1" || fail "$stuck"
+  case "$phase" in from:*) exists ".ready-$1" || mv -T "$1.${phase#from:}" ".ready-$1" ;; esac
+  exists "$1.$suffix" || mkdir "$1.$suffix"
+  { is_directory "$1.$suffix" && is_directory ".ready-$1"; } || fail "$stuck"
+  if [ "$phase" != "in" ]; then
+    chown --reference=.. "./$1.$suffix"
+    chmod --reference=.. "./$1.$suffix"
+    if exists ".ready-$1/lost+found"; then stays=$STORE; else stays=lost+found; fi
+    find .. -mindepth 1 -maxdepth 1 ! -name "$STORE" ! -name "$stays" -exec mv -t "./$1.$suffix" {} +
+    journal "$1" "in" "$suffix"
+  fi
+  delete ".ready-$1/$STORE"
+  find ".ready-$1" -mindepth 1 -maxdepth 1 -exec mv -t .. {} +
+  cp -a ".ready-$1/." .. # it is empty now: this copies only its owner, mode and ACLs
+  sync -f .
+  rm "$volumes/.exchange-$1"
+  sync "$volumes"
+  rmdir ".ready-$1"
+  cd "$volumes"
 }
 
 aside() {
-  [ -e "$1" ] || [ -L "$1" ] || return 0
-  if [ -L "$1" ] || ! rmdir "$1" 2>/dev/null; then # an empty folder holds nothing
+  exists "$1" || return 0
+  require_plain "$1"
+  if ! rmdir "$1" 2>/dev/null; then # an empty folder holds nothing
     [ ! -e "$1.$2" ] || fail "$volumes/$1.$2 is there already"
     mv -T "$1" "$1.$2"
     printf 'kept %s\n' "$1.$2"
@@ -138,8 +311,12 @@ aside() {
 }
 
 empty() {
-  ! mountpoint -q "$1" || fail "$volumes/$1 is a disk of its own, which cannot be renamed"
+  require_replaceable "$1"
   trap '' HUP INT TERM PIPE
+  if [ -n "$disk" ]; then
+    empty_disk "$@"
+    return
+  fi
   if [ -e "$1.$2" ]; then
     aside "$1" "$3"
   else
@@ -149,14 +326,76 @@ empty() {
   mkdir "$1"
 }
 
+empty_disk() {
+  open_store "$1"
+  delete ".ready-$1"
+  mkdir ".ready-$1"
+  chown --reference="$disk" ".ready-$1"
+  chmod --reference="$disk" ".ready-$1"
+  if exists "$1.$2" || exists "$volumes/$1.$2"; then new=$3; else new=$2; fi
+  activate "$1" "$new"
+}
+
+# `evict NAME COPY`: move an old copy off the disk if it fills at most half of the free space beside the volumes. Some
+# programs reject a data directory that has entries they do not know.
+evict() {
+  open_store "$1"
+  needed=$(du -s --block-size=1 "./$2" | cut -f 1)
+  [ "$((needed * 2))" -lt "$(room "$volumes" | cut -d ' ' -f 2)" ] || return 0
+  (cd "$volumes" && delete ".incoming-$1-copy")
+  if ! cp -aT "./$2" "$volumes/.incoming-$1-copy"; then # the copy can stay where it is
+    (cd "$volumes" && delete ".incoming-$1-copy")
+    return 0
+  fi
+  sync -f "$volumes"
+  mv -T "$volumes/.incoming-$1-copy" "$volumes/$2"
+  sync "$volumes"
+  discard "$2" "$1"
+}
+
 back() {
-  [ -d "$1.$2" ] || return 0 # it never left, or is back
-  rm -rf ".ready-$1"
+  if [ -n "$disk" ] && is_directory "$1.$2"; then
+    back_to_disk "$@"
+    return
+  fi
+  ! lacks_its_disk "$1" || require_replaceable "$1" # the old copy may be on the missing disk
+  open_store "$1"
+  exists "$1.$2" || return 0 # it never left, or is back
+  require_replaceable "$1"
+  require_plain "$1.$2"
+  delete ".ready-$1"
   trap '' HUP INT TERM PIPE
-  mv -T "$1.$2" ".ready-$1"
-  aside "$1" "$3" >.said
-  finish "$1"
-  cat .said
+  if [ -n "$disk" ]; then
+    # `clean` deletes .ready-NAME, so record the exchange before the only copy gets that name
+    ! exists "$1.$3" || fail "$1.$3 already exists"
+    journal "$1" "from:$2" "$3"
+    finish "$1"
+    printf 'kept %s\n' "$1.$3"
+  else
+    mv -T "$1.$2" ".ready-$1"
+    activate "$1" "$3"
+  fi
+}
+
+# Put back an old copy that `evict` moved off the disk.
+back_to_disk() {
+  require_replaceable "$1"
+  require_plain "$1.$2"
+  open_store "$1"
+  delete ".ready-$1" "$1.$2"
+  cp -aT "$volumes/$1.$2" ".ready-$1"
+  trap '' HUP INT TERM PIPE
+  activate "$1" "$3"
+  cd "$volumes"
+  discard "$1.$2" "$1"
+}
+
+# `discard PATH NAME`: rename before deleting, so that a partly deleted directory is never taken for a copy.
+discard() {
+  require_plain "$1"
+  delete ".removing-$2"
+  [ ! -e "$1" ] || mv -T "$1" ".removing-$2"
+  delete ".removing-$2"
 }
 
 dump() {
@@ -176,14 +415,15 @@ load() {
 }
 
 drop() {
-  ! mountpoint -q "$1" || fail "$volumes/$1 is a disk of its own: empty and unmount it by hand"
-  rm -rf ".removing-$1"
-  [ ! -e "$1" ] || mv -T "$1" ".removing-$1"
-  rm -rf ".removing-$1" ".disk-$1"
+  find_copy "$1"
+  discard "$1" "$1"
+  rm -f "$volumes/.disk-$1" "$volumes/.exchange-$1"
+  close_store "${1%.*}"
 }
 
 clean() {
-  for left in ".incoming-$1"-* ".ready-$1" ".removing-$1"; do rm -rf "$left"; done
+  delete ".incoming-$1"-* ".ready-$1" ".removing-$1"
+  if [ -n "$disk" ] && enter_store "$1"; then delete .incoming-* .ready-* .removing-*; fi
 }
 
 # None was ever here, or their disk is not mounted. Ends the script, but for what makes the folder.
@@ -192,7 +432,7 @@ without_volumes() {
   shift
   case "$verb" in
     unpack) mkdir -m 0700 "$volumes" ;; # as the worker agent makes it
-    aside | drop | clean) exit 0 ;;
+    aside | drop | clean | layout) exit 0 ;;
     list)
       room "$root/var/lib"
       exit 0
@@ -210,10 +450,12 @@ main() {
   verb=$2
   name=${3-}
   volumes=$root/var/lib/nexus-volumes
+  disk= # the volume's path, if it is a mount point
   shift 2
   case "$verb:$name" in list:) ;; *: | *:.* | *:*/*) exit 64 ;; esac
   [ -d "$volumes" ] || without_volumes "$verb" "$@"
   cd "$volumes" # every other folder is somebody else's
+  if is_disk "$name"; then disk=$volumes/$name; fi
   if [ -n "$name" ]; then
     exec 9>.lock
     flock 9
@@ -221,8 +463,11 @@ main() {
     [ "$verb" != list ] || for each in "$@"; do finish "$each"; done
   fi
   case "$verb" in
-    commit | aside | empty | back | drop | clean) "$verb" "$@" ;;
-    list | users | pack | unpack | sum | dump | load)
+    commit | aside | empty | back | drop | clean)
+      "$verb" "$@"
+      close_store "$name"
+      ;;
+    list | layout | users | pack | unpack | sum | dump | load)
       exec 9>&-
       "$verb" "$@"
       ;;

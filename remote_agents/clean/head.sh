@@ -68,7 +68,10 @@ noted() {
 
 # Whether a disk, or another folder, is mounted there or below: whatever it is, it is not ours.
 is_mounted() {
-  awk -v at="$root$1" '$5 == at || index($5, at "/") == 1 { found = 1 } END { exit !found }' "$root/proc/self/mountinfo"
+  # mountinfo has paths without symlinks, and with octal escapes for white space and backslashes
+  at=$(printf '%s/%s/' "$(readlink -m "$root${1%/*}/")" "${1##*/}" |
+    sed -z 's|^//|/|; s/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g; s/\n/\\012/g') \
+    awk -F '[ ]' 'index($5 "/", ENVIRON["at"]) == 1 { found = 1 } END { exit !found }' "$root/proc/self/mountinfo"
 }
 
 # `remove PATH...`: files or whole folders.

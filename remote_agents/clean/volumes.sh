@@ -4,15 +4,22 @@
 volumes() {
   folder=/var/lib/nexus-volumes
   [ -d "$root$folder" ] || return 0
-  rm -rf "$root$folder"/.incoming-* "$root$folder"/.removing-* "$root$folder/.said" "$root$folder/.lock"
+  rm -f "$root$folder/.said" "$root$folder/.lock" "$root$folder/.journal"
+  for path in "$root$folder"/.incoming-* "$root$folder"/.removing-*; do remove "${path#"$root"}"; done
   for path in "$root$folder"/.ready-*; do    # the whole copy of a move that was cut off: see volume.sh
     name=${path##*/.ready-}
-    if [ -d "$path" ] && [ ! -e "$root$folder/$name" ]; then mv -T "$path" "$root$folder/$name"; fi
+    if [ -d "$path" ] && ! is_there "$folder/$name"; then mv -T "$path" "$root$folder/$name"; fi
   done
   for path in "$root$folder"/* "$root$folder"/.ready-*; do
     path=${path#"$root"}
     is_there "$path" || continue
-    if [ "$1" = delete ]; then remove "$path"; else say "left the volume $path"; fi
+    if [ "$1" != delete ]; then
+      say "left the volume $path"
+    elif [ -L "$root$path" ]; then
+      say "left $path: it is a symlink to $(readlink "$root$path"); delete both manually"
+    else
+      remove "$path"
+    fi
   done
   if [ "$1" = delete ]; then rm -f "$root$folder"/.disk-*; fi
   rmdir "$root$folder" 2>/dev/null || :

@@ -8,7 +8,7 @@ from dataclasses import replace
 from ..errors import InputError, Refused
 from ..model.cluster import Cluster, Host
 from ..model.service import Service, Services
-from .volumes import NAME, Folder, Home, Survey, host_faults, move_faults, room_faults, together, worker_faults
+from .volumes import NAME, Folder, Home, Survey, move_faults, room_faults, together, worker_faults
 
 _LIST = "inv volume.list"
 
@@ -34,7 +34,9 @@ def to_move(survey: Survey, cluster: Cluster, name: str, host: str) -> list[Home
     faults = [fault for h in leaving for fault in move_faults(survey, h, target)]
     faults += [fault for h in adopted for fault in worker_faults(survey, h.name, target)]
     if leaving and not faults:
-        faults = room_faults(survey.free[host], host, sum(survey.size(h) for h in leaving))
+        disks = [h for h in leaving if (folder := survey.folder(h.name, host)) and folder.mounted]
+        faults = [fault for h in disks for fault in room_faults(survey.room(h.name, host), host, survey.size(h))]
+        faults += room_faults(survey.free[host], host, sum(survey.size(h) for h in leaving if h not in disks))
     if not faults:
         return [home, *others]
     way_out = f"bring {home.host} back; or restore a backup elsewhere: inv volume.restore {name} FILE --host {host}"
@@ -75,7 +77,7 @@ def to_restore(survey: Survey, cluster: Cluster, name: str, host: str, size: int
     home = home if home.host else replace(home, host=target.name)  # a damaged entry
     if home.host != target.name and home.host not in survey.dead:  # one that only we cannot reach may go on writing
         raise Refused(f"the home of {name} is {home.host}, which is alive", f"move it: inv volume.move {name} {host}")
-    faults = host_faults(survey, name, target) + room_faults(survey.free.get(target.name, 0), target.name, size)
+    faults = worker_faults(survey, name, target) + room_faults(survey.room(name, target.name), target.name, size)
     if faults:
         raise Refused("\n".join(faults), _LIST)
     return home, target

@@ -52,13 +52,15 @@ class Home:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """A folder of data on a host. size: bytes on the disk; changed: unix s; mounted: a disk of its own is mounted there."""
+    """A folder of data on a host. size: bytes on the disk; changed: unix s; mounted: a disk of its own is mounted there;
+    free: bytes available on that disk."""
 
     name: str
     host: str
     size: int = 0
     changed: float = 0
     mounted: bool = False
+    free: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,11 @@ class Survey:
 
     def folder(self, name: str, host: str) -> Folder | None:
         return next((f for f in self.folders if (f.name, f.host) == (name, host)), None)
+
+    def room(self, name: str, host: str) -> int:
+        """Return the bytes available on the host for a new copy of the volume."""
+        folder = self.folder(name, host)
+        return folder.free if folder and folder.mounted else self.free.get(host, 0)
 
     def size(self, home: Home) -> int:
         """Bytes of the volume at its home."""
@@ -189,7 +196,8 @@ def read_folders(host: str, lines: Iterable[str]) -> tuple[int, list[Folder]]:
         if word == "free":
             free = int(rest[0])
         elif word == "folder" and NAME.fullmatch(rest[3]):
-            folders.append(Folder(rest[3], host, int(rest[0]), float(rest[1]), rest[2] == "mount"))
+            room = int(rest[4]) if rest[4:] else 0
+            folders.append(Folder(rest[3], host, int(rest[0]), float(rest[1]), mounted=rest[2] == "mount", free=room))
     return free, folders
 
 
@@ -247,7 +255,7 @@ def _elsewhere(survey: Survey, folder: Folder) -> VolumeState:
 
 def move_faults(survey: Survey, home: Home, target: Host) -> list[str]:
     """Why the volume cannot go from its home to that host; empty: it can, if there is room."""
-    faults, folder = host_faults(survey, home.name, target), survey.folder(home.name, home.host)
+    faults, folder = worker_faults(survey, home.name, target), survey.folder(home.name, home.host)
     if home.half:
         faults.append(home.half)
     elif not home.host:
@@ -256,16 +264,6 @@ def move_faults(survey: Survey, home: Home, target: Host) -> list[str]:
         faults.append(f"{home.host}, where its data are, {survey.gone[home.host]}")
     elif folder is None:
         faults.append(f"{home.host} has no data of it")
-    elif folder.mounted:
-        faults.append(f"on {home.host} it is a disk of its own, which cannot be renamed: move it by hand")
-    return faults
-
-
-def host_faults(survey: Survey, name: str, host: Host) -> list[str]:
-    """Why the host cannot take the volume in; empty: it can."""
-    faults, folder = worker_faults(survey, name, host), survey.folder(name, host.name)
-    if folder and folder.mounted:
-        faults.append(f"on {host.name} it is a disk of its own, which cannot be renamed")
     return faults
 
 

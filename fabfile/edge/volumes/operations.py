@@ -8,6 +8,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from ...core.errors import HostError, InputError, NexusError, Refused
+from ...core.foreign import understood
+from ...core.judge.volume_layout import Change, Feature, Finding, check_layout, read_layout
 from ...core.judge.volumes import Folder, Home, Survey
 from ...core.model.service import Services
 from ...core.state.volume_seal import Unsealed
@@ -50,11 +52,24 @@ class Work:
                 yield held, me.id
 
 
+def require_layout(work: Work, name: str, host: str, change: Change) -> None:
+    """Raise Refused if a mount or a symlink on the host makes the change unsafe."""
+    check_layout(name, host, _layout(work, name, host), change)
+
+
+def _layout(work: Work, name: str, host: str) -> list[Finding]:
+    with understood(host, f"the layout of {name}"):
+        return read_layout(ask(work.fleet[host], "layout", name, repeat=True))
+
+
 def move_all(work: Work, homes: Sequence[Home], host: str) -> bool:
     """Moves those that are elsewhere, one after the other, and settles those that are there already. Whether an earlier
     command had left something of these."""
-    left = [settle(work, home) for home in homes if home.host == host]
     leaving = [home for home in homes if home.host != host]
+    for home in leaving:
+        require_layout(work, home.name, home.host, Change.MOVE)
+        require_layout(work, home.name, host, Change.REPLACE)
+    left = [settle(work, home) for home in homes if home.host == host]
     for number, home in enumerate(leaving):
         try:
             move(work, home, host)
@@ -118,6 +133,9 @@ def backup(work: Work, home: Home, write: Callable[[bytes], object], live: bool)
     """Writes the volume's content as tar.gz with its seal. live: while the services go on."""
     progress = Progress(work.survey.size(home), work.say)
     sink = Sink(write, progress)
+    for finding in _layout(work, home.name, home.host):
+        if finding.feature is Feature.MOUNT:
+            work.say(f"warning: the backup includes the mount {finding.path}; a restore writes its files into the volume")
     if live:
         if not sink.fill(work.fleet[home.host], home.name):
             work.say("files changed while they were read: a database may not start from them; try without --live")
@@ -134,6 +152,7 @@ def restore(work: Work, home: Home, host: str, content: Iterable[bytes]) -> None
     InputError: the backup is not whole; then all is as before.
     """
     target, name, backup_ = work.fleet[host], home.name, Unsealed(content)
+    require_layout(work, name, host, Change.REPLACE)
     with work.resting(home) as (held, copy_id):
         with _incoming(target, name):
             try:
@@ -159,6 +178,7 @@ def remove(work: Work, folder: Folder, home: Home | None) -> None:
             work.homes.forget(home)
         return
     remote = work.fleet[folder.host]
+    require_layout(work, folder.name, folder.host, Change.REMOVE)
     if used := used_by(remote, folder.name, ()):
         raise Refused(f"{folder.name} is in use on {folder.host}: {used}", "inv volume.list")
     if home is None:

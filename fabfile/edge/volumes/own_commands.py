@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from ...core.errors import HostError, NexusError
+from ...core.judge.volume_layout import Change
 from ...core.judge.volumes import Home
 from ...core.model.service import Service
 from ...core.state.volume_seal import Unsealed
 from .host_script import ask, load
-from .operations import Work, kept_as, put_back
+from .operations import Work, kept_as, put_back, require_layout
 from .sink import Sink
 from .stream import Progress
 
@@ -29,6 +30,7 @@ def restore(work: Work, home: Home, service: Service, content: Iterable[bytes], 
     wait: until the service runs again; False: it does not. HostError: the command failed.
     """
     remote, name = work.fleet[home.host], home.name
+    require_layout(work, name, home.host, Change.REPLACE)
     home = home if home.restoring else replace(home, restoring=kept_as("replaced"))
     try:
         with work.resting(home):

@@ -39,7 +39,7 @@ ExecStart=:{command}
 _SCRIPT = (
     "set -eu; umask 022; user=$1; uid=$2; owner=$3; shift 3; "
     'fail() { echo "$1"; exit 1; }; '
-    'empty() { [ -z "$(ls -A "$1/" | grep -vx lost+found)" ]; }; '
+    'empty() { [ -z "$(ls -A "$1/" | grep -vxF -e lost+found -e .nexus-ops)" ]; }; '
     'is_mount() { mountpoint -q "$1" || [ "$(stat -L -c %d "$1")" != "$(stat -c %d "${1%/*}")" ]; }; '
     'if [ -n "$user" ] && ! getent passwd "$user" >/dev/null; then '
     'systemd-sysusers --inline "u $user $uid \\"Service of Nexus Ops\\" / /usr/sbin/nologin"; fi; '
@@ -49,6 +49,7 @@ _SCRIPT = (
     "else "
     'if [ ! -d "$2" ] && { [ "$3" = - ] || [ -e "$3" ]; }; then mkdir -p -m 0700 "${2%/*}"; mkdir -p "$2"; fi; '
     '[ -d "$2" ] || fail "$2 is not on this host, which has had data there"; '
+    '[ ! -e "${2%/*}/.exchange-${2##*/}" ] || fail "the restore of $2 was interrupted; run inv volume.restore again"; '
     '[ "$3" = - ] || rm -f "$3"; chmod 0700 "${2%/*}" || :; '
     'if mountpoint -q "$2"; then : >"$mark"; elif [ -e "$mark" ]; then '
     '! empty "$2" || fail "$2 is not mounted on this host, as it was; if that is meant, delete $mark"; rm "$mark"; fi; '

@@ -299,3 +299,17 @@ def test_the_entry_of_a_host_that_has_left_is_removed(hosts: VolumeHosts) -> Non
     work = hosts.work("gone")
     operations.remove(work, *to_remove(work.survey, "gone", ""))
     assert hosts.home("gone") is None
+
+
+def test_a_symlink_is_refused_before_the_services_stop(hosts: VolumeHosts) -> None:
+    hosts.folder("w1", "data").rename(hosts.root / "w1/elsewhere")
+    hosts.folder("w1", "data").symlink_to("../elsewhere")
+    work, writes = hosts.work("data"), len(hosts.consul.written)
+    home = work.survey.homes["data"]
+    with pytest.raises(Refused, match="is a symlink to /var/lib/elsewhere"):
+        operations.move_all(work, [home], "w2")
+    with pytest.raises(Refused, match="is a symlink"):
+        operations.restore(work, home, "w1", [])
+    with pytest.raises(Refused, match="is a symlink"):
+        operations.remove(work, *to_remove(work.survey, "data", ""))
+    assert len(hosts.consul.written) == writes

@@ -1,0 +1,137 @@
+"""volume.sh and the host cleanup with real mounts, each test in a private mount namespace."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from fabfile.core.errors import Refused
+from fabfile.core.judge.volume_layout import Change, check_layout, read_layout
+from fabfile.core.judge.volumes import read_folders
+from tests.support.script_host import SCRIPTS
+from tests.support.stand_ins import script_file
+from tests.support.volume_hosts import can_mount
+
+pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+
+_PRELUDE = """
+set -eu
+root=$1 script=$2 scripts=$3
+volume() { dash "$script" "$root" "$@"; }
+refused() { code=0; volume "$@" <"$root/backup" || code=$?; [ "$code" = 3 ]; }
+mkdir -p "$root/var/lib/nexus-volumes/data" "$root/share" "$root/new/sub"
+echo precious >"$root/share/file"
+echo new >"$root/new/file"
+chown 1000:1001 "$root/new"
+tar -czf "$root/backup" -C "$root/new" .
+cd "$root/var/lib/nexus-volumes"
+"""
+_DISK = "mount -t tmpfs -o size=4m,mode=755 disk data; echo old >data/file; echo old >data/.hidden\n"
+_SMALL_ROOT = 'mount -t tmpfs -o size=16k small .; cd "$root"; cd var/lib/nexus-volumes; mkdir data\n'
+
+
+def run(tmp_path: Path, steps: str, script: Path = SCRIPTS / "volume.sh") -> list[str]:
+    """Run shell steps in the volumes directory, and check that the share outside it is unchanged."""
+    root = tmp_path / "odd \\ root"
+    argv = ["unshare", "--mount", "dash", "-xc", _PRELUDE + steps, "test", str(root), str(script), str(SCRIPTS)]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert {p.name: p.read_text() for p in (root / "share").iterdir()} == {"file": "precious\n"}
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("setup", "problem"),
+    [
+        ('at="data/a b\nc"; mkdir "$at"; mount --bind "$root/share" "$at"', "contains the mount point"),
+        ('touch data/file; mount --bind "$root/share/file" data/file', "contains the mount point"),
+        ('rmdir data; ln -s "$root/share" data', "is a symlink"),
+        ("rmdir data; ln -s /nowhere data", "is a symlink"),
+    ],
+)
+def test_a_nested_mount_or_a_symlink_is_refused(tmp_path: Path, setup: str, problem: str) -> None:
+    steps = f"""{setup}
+    mkdir .incoming-data-x data.old
+    refused drop data; refused aside data k; refused commit data x k; refused unpack data y
+    refused empty data k f; refused back data old f
+    [ "$(echo *)" = "data data.old" ]
+    volume layout data"""
+    findings = read_layout(run(tmp_path, steps))
+    for change in Change:
+        with pytest.raises(Refused, match=problem):
+            check_layout("data", "w1", findings, change)
+
+
+def test_leftovers_with_a_mount_are_not_deleted(tmp_path: Path) -> None:
+    """Neither by volume.sh nor by the host cleanup, also if the volumes directory is a symlink."""
+    steps = """
+    mkdir -p .removing-data/m data/m "$root/proc/self" plain
+    mount --bind "$root/share" .removing-data/m; mount --bind "$root/share" data/m; ln -s "$root/share" link
+    refused clean data
+    cd ..; mv nexus-volumes moved; ln -s moved nexus-volumes
+    cat /proc/self/mountinfo >"$root/proc/self/mountinfo"
+    . "$scripts/clean/head.sh"; . "$scripts/clean/volumes.sh"
+    volumes delete >&2; ls -A moved"""
+    assert run(tmp_path, steps) == [".removing-data", "data", "link"]
+
+
+def test_a_volume_on_its_own_disk_is_restored(tmp_path: Path) -> None:
+    """An old copy that fits nowhere else stays on the disk. It is left out of backups, and can be listed and removed."""
+    steps = """
+    volume unpack data x <"$root/backup" >&2; volume commit data x replaced-1 >&2
+    mountpoint -q data; [ "$(cat data/file) $(stat -c %u:%g data)" = "new 1000:1001" ]
+    [ "$(cat data/.nexus-ops/data.replaced-1/.hidden)" = old ]
+    [ "$(volume pack data | tar -tz | sort | xargs)" = "./ ./file ./sub/" ]
+    volume list; volume drop data.replaced-1; refused drop data
+    [ "$(ls -A data | xargs)" = "file sub" ]"""
+    _, (disk, copy) = read_folders("w1", run(tmp_path, _SMALL_ROOT + _DISK + steps))
+    assert (disk.name, disk.mounted, copy.name) == ("data", True, "data.replaced-1")
+    assert 3 << 20 < disk.free < 4 << 20
+
+
+@pytest.mark.parametrize("crash_at", [2, 3, 4, 5])
+def test_an_interrupted_restore_leaves_one_whole_version(tmp_path: Path, crash_at: int) -> None:
+    """The script is killed at its nth `mv`, which moves only one of several entries."""
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "mv").write_text(
+        f'#!/bin/sh\necho >>{tmp_path}/calls\n[ "$(wc -l <{tmp_path}/calls)" = {crash_at} ] || exec /bin/mv "$@"\n'
+        f'[ "$1" != -t ] || /bin/mv "$1" "$2" "$3"\nkill -9 "$(cat {tmp_path}/pid)"; exit 1\n'
+    )
+    (programs / "mv").chmod(0o755)
+    steps = f"""
+    volume unpack data x <"$root/backup" >&2
+    if sh -c 'echo $$ >{tmp_path}/pid; exec dash "$@"' sh "$script" "$root" commit data x k; then exit 1; fi
+    volume clean data; [ ! -e .exchange-data ]
+    find data -type f -printf '%P ' -exec cat {{}} ';' | sort"""
+    old = [".hidden old", "file old"]
+    expected = old if crash_at == 2 else [*(f".nexus-ops/data.k/{line}" for line in old), "file new"]
+    assert run(tmp_path, _DISK + steps, script_file("volume", tmp_path, programs)) == expected
+
+
+@pytest.mark.parametrize(("setup", "left"), [("", ""), (_SMALL_ROOT, ".nexus-ops")], ids=["room", "no room"])
+def test_a_disk_is_emptied_for_a_dump_and_put_back(tmp_path: Path, setup: str, left: str) -> None:
+    """The old copy leaves the disk only if there is room for it elsewhere."""
+    steps = f"""{setup}{_DISK}
+    volume empty data k f >&2; [ "$(ls -A data)" = "{left}" ]
+    echo half >data/file; volume back data k f >&2; volume back data k g
+    cat data/file data/.hidden; find . -path '*/data.f/file' -exec cat {{}} +; find . -name data.k"""
+    assert run(tmp_path, steps) == ["old", "old", "half"]
+
+
+def test_a_restore_does_not_write_below_a_missing_disk(tmp_path: Path) -> None:
+    assert run(tmp_path, "touch .disk-data; refused unpack data x; volume layout data") == ["disk-missing"]
+
+
+def test_symlinks_planted_by_a_service_are_not_followed(tmp_path: Path) -> None:
+    steps = """
+    mkdir "$root/data.k" "$root/.incoming-data-x"; ln -s "$root" data/.nexus-ops
+    refused unpack data y; volume clean data; volume drop data.k
+    [ -d "$root/data.k" ]; [ -d "$root/.incoming-data-x" ]
+    rm data/.nexus-ops; mkdir data/.nexus-ops
+    for link in data.k .ready-data .incoming-data-x; do ln -s "$root/share" "data/.nexus-ops/$link"; done
+    refused back data k f; refused commit data x k; volume clean data; volume list"""
+    _, folders = read_folders("w1", run(tmp_path, _DISK + steps))
+    assert [folder.name for folder in folders] == ["data"]
