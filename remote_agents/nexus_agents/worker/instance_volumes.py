@@ -85,16 +85,28 @@ def process_lines(spec: Spec) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
+def container_user(spec: Spec) -> str:
+    """Return the `user` of a container, or an empty string if it is root or the image's default."""
+    user = str(spec["user"] or "")
+    return "" if spec["image"] is None or user.partition(":")[0] in ("0", "root") else user
+
+
 def docker_options(spec: Spec) -> list[str]:
     """`--mount …` for each volume. Docker fills an empty volume with what the image has at its place, owners included. A
     bind it leaves as it is, and fails where the source is missing."""
-    options, ours = [], made_for(spec)
+    options, written = [], made_for(spec)
     for volume in spec.get("volumes", ()):
-        path = path_on_host(volume)
-        fields = ["type=bind", f"source={path}"]
-        if path in ours:
-            fields = ["type=volume", f"source=nexus-{volume['source']}", "volume-driver=local", "volume-opt=type=none",
-                      "volume-opt=o=bind", f"volume-opt=device={path}"]  # fmt: skip
-        fields += [f"target={volume['target']}", *(["readonly"] if volume["read_only"] else [])]
-        options += ["--mount", ",".join(fields)]
+        # The volumes unit has filled it already. Docker would give a still empty one back to the image's owner.
+        filled = container_user(spec) and written.get(path_on_host(volume))
+        options += ["--mount", docker_mount(spec, volume) + (",volume-nocopy" if filled else "")]
     return options
+
+
+def docker_mount(spec: Spec, volume: Spec) -> str:
+    """Return the value of `--mount` for one volume."""
+    path = path_on_host(volume)
+    fields = ["type=bind", f"source={path}"]
+    if path in made_for(spec):
+        fields = ["type=volume", f"source=nexus-{volume['source']}", "volume-driver=local", "volume-opt=type=none"]
+        fields += ["volume-opt=o=bind", f"volume-opt=device={path}"]
+    return ",".join([*fields, f"target={volume['target']}", *(["readonly"] if volume["read_only"] else [])])

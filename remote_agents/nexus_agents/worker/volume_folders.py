@@ -13,7 +13,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from .instance_units import ENV, quoted
-from .instance_volumes import FOLDER, at_home, lasting_user, made_for, path_on_host, paths_on_host, permission
+from .instance_volumes import (
+    FOLDER,
+    at_home,
+    container_user,
+    docker_mount,
+    lasting_user,
+    made_for,
+    path_on_host,
+    paths_on_host,
+    permission,
+)
 
 # The numbers of lasting users: the same for a service on every host, so that its data can move. Between those that systemd
 # and those that useradd (for containers without root) give away.
@@ -26,7 +36,7 @@ Description=Volumes of the service {name}, made ready for it
 StartLimitIntervalSec=0
 CollectMode=inactive-or-failed
 RequiresMountsFor={paths}
-
+{after}
 [Service]
 Type=oneshot
 SyslogIdentifier={name}
@@ -56,6 +66,24 @@ _SCRIPT = (
     'if [ -n "$owner" ] && [ "$1" = w ] && empty "$2"; then chown "$owner" "$2/"; fi; '
     "fi; shift 3; done"
 )
+# Gives an empty volume to a container's user. $1: the image; $2: `user`, or empty for the image's own; $3: the volume's
+# path; $4: its `--mount`. With `user`, creating a container copies the image's files first, and they change owner too.
+# Without it, only a directory that root still owns does. Names are resolved in the image, and chown follows no symlink.
+_CONTAINER_SCRIPT = (
+    "set -eu; image=$1; user=$2; path=$3; mount=$4; "
+    'entries() { find "$path/" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name .nexus-ops "$@"; }; '
+    '[ -z "$(entries -print -quit)" ] || exit 0; '
+    'default=$(docker image inspect --format "{{.Config.User}}" "$image") || exit 0; '
+    'if [ -n "$user" ]; then set -- --mount "$mount"; else set --; user=$default; '
+    '[ -n "$user" ] && [ "$(stat -c %u "$path/")" = 0 ] || exit 0; fi; '
+    'id=$(docker create --pull never --network none --entrypoint none "$@" "$image"); '
+    "trap 'docker rm --volumes \"$id\" >/dev/null' EXIT; "
+    'number() { case "$2" in *[!0-9]*) docker cp -L "$id:/etc/$1" - | tar -xO | '
+    "awk -F : -v name=\"$2\" '$1 == name && $3 ~ /^[0-9]+$/ { print $3; exit }' ;; *) echo \"$2\" ;; esac; }; "
+    'owner=$(number passwd "${user%%:*}"); [ -n "$owner" ] || exit 0; '
+    'case "$user" in *:*) gid=$(number group "${user#*:}"); owner=$owner${gid:+:$gid} ;; esac; '
+    'chown "$owner" "$path/"; [ $# = 0 ] || entries -exec chown -hR "$owner" {} +'
+)
 
 
 def volumes_text(spec: Mapping[str, Any]) -> str | None:
@@ -65,14 +93,28 @@ def volumes_text(spec: Mapping[str, Any]) -> str | None:
         return None
     user = lasting_user(spec) or ""
     owner = "" if spec["image"] is not None else user or spec["user"] or ""
-    owner += ":" if owner and ":" not in owner else ""  # with the user's own group
+    owner += ":" if owner and ":" not in owner and not owner.isdigit() else ""  # with the user's own group
     argv = ["/bin/sh", "-c", _SCRIPT, "volumes", user, str(uid_of(user)), owner]
     shared = {path_on_host(volume) for volume in spec["volumes"] if volume["shared"]}
     permissions = {f"{FOLDER}/{volume}": permission(volume, ENV) for volume in at_home(spec)}
     for path in paths:
         kind = "shared" if path in shared else {True: "w", False: "r", None: "-"}[made.get(path)]
         argv += [kind, path, permissions.get(path, "-")]
-    return _UNIT.format(name=spec["name"], paths=" ".join(paths), command=quoted(argv))
+    after = "" if spec["image"] is None else "After=docker.service\n"
+    text = _UNIT.format(name=spec["name"], paths=" ".join(paths), after=after, command=quoted(argv))
+    return text + "".join(f"ExecStart=:{quoted(command)}\n" for command in _container_commands(spec))
+
+
+def _container_commands(spec: Mapping[str, Any]) -> list[list[str]]:
+    """Return one command for each named volume that a container may write to as a user other than root."""
+    user = container_user(spec)
+    if spec["image"] is None or (spec["user"] and not user):
+        return []
+    return [
+        ["/bin/sh", "-c", _CONTAINER_SCRIPT, "volumes", spec["image"], user, path_on_host(v), docker_mount(spec, v)]
+        for v in spec["volumes"]
+        if path_on_host(v) in made_for(spec) and not v["read_only"]
+    ]
 
 
 def uid_of(user: str) -> int:

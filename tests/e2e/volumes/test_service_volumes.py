@@ -179,6 +179,25 @@ def test_a_shared_volume_has_several_instances(services_lab: Lab, shipped: str) 
             lab.eventually(host, f"umount {pool} && rmdir {pool} && rm -r /srv/lab-lent")
 
 
+def test_a_container_user_can_write_to_new_volumes(services_lab: Lab, shipped: str) -> None:
+    """One volume is at a path that the image lacks, and one at a directory of the image that root owns."""
+    lab = services_lab
+    own = {
+        "image": images.IMAGE,
+        "user": "1000",
+        "args": ["/bin/busybox", "sh", "-c", "echo x >/data/file && echo x >/www/file; exec /bin/busybox sleep 9999"],
+        "volumes": ["blank:/data", "seeded:/www"],
+    }
+    try:
+        with more_services(lab, lines_of({"writer": own})):
+            files = f"{FOLDER}/blank/file {FOLDER}/seeded/file {FOLDER}/seeded/health"
+            lab.eventually(home_of(lab, "writer"), f'[ "$(stat -c %u {files} | xargs)" = "1000 1000 1000" ]')
+    finally:
+        remove_volumes(lab, "blank", "seeded")
+        for host in WORKERS:
+            lab.run(host, "docker volume rm nexus-blank nexus-seeded", check=False)
+
+
 def test_a_volume_outlives_its_service(services_lab: Lab, shipped: str) -> None:
     """Left out of services.yml and taken in again, it goes on with its data, where they are."""
     file = services_lab.inventory.parent / "services.yml"

@@ -167,6 +167,49 @@ def test_an_empty_volume_is_handed_over_and_a_full_one_is_not(tmp_path: Path) ->
     assert owners == {"new": 65534, "disk": 65534, "full": 0, "read": 0}
 
 
+def test_no_service_starts_on_a_partly_restored_volume(tmp_path: Path) -> None:
+    (tmp_path / "volumes/data").mkdir(parents=True)
+    (tmp_path / "volumes/.exchange-data").touch()
+    done = prepare(spec(DATA), tmp_path)
+    assert (done.returncode, "was interrupted" in done.stdout) == (1, True)
+
+
+_DOCKER = """#!/bin/sh
+case "$*" in
+  image*) echo app ;;
+  create*--mount*) touch volumes/data/seed; ln -s ../../etc volumes/data/link; echo id ;;
+  create*) echo id ;;
+  cp*) tar -c "etc/${3##*/}" ;;
+esac
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
+@pytest.mark.parametrize(
+    ("user", "owner"), [("1000", (1000, 0)), ("1000:50", (1000, 50)), ("app:staff", (70, 71)), (None, (70, 0))]
+)
+def test_a_containers_user_owns_its_new_volume(tmp_path: Path, user: str | None, owner: tuple[int, int]) -> None:
+    """Names are the image's. The target of a symlink keeps its owner, and so does a volume that has files."""
+    data = tmp_path / "volumes/data"
+    data.mkdir(parents=True)
+    (tmp_path / "etc").mkdir()
+    for name, text in {"docker": _DOCKER, "etc/passwd": "app:x:70:70::/:\n", "etc/group": "staff:x:71:\n"}.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "docker").chmod(0o755)
+    box = spec(DATA, Volume("read", "/r", read_only=True), image="x", user=user)
+    _, command = values(volumes_text(box) or "", "ExecStart")
+    words = [word.replace("/var/lib/nexus-volumes", str(data.parent)) for word in argv(command)]
+    env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    subprocess.run(words, cwd=tmp_path, env=env, check=True)
+    assert {(p.lstat().st_uid, p.lstat().st_gid) for p in (data, *data.iterdir())} == {owner}
+    assert {p.stat().st_uid for p in (tmp_path / "etc", tmp_path / "etc/passwd")} == {0}
+    assert [option.endswith(",volume-nocopy") for option in docker_options(box)[1::2]] == [bool(user), False]
+    (data / "file").touch()
+    os.chown(data, 0, 0)
+    subprocess.run(words, cwd=tmp_path, env=env, check=True)
+    assert data.stat().st_uid == 0
+
+
 def test_a_user_has_its_number_on_every_host() -> None:
     """So data that move need no new owner. It is in a range that neither systemd nor useradd gives away."""
     numbers = {uid_of(f"nexus-svc-{n}") for n in range(2000)}
