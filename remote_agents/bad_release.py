@@ -11,13 +11,14 @@ import base64
 import hashlib
 import http.client
 import json
+import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-CONSUL = "127.0.0.1:8500"
+CONSUL_SOCKET = "/run/consul/http.sock"
 TIMEOUT = 3.0  # seconds
 WANTED, ROUTES, BEFORE = "nexus/wanted/services", "nexus/services/routes", "nexus/before/"
 ARGV = ["/bin/sh", "-c", "echo this version cannot start: it is a drill >&2; exit 1"]
@@ -90,7 +91,10 @@ class Store:
         return dict(json.loads(base64.b64decode(entry["Value"]))), int(entry["ModifyIndex"])
 
     def _call(self, method: str, path: str, body: str | None = None) -> tuple[int, bytes]:
-        connection = http.client.HTTPConnection(CONSUL, timeout=TIMEOUT)
+        connection = http.client.HTTPConnection("localhost")
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(TIMEOUT)
+        connection.sock.connect(CONSUL_SOCKET)
         connection.request(method, path, body, {"X-Consul-Token": self._token})
         answer = connection.getresponse()
         return answer.status, answer.read()

@@ -7,10 +7,13 @@ LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 
+@consul_address.sh@
+
 main() {
   unit=nexus-svc-$2.service
   CONSUL_HTTP_TOKEN_FILE=$1/etc/nexus/secret-worker-token
-  export CONSUL_HTTP_TOKEN_FILE
+  CONSUL_HTTP_ADDR=$(consul_address "$1")
+  export CONSUL_HTTP_TOKEN_FILE CONSUL_HTTP_ADDR
   systemctl is-active --quiet "$unit" || { printf 'absent\n'; exit 0; }
   trap 'consul maint -disable -service="nexus-svc-$service" >/dev/null' EXIT
   trap 'exit 129' HUP INT TERM PIPE

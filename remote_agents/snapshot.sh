@@ -32,7 +32,12 @@ begin() {
   trap 'exit 129' HUP INT TERM PIPE
 }
 
-save() { "$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1; }
+@consul_address.sh@
+
+save() {
+  CONSUL_HTTP_ADDR=$(consul_address "$root") \
+    "$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1
+}
 
 # Consul's command reads through what it has got, and sums it up, before the file gets a name. Twice: a connection may be
 # reset, or a leader elected just then, and the timer's next turn is an hour away.

@@ -48,7 +48,7 @@ class Cluster(FaultyHost):
 @pytest.fixture(scope="module")
 def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
     folder = tmp_path_factory.mktemp("consul")
-    made = RealConsul(binary(folder), folder)
+    made = RealConsul(binary(folder), folder, unix_socket=True)
     yield made
     made.stop()
 
@@ -59,8 +59,8 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[Cluster]:
         made.__class__ = Cluster
         assert isinstance(made, Cluster)
         made.consul = consul
-        script = made.script.read_text().replace("127.0.0.1:8500", f"127.0.0.1:{consul.port}")
-        made.script.write_text(script.replace("(CONSUL, timeout=TIMEOUT)", "(CONSUL, timeout=60)"))
+        script = made.script.read_text().replace("/run/consul/http.sock", str(consul.socket))
+        made.script.write_text(script.replace("settimeout(TIMEOUT)", "settimeout(60)"))
         settings = made.root / "etc/nexus"
         settings.mkdir()
         (settings / "orchestrator.json").write_text("{}")

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.script_host import SCRIPTS, SHELLS, make_root
+from fabfile.core.state.scripts import script
+from tests.support.script_host import SHELLS, make_root
 from tests.support.stand_ins import script_file
 
 pytestmark = pytest.mark.parametrize("shell", SHELLS)
@@ -36,7 +37,7 @@ def root(tmp_path: Path) -> Path:
 
 
 def run(shell: str, root: Path, *args: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    argv = [shell, str(SCRIPTS / "snapshot.sh"), str(root), *args]
+    argv = [shell, "-c", script("snapshot"), "snapshot.sh", str(root), *args]
     return subprocess.run(argv, input=stdin, capture_output=True, timeout=60, check=False)
 
 

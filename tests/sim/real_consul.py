@@ -68,7 +68,10 @@ class RealConsul:
     Pass `durable=True` for a server that will be restarted.
     """
 
-    def __init__(self, program: Path, folder: Path, durable: bool = False, **more: Any) -> None:
+    def __init__(self, program: Path, folder: Path, durable: bool = False, unix_socket: bool = False, **more: Any) -> None:
+        self.socket = folder / "http.sock"
+        if unix_socket:  # in addition to the TCP port
+            more["addresses"] = {"http": f"127.0.0.1 unix://{self.socket}"}
         self._program, self._folder, self._snapshot, self._more = program, folder, b"", more
         self._durable = durable
         self._ports = dict(zip(("http", "server", "serf_lan", "serf_wan"), free_ports(4), strict=True))

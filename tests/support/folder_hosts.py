@@ -49,5 +49,5 @@ class FolderRemote(Remote):
             return Result(-1, b"", "", lost=True)
         return Result(done.returncode, done.stdout, done.stderr.decode())
 
-    def tunnel(self, port: int) -> NoReturn:
-        raise HostError(self.host.name, f"nobody answers at port {port}")
+    def tunnel(self) -> NoReturn:
+        raise HostError(self.host.name, "Consul's API socket did not answer")

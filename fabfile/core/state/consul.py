@@ -29,6 +29,8 @@ SETTINGS = f"{CONFIG_FOLDER}/consul.hcl"
 KEYRING = f"{CONFIG_FOLDER}/secret-gossip.hcl"
 NODE_ID_FILE = "/var/lib/consul/node-id"  # Consul's own, where the settings named no id at its first start
 UNIT = "/etc/systemd/system/consul.service"
+# Its group grants access to the API socket. No process runs as this user.
+API_ACCOUNT = Account("consul-api", "/nonexistent")
 LEVELS = (1, 2, 3)
 FULL_LEVEL = 3
 
@@ -103,7 +105,7 @@ def consul_part(view: ConsulView, artifact: Artifact, secrets: Secrets) -> Manif
     oldest_ca = hashlib.sha256(secrets.trusted[0].encode()).hexdigest()
     restart = stamp((binary.sha256, unit.sha256, settings.sha256, oldest_ca))
     return Manifest(
-        accounts=(Account("consul", "/var/lib/consul"),),
+        accounts=(Account("consul", "/var/lib/consul"), API_ACCOUNT),
         folders=(Folder(CONFIG_FOLDER, "0750", "root", "consul"), Folder(TLS_FOLDER, "0750", "root", "consul")),
         files=(binary, settings, *reloaded, keyring, unit),
         units=(Unit("consul.service", restart, stamp(f.sha256 for f in reloaded)),),

@@ -1,4 +1,4 @@
-"""Consul's API through SSH: py-consul speaking over a channel to the agent's own loopback.
+"""Consul's API through SSH: py-consul speaking over a channel to the agent's Unix socket.
 
 Nothing listens on the operator's machine. Wraps what py-consul 1.8 leaves out: a token on every call, whatever
 CONSUL_HTTP_TOKEN says in the operator's environment.
@@ -20,7 +20,6 @@ from consul.base import Response
 from ...core.errors import HostError
 from ...core.foreign import understood
 from ..ssh.connection import Remote
-from ..ssh.http_channel import PORT
 
 _ALIVE = 1  # serf's member status
 
@@ -87,7 +86,7 @@ class _Client(BaseClient):  # type: ignore[misc]
 
 
 class Consul(BaseConsul):  # type: ignore[misc]
-    """py-consul's API (`kv`, `health`, `agent`, …) for the agent on `remote`'s loopback.
+    """py-consul's API (`kv`, `health`, `agent`, …) for the agent on `remote`.
 
     Its reads of keys are consistent: a leader that has just started answers others while it still replays its log.
     """
@@ -98,7 +97,7 @@ class Consul(BaseConsul):  # type: ignore[misc]
         self._remote = remote
         self._token = token
         # all given: py-consul takes what is not from CONSUL_HTTP_* in the environment
-        super().__init__("127.0.0.1", PORT, token, "http", consistency="consistent", verify=True)
+        super().__init__("localhost", 80, token, "http", consistency="consistent", verify=True)
         self.token = token
 
     @property
@@ -153,5 +152,5 @@ def alive(pool: Iterable[Mapping[str, Any]]) -> dict[str, bool]:
 
 
 __all__ = [
-    "PORT", "Consul", "ConsulApiError", "ConsulException", "addresses_of_members", "alive", "living_members", "members",
+    "Consul", "ConsulApiError", "ConsulException", "addresses_of_members", "alive", "living_members", "members",
 ]  # fmt: skip

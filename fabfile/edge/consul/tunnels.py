@@ -9,13 +9,15 @@ from itertools import chain
 from ...core.errors import HostError, InputError, Several
 from ...core.model.cluster import Cluster
 from ...core.state.consul import CONSUL
+from ...core.state.scripts import script
 from ..ssh.connection import Remote
 from ..ssh.exec_channel import WATCHED, Result
 from ..ssh.fleet import Fleet
-from .client import PORT
+from ..ssh.local_port import local_port
 
 # The first line of stdin reaches Consul by a pipe of its own: `kv put KEY -` would take the token for its value.
 _WITH_TOKEN = f"""IFS= read -r token; exec 4<&0
+CONSUL_HTTP_ADDR=$(consul_address ""); export CONSUL_HTTP_ADDR
 printf %s "$token" | CONSUL_HTTP_TOKEN_FILE=/dev/fd/3 {CONSUL} "$@" 3<&0 <&4 4<&-
 """
 
@@ -40,17 +42,14 @@ def open_manager(cluster: Cluster, name: str = "") -> Iterator[Remote]:
 
 
 @contextmanager
-def forwarded_port(remote: Remote, local: int) -> Iterator[None]:
-    """Forwards 127.0.0.1:local on this machine to the remote's 127.0.0.1:8500 while the block runs.
+def forwarded_port(remote: Remote, local: int) -> Iterator[int]:
+    """Forward 127.0.0.1:local on this machine to the remote's Consul API while the block runs. Yields the bound port.
 
-    HostError when nobody answers there, or the host's sshd forbids forwarding.
+    Raises HostError if Consul does not answer.
     """
-    remote.tunnel(PORT).close()
-    if remote.forwarding_refused:
-        raise HostError(remote.host.name, "its sshd forbids TCP forwarding, which this command needs",
-                        "in its sshd_config: AllowTcpForwarding yes (or `local`)")  # fmt: skip
-    with remote.connection.forward_local(local, remote_port=PORT, remote_host="127.0.0.1", local_host="127.0.0.1"):
-        yield
+    remote.tunnel().close()
+    with local_port(local, remote.tunnel) as port:
+        yield port
 
 
 def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], None], stdin: Iterable[bytes] = ()) -> Result:
@@ -58,4 +57,5 @@ def run_consul(remote: Remote, args: Sequence[str], on_line: Callable[[str], Non
     token = remote.tokens.select("worker") if args[0] == "services" else remote.token
     remote.tokens.check(token)
     given = chain([f"{token or ''}\n".encode()], stdin)
-    return remote.run(["sh", "-c", _WITH_TOKEN, "consul", *args], given, on_line=on_line, limit=WATCHED)
+    program = script("parts/consul_address") + _WITH_TOKEN
+    return remote.run(["sh", "-c", program, "consul", *args], given, on_line=on_line, limit=WATCHED)

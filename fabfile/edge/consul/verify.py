@@ -170,7 +170,7 @@ def _certificates_valid(health: Health) -> tuple[bool, str]:
 
 
 def _service_registers(workers: Sequence[Remote], managers: Sequence[Remote]) -> tuple[bool, str]:
-    """Registers a service with a TCP check of Consul's own port: a real check of something that surely answers."""
+    """Registers a service with a TCP check of Consul's DNS port: a real check of something that surely answers."""
     if not managers:
         return False, "no manager could be reached, so nobody can be asked"
     name = f"nexus-verify-{secrets.token_hex(3)}"
@@ -178,7 +178,7 @@ def _service_registers(workers: Sequence[Remote], managers: Sequence[Remote]) ->
     if not manager.status.leader():  # the agent would register the service later, maybe after we removed it
         return False, "there is no raft leader, so nothing was registered"
     began = time.monotonic()
-    registration = {"Name": name, "Port": 8500, "Check": {"TCP": "127.0.0.1:8500", "Interval": "1s", "Timeout": "1s"}}
+    registration = {"Name": name, "Port": 8600, "Check": {"TCP": "127.0.0.1:8600", "Interval": "1s", "Timeout": "1s"}}
     try:
         worker.request("PUT", "/v1/agent/service/register", registration)
         seen = _wait_until(lambda: bool(manager.request("GET", f"/v1/health/service/{name}?passing")))

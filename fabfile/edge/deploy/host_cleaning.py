@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from ...core.errors import ApplyError
+from ...core.state.consul import API_ACCOUNT
 from ...core.state.desired import PATHS, UNITS
 from ...core.state.host_remains import Remains, read_remains
 from ...core.state.manifest import Account, File, Folder, Manifest, Unit
@@ -87,6 +88,7 @@ def names_by_role() -> str:
     paths, units = [p for p in PATHS if "caddy" in p], [u for u in UNITS if "caddy" in u]
     balancers = _manifest({"caddy": "/var/lib/caddy"}, paths, units)
     homes = {"consul": "/var/lib/consul", **{u: f"/var/lib/{u}" for u in ("nexus-orchestrator", "nexus-alerts")}}
+    homes[API_ACCOUNT.name] = API_ACCOUNT.home
     everywhere = _manifest(homes, [p for p in PATHS if p not in paths], [u for u in UNITS if u not in units])
     return f"{everywhere.text()}role\tloadbalancer\n{balancers.text()}"
 

@@ -23,13 +23,12 @@ from .host_tokens import HostTokens
 from .http_channel import Http
 from .login_shell import NotRun, login_fault, one_line
 from .opening import Opening
-from .relay import no_answer, open_relay
+from .relay import open_relay, relay_argv
 from .sudo import as_root
 
 if TYPE_CHECKING:  # paramiko costs 80 ms, which bad input need not wait for
     from paramiko import Channel, Transport
 
-_PROHIBITED = 1  # "administratively prohibited", where 2 is "connect failed" (RFC 4254, 5.1)
 _PAUSE = 3.0  # seconds after a lost connection could not be opened anew, in which every use fails at once
 
 
@@ -49,7 +48,6 @@ class Remote:
         self._connection: Any = None
         self._opens = threading.RLock()
         self._opening = Opening(cluster, host)
-        self.forwarding_refused = False  # by the sshd of this connection
         self._failed: tuple[float, HostError] | None = None
         self.reopened = 0  # times that the connection was lost, and opened anew
 
@@ -122,9 +120,7 @@ class Remote:
         self, argv: Iterable[str], stdin: Iterable[bytes], limit: Limit, on_line: Callable[[str], None] | None,
         on_chunk: Callable[[bytes], None] | None,
     ) -> Result:  # fmt: skip
-        if self.connection.user != "root":
-            argv, stdin = as_root(argv, stdin)
-        command = one_line("exec " + shlex.join(argv))
+        command, stdin = self._root_command(argv, stdin)
         try:
             return run_command(self._session(), command, stdin, limit, on_line, on_chunk)
         except HostError:
@@ -133,6 +129,12 @@ class Remote:
             raise self._login_fault(error) from error
         except Exception as error:
             raise explain(self.host, error) from error
+
+    def _root_command(self, argv: Iterable[str], stdin: Iterable[bytes]) -> tuple[str, Iterable[bytes]]:
+        """The command line and the input that run argv as root."""
+        if self.connection.user != "root":
+            argv, stdin = as_root(argv, stdin)
+        return one_line("exec " + shlex.join(argv)), stdin
 
     def _login_fault(self, error: NotRun) -> HostError:
         user = getattr(self._connection, "user", None) or self.host.user or "USER"
@@ -162,31 +164,11 @@ class Remote:
             raise command_fault(self.host, result)
         return result
 
-    def tunnel(self, port: int) -> Channel:
-        """A stream to a TCP port on the host's own loopback; nothing listens on the operator's side.
-
-        Where its sshd forbids forwarding, a program on the host carries the stream. HostError: the host cannot be reached
-        by SSH, or nobody answers at that port.
-        """
-        from paramiko import ChannelException
-
-        ends = ("127.0.0.1", port), ("127.0.0.1", 0)
+    def tunnel(self) -> Channel:
+        """Open a stream to the host's Consul API. Raises HostError if the host or its Consul does not answer."""
+        command, stdin = self._root_command(relay_argv(), ())
         try:
-            if not self.forwarding_refused:
-                return self._channel(lambda transport: transport.open_channel("direct-tcpip", *ends))
-        except ChannelException as error:  # the host refused the channel; any other error is a lost connection
-            if error.code != _PROHIBITED:
-                raise no_answer(self.host, port, error.text) from error
-            self.forwarding_refused = True
-        except HostError:
-            raise
-        except Exception as error:
-            raise explain(self.host, error) from error
-        return self._relay(port)
-
-    def _relay(self, port: int) -> Channel:
-        try:
-            return open_relay(self._session(), self.host, port, TIMEOUT)
+            return open_relay(self._session(), self.host, command, stdin, TIMEOUT)
         except HostError:
             raise
         except NotRun as error:
@@ -197,7 +179,7 @@ class Remote:
     def reset(self) -> None:
         """Closes all connections; the next use opens a new one."""
         self.http.close()
-        self._failed, self.forwarding_refused = None, False
+        self._failed = None
         if self._connection is not None:
             close_all(self._connection)
             self._connection = None

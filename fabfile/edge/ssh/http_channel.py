@@ -1,9 +1,10 @@
-"""HTTP to the loopback of a host, over channels of its SSH connection. Nothing listens on the operator's machine."""
+"""HTTP to a host's Consul API, over channels of its SSH connection. Nothing listens on the operator's machine."""
 
 from __future__ import annotations
 
 import http.client
 import io
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -13,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from paramiko import Channel
 
-PORT = 8500
+# Each connection is an SSH session. sshd allows 10 by default (MaxSessions), and commands need some too.
+MAX_CONNECTIONS = 5
 TIMEOUT = 10.0  # seconds a read may take
 WHOLE, SIZE = 60.0, 1 << 26  # seconds and bytes that a whole response may take
 
@@ -37,14 +39,15 @@ class Http:
 
     def __init__(
         self,
-        tunnel: Callable[[int], Channel],
+        tunnel: Callable[[], Channel],
         is_lost: Callable[[], bool] = lambda: False,
         check: Callable[[str, Mapping[str, str]], None] = lambda _target, _headers: None,
     ) -> None:
-        """`tunnel` opens a channel to a port; `is_lost`: whether the SSH connection was lost, and the next one is new."""
+        """`tunnel` opens a channel to the API; `is_lost`: whether the SSH connection was lost, and the next one is new."""
         self._tunnel, self._is_lost = tunnel, is_lost
         self._check = check  # raises if a request carries a token that the host must not see
         self._idle: deque[_ChannelConnection] = deque()
+        self._slots = threading.BoundedSemaphore(MAX_CONNECTIONS)
 
     def request(self, method: str, target: str, body: str | bytes | None, headers: Mapping[str, str]) -> HttpResponse:
         """Sends a request and reads the response. OSError or http.client.HTTPException when no whole response came;
@@ -58,15 +61,16 @@ class Http:
         return self._request(method, target, body, headers)
 
     def _request(self, method: str, target: str, body: str | bytes | None, headers: Mapping[str, str]) -> HttpResponse:
-        connection = self._take_connection()
-        try:
-            connection.request(method, target, body=body, headers=headers)
-            raw = connection.getresponse()
-            response = HttpResponse(raw.status, dict(raw.getheaders()), raw.read())
-        except BaseException:  # Ctrl-C too: after half a response the connection is useless
-            connection.drop()
-            raise
-        self._idle.append(connection)
+        with self._slots:
+            connection = self._take_connection()
+            try:
+                connection.request(method, target, body=body, headers=headers)
+                raw = connection.getresponse()
+                response = HttpResponse(raw.status, dict(raw.getheaders()), raw.read())
+            except BaseException:  # Ctrl-C too: a connection cannot be reused after a partial response
+                connection.drop()
+                raise
+            self._idle.append(connection)
         return response
 
     def close(self) -> None:
@@ -88,13 +92,13 @@ class Http:
 class _ChannelConnection(http.client.HTTPConnection):
     """An HTTP connection whose socket is a channel."""
 
-    def __init__(self, tunnel: Callable[[int], Channel]) -> None:
-        super().__init__("127.0.0.1", PORT)
+    def __init__(self, tunnel: Callable[[], Channel]) -> None:
+        super().__init__("localhost")
         self._tunnel = tunnel
         self._channel: Channel | None = None
 
     def connect(self) -> None:
-        self._channel = channel = self._tunnel(PORT)
+        self._channel = channel = self._tunnel()
         channel.settimeout(TIMEOUT)
         self.sock = _Bounded(channel)
 

@@ -1,25 +1,44 @@
-"""A stream to a port on a host's loopback without TCP forwarding, which its sshd may forbid: a small program carries it.
+"""A stream to the Unix socket of a host's Consul API, carried by a small Python program that runs there as root.
 
-The program is Python's, which every host has that can run the agents.
+SSH forwarding cannot be used: sshd connects as the login user, who has no access to the socket.
 """
 
 from __future__ import annotations
 
-import shlex
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ...core.errors import HostError
 from ...core.model.cluster import Host
-from .login_shell import announced, one_line, skip_preface
+from ...core.state.scripts import script
+from .command_fault import command_fault
+from .exec_channel import Result
+from .login_shell import announced, skip_preface
 
 if TYPE_CHECKING:  # paramiko costs 80 ms, which bad input need not wait for
     from paramiko import Channel
 
-_CONNECTED = b"+"
-# Ends with its stdin: nobody asks over half a connection.
-_PROGRAM = """import os, select, socket
+ROOT = ""  # prefix of the paths on the host, as in the shell scripts
+_CONNECTED, _NOT_FOUND = b"+", 127
+# The owner of the TCP port is checked before and after connecting, because Consul may stop in between.
+# The program exits when its stdin closes.
+_PROGRAM = """import os, select, socket, sys
+root, lookup = sys.argv[1:]
+def uses_tcp():
+    import subprocess
+    found = subprocess.run(["sh", "-c", lookup, "sh", root], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+    return found.stdout.strip() == b"127.0.0.1:8500"
+def connect():
+    path = root + "/run/consul/http.sock"
+    if not os.path.exists(path) and uses_tcp():
+        s = socket.create_connection(("127.0.0.1", 8500), 10)
+        if uses_tcp():
+            return s
+    s = socket.socket(socket.AF_UNIX)
+    s.connect(path)
+    return s
 try:
-    s = socket.create_connection(("127.0.0.1", PORT), 10)
+    s = connect()
 except OSError as e:
     os.write(1, ("-" + (e.strerror or str(e))).encode())
     raise SystemExit(1)
@@ -37,36 +56,50 @@ while True:
 """
 
 
-def command(port: int) -> str:
-    """The command line that carries a stream to the port."""
-    return one_line(shlex.join(["exec", "python3", "-c", _PROGRAM.replace("PORT", str(port))]))
+def relay_argv() -> list[str]:
+    """The relay's command. -I keeps root from importing modules from the login user's home directory."""
+    return ["python3", "-I", "-S", "-c", _PROGRAM, ROOT, script("parts/consul_address") + 'consul_address "$1"']
 
 
-def open_relay(channel: Channel, host: Host, port: int, timeout: float) -> Channel:
-    """Makes the session a stream to the port, within `timeout` seconds. HostError when nobody answers there; NotRun.
+def open_relay(channel: Channel, host: Host, command: str, stdin: Iterable[bytes], timeout: float) -> Channel:
+    """Start the relay `command` on a session and wait `timeout` seconds for it to connect. `stdin` is input for sudo.
 
-    Closes the channel on any error.
+    Raises HostError if Consul does not answer, and NotRun if the login runs no command. Closes the channel on any error.
     """
     try:
-        channel.exec_command(announced(command(port)))
+        channel.exec_command(announced(command))
         skip_preface(channel)
         channel.settimeout(timeout)
-        answer = channel.recv(1)
-        if answer == _CONNECTED:
+        for chunk in stdin:
+            channel.sendall(chunk)
+        if (answer := _first_byte(channel)) == _CONNECTED:
             return channel
         if answer:
-            raise no_answer(host, port, channel.recv(200).decode("utf-8", "replace"))
-        raise HostError(
-            host.name, f"its sshd forbids TCP forwarding, and python3, which would do without, does not run there"
-            f" ({channel.recv_stderr(200).decode('utf-8', 'replace').strip() or 'no output'})",
-            "install python3 there, or let its sshd forward: AllowTcpForwarding yes",
-        )  # fmt: skip
+            reason = channel.recv(200).decode("utf-8", "replace").lower()
+            raise HostError(
+                host.name, f"Consul's API socket did not answer ({reason})",
+                "inv status; on the host: systemctl status consul",
+            )
+        raise _not_started(channel, host, timeout)
     except BaseException:
         channel.close()
         raise
 
 
-def no_answer(host: Host, port: int, why: str) -> HostError:
-    """Nobody listens at the port."""
-    return HostError(host.name, f"port {port} on its loopback did not answer ({why.lower()})",
-                     f"inv status; on the host: ss -lnt 'sport = {port}'")  # fmt: skip
+def _first_byte(channel: Channel) -> bytes:
+    """Empty if the relay did not start. After a wrong password, sudo reports it and waits for another one."""
+    try:
+        return channel.recv(1)
+    except TimeoutError:
+        if not channel.recv_stderr_ready():
+            raise
+        channel.shutdown_write()
+        return b""
+
+
+def _not_started(channel: Channel, host: Host, timeout: float) -> HostError:
+    channel.status_event.wait(timeout)
+    result = Result(channel.exit_status, b"", channel.recv_stderr(4096).decode("utf-8", "replace"))
+    if result.code == _NOT_FOUND and "python3" in result.err:
+        return HostError(host.name, "python3 is required to reach Consul's API, but was not found", "install python3 there")
+    return command_fault(host, result)

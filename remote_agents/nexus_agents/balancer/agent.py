@@ -14,7 +14,7 @@ from typing import Any
 from ..shared import kv_schema
 from ..shared.atomic_files import write_atomically
 from ..shared.blocking_query import Watch
-from ..shared.consul_api import Consul, ConsulError
+from ..shared.consul_api import SOCKET, Consul, ConsulError
 from ..shared.notify import alive, log, notify
 from ..shared.runtime import Event, now
 from ..shared.telling import Telling
@@ -133,7 +133,7 @@ def caddy_metrics(caddy: Caddy) -> str:
 def main(settings: Mapping[str, Any], token: str | None) -> int:
     """settings: those of `caddy_config.build_config`, {"state": folder, "admin": socket} and optionally
     {"caddy": binary, "consul": address, "told": folder for the metrics}."""
-    consul = Consul(token, settings.get("consul", "127.0.0.1:8500"))
+    consul = Consul(token, settings.get("consul", SOCKET))
     caddy = Caddy(settings["admin"], **({"binary": settings["caddy"]} if "caddy" in settings else {}))
     own = {"listen": f"unix/{settings['admin']}", "static": f"{settings['state']}/static"}
     publisher = Publisher(caddy, {**settings, **own})

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from ..shared.consul_api import Consul, ConsulError
+from ..shared.consul_api import SOCKET, Consul, ConsulError
 from ..shared.consul_liveness import CANNOT
 from ..shared.notify import alive, log, notify
 from ..shared.runtime import Thread, sleep
@@ -93,7 +93,7 @@ class Scraping(Thread):
 
 def main(settings: Mapping[str, Any], token: str) -> int:
     """`settings`: those of `Metrics`, {"socket": path} and, where somebody may scrape, {"scrape": see `ScrapeServer`}."""
-    consul = Consul(token, settings.get("consul", "127.0.0.1:8500"))
+    consul = Consul(token, settings.get("consul", SOCKET))
     metrics = Metrics(settings, consul)
     recorder = Recorder(consul, settings["host"], host_samples)
     Thread(target=LocalServer(settings["socket"], metrics.text).serve_forever, name="local", daemon=True).start()

@@ -16,7 +16,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from .consul_liveness import Liveness
+from .unix_http import UnixConnection
 
+SOCKET = "/run/consul/http.sock"
 TIMEOUT = 2.0  # seconds
 _AN_ANSWER = (200, 404, 409)  # Consul heard us: the last two say "no such thing" and "a condition does not hold"
 
@@ -43,14 +45,14 @@ class Consul:
     """One connection, kept open between calls. Not thread-safe: each thread takes a `clone`."""
 
     def __init__(
-        self, token: str | None, address: str = "127.0.0.1:8500", timeout: float = TIMEOUT, liveness: Liveness | None = None
+        self, token: str | None, address: str = SOCKET, timeout: float = TIMEOUT, liveness: Liveness | None = None
     ) -> None:
-        """`timeout`: seconds until the first byte of a response, and between any two bytes."""
+        """`address`: a socket path, or HOST:PORT in tests. `timeout`: seconds to wait for each byte of a response."""
         self.liveness = liveness or Liveness()
         self._token = token
         self._address = address
         self._timeout = timeout
-        self._connection = http.client.HTTPConnection(address)
+        self._connection = UnixConnection(address, timeout) if address[0] == "/" else http.client.HTTPConnection(address)
 
     def clone(self) -> Consul:
         """A client with the same settings and a connection of its own, for another thread."""

@@ -10,11 +10,9 @@ import pytest
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 
 
-def test_only_loopback_answers_for_the_api(lab: Lab) -> None:
-    """Consul's HTTP port listens on no address but loopback."""
+def test_the_api_has_no_tcp_port(lab: Lab) -> None:
     for host in HOSTS:
-        listening = lab.run(host, "ss -Hltn 'sport = :8500'").split("\n")
-        assert [line.split()[3] for line in listening if line] == ["127.0.0.1:8500"]
+        assert lab.run(host, "ss -Hltn 'sport = :8500'").split() == []
 
 
 def test_plan_tells_drift_by_its_exit_code_and_deploy_mends_it(restored_lab: Lab) -> None:
@@ -34,17 +32,17 @@ def test_plan_tells_drift_by_its_exit_code_and_deploy_mends_it(restored_lab: Lab
 def test_an_edit_that_consul_has_started_with_ends_with_the_deploy(restored_lab: Lab, put_back: bool) -> None:
     """An admin opens the API to the network, and restarts Consul. The right file alone does not close it again."""
     lab, listens = restored_lab, "ss -Hltn 'sport = :8500' | awk '{ print $4 }'"
-    edit = "sed -i 's/^client_addr = .*/client_addr = \"{}\"/' /etc/consul.d/consul.hcl"
+    edit = "sed -i 's|^  http = .*|  http = \"{}\"|' /etc/consul.d/consul.hcl"
     lab.run("w1", edit.format("0.0.0.0") + "; systemctl restart consul")
     lab.eventually("w1", f"{listens} | grep -v 127.0.0.1")
     if put_back:
-        lab.run("w1", edit.format("127.0.0.1"))
+        lab.run("w1", edit.format("unix:///run/consul/http.sock"))
     else:
         assert "w1: consul.service has started with an edit of /etc/consul.d/consul.hcl" in str(lab.status()["problems"])
     assert "restart consul.service (may have started with an edit of" in lab.inv("plan").stdout
     lab.deploy()
-    lab.eventually("w1", f"{listens} | grep 127.0.0.1")
-    assert lab.run("w1", listens).split() == ["127.0.0.1:8500"]
+    lab.eventually("w1", "test -S /run/consul/http.sock")
+    assert lab.run("w1", listens).split() == []
     assert lab.inv("plan").returncode == 0
 
 

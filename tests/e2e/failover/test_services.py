@@ -44,7 +44,8 @@ def _shell(command: str) -> str:
 # Another process, which answers, and Consul's agent calls it passing.
 _BACK = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {before} &&
   curl -sf -m 1 localhost:8080 >/dev/null && curl -sf -m 1 -o /dev/null -H "X-Consul-Token: \
-  $(cat /etc/nexus/secret-worker-token)" localhost:8500/v1/agent/health/service/id/nexus-svc-hello"""
+  $(cat /etc/nexus/secret-worker-token)" \
+  --unix-socket /run/consul/http.sock localhost/v1/agent/health/service/id/nexus-svc-hello"""
 
 
 def test_many_kills_in_a_row(services_lab: Lab) -> None:
@@ -67,7 +68,7 @@ def kills(lab: Lab, host: str, times: int) -> None:
 
 def refused(lab: Lab, token: str) -> bool:
     """Whether the API on m1 knows this token no more. The token goes in on stdin."""
-    ask = "curl -s -o /dev/null -w '%{http_code}' -H @- http://127.0.0.1:8500/v1/acl/token/self"
+    ask = "curl -s -o /dev/null -w '%{http_code}' -H @- --unix-socket /run/consul/http.sock localhost/v1/acl/token/self"
     return lab.run("m1", ask, stdin=f"X-Consul-Token: {token}") == "403"
 
 
@@ -101,7 +102,7 @@ def test_a_token_rotation_voids_the_old_ones(services_lab: Lab) -> None:
 
 def passing(lab: Lab, service: str) -> str:
     """What a server, not the host's own agent, knows of the service's instances that pass."""
-    ask = f"curl -s -H @- 'http://127.0.0.1:8500/v1/health/service/{service}?passing&consistent'"
+    ask = f"curl -s -H @- --unix-socket /run/consul/http.sock 'localhost/v1/health/service/{service}?passing&consistent'"
     return lab.run("m2", ask, stdin=f"X-Consul-Token: {lab.secrets()['management']}")
 
 
@@ -181,7 +182,7 @@ def test_a_stale_holders_write_is_refused(services_lab: Lab) -> None:
     token = services_lab.secrets()["management"]
     put = (
         "umask 077; cat >/tmp/h; curl -s -w '%{http_code}' -H @/tmp/h -X PUT "
-        f"-d '{txn}' http://127.0.0.1:8500/v1/txn; rm /tmp/h"
+        f"-d '{txn}' --unix-socket /run/consul/http.sock localhost/v1/txn; rm /tmp/h"
     )
     answer = services_lab.run("m1", put, stdin=f"X-Consul-Token: {token}\n")
     assert answer.endswith("409")

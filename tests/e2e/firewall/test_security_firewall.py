@@ -79,7 +79,8 @@ def test_after_a_restart_the_rules_are_there_before_sshd(lab: Lab) -> None:
     loaded = int(lab.run("w2", show.format("ActiveEnterTimestampMonotonic", "nexus-firewall")))
     accepts = int(lab.run("w2", show.format("InactiveExitTimestampMonotonic", "ssh")))
     assert 0 < loaded <= accepts
-    lab.eventually("m1", 'curl -s http://127.0.0.1:8500/v1/health/node/w2 | grep -q \'"Status":"passing"\'')
+    health = "curl -s --unix-socket /run/consul/http.sock localhost/v1/health/node/w2"
+    lab.eventually("m1", health + ' | grep -q \'"Status":"passing"\'')
 
 
 @pytest.mark.parametrize(("host", "unit", "user"), [

@@ -55,7 +55,8 @@ def test_the_cluster_keeps_the_day(services_lab: Lab) -> None:
     """The second point comes after five minutes: here it is enough that the agent may write its key and no other's."""
     lab = services_lab
     token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
-    put = "curl -s -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- http://127.0.0.1:8500/v1/kv/nexus/{}"
+    curl = "curl -s --unix-socket /run/consul/http.sock"
+    put = curl + " -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- localhost/v1/kv/nexus/{}"
     header = f"X-Consul-Token: {token}"
     codes = [lab.run("w1", put.format(key), stdin=header) for key in ("metrics/w1", "metrics/w2", "primary")]
     assert codes == ["200", "403", "403"]

@@ -20,16 +20,17 @@ from tests.e2e.support.timings import Timings
 
 FIRST_SECURE = "fabfile/core/consul_files.py"  # the commit that brought this file is the first that secures
 API = "http://127.0.0.1:8500/v1"
+# The migration moves the API from the TCP port to the socket.
+CURL = "curl -s $(test ! -S /run/consul/http.sock || echo --unix-socket /run/consul/http.sock)"
 _WATCHED_HOSTS = ("m1", "w1")
 # Logs the time and the Raft leader that the local Consul agent reports, or "-".
-_WATCH_LEADER = """
-import http.client, json, time, urllib.request
+_WATCH_LEADER = f"""
+import json, subprocess, time
 with open("/run/leader.log", "w", buffering=1) as log:
     while True:
         try:
-            with urllib.request.urlopen("http://127.0.0.1:8500/v1/status/leader", timeout=2) as answer:
-                leader = json.load(answer)
-        except (OSError, ValueError, http.client.HTTPException):
+            leader = json.loads(subprocess.getoutput("{CURL} -m 2 {API}/status/leader"))
+        except ValueError:
             leader = ""
         print(time.monotonic(), leader or "-", file=log)
         time.sleep(0.2)
@@ -66,7 +67,7 @@ class Open:
         token = json.loads(file.read_text())["management"] if file.exists() else None
         said = self.lab.run(
             "m1",
-            f"umask 077; h=$(mktemp); cat >$h; curl -s -H @$h '{API}/health/service/legacy?passing'; rm $h",
+            f"umask 077; h=$(mktemp); cat >$h; {CURL} -H @$h '{API}/health/service/legacy?passing'; rm $h",
             stdin=f"X-Consul-Token: {token}\n" if token else "",
         )
         return said.startswith("[{")
@@ -75,7 +76,7 @@ class Open:
         """Nobody without a token writes; gossip is encrypted; all are alive, and on the full level."""
         lab = self.lab
         for host in ("m1", "w1"):
-            code = lab.run(host, f"curl -s -o /dev/null -w '%{{http_code}}' -X PUT -d x {API}/kv/nexus/primary")
+            code = lab.run(host, f"{CURL} -o /dev/null -w '%{{http_code}}' -X PUT -d x {API}/kv/nexus/primary")
             assert code == "403", host
         everywhere = f"[{len(HOSTS)}/{len(HOSTS)}]"
 

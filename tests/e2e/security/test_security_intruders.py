@@ -109,7 +109,7 @@ class Intruder:
             "systemd-run --quiet --unit=intruder /root/consul agent -config-file=/root/intruder/c.json",
             stdin=json.dumps(config),
         )
-        self.lab.eventually("spare", "/root/consul members 2>/dev/null | grep -q intruder")
+        self.lab.eventually("spare", "/root/consul members -http-addr=127.0.0.1:8500 2>/dev/null | grep -q intruder")
 
     def stop(self) -> None:
         self.lab.run("spare", "systemctl stop intruder", check=False)
@@ -175,7 +175,8 @@ def assert_nothing_is_answered(lab: Lab, log: Callable[[], str], why: str) -> No
     """Three calls at once, for each waits for its own timeouts, and again until m1 was among the servers that were asked:
     then `log` has the reason."""
     asked = "catalog nodes", "kv get nexus/primary", "kv put nexus/primary me"
-    command = "".join(f"(/root/consul {words} >/dev/null 2>&1; echo code $?) & " for words in asked) + "wait"
+    command = "unset CONSUL_HTTP_ADDR; "
+    command += "".join(f"(/root/consul {words} >/dev/null 2>&1; echo code $?) & " for words in asked) + "wait"
     until = time.monotonic() + 120
     while time.monotonic() < until:
         assert lab.run("spare", command).split("\n") == ["code 1"] * len(asked) + [""]

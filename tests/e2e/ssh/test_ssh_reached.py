@@ -63,7 +63,7 @@ def test_too_many_keys_are_told_and_a_named_one_helps(lab: Lab, tmp_path: Path, 
 
 
 def test_consul_is_reached_without_forwarding(lab: Lab) -> None:
-    """With `AllowTcpForwarding no` on all managers, status and verify say the same as ever; `ui` says what it lacks."""
+    """With `AllowTcpForwarding no` on all managers, status and verify work as usual."""
     restart = "systemctl reset-failed ssh; systemctl restart ssh"  # a reload returns before sshd listens again
     try:
         for host in MANAGERS:
@@ -72,10 +72,6 @@ def test_consul_is_reached_without_forwarding(lab: Lab) -> None:
         assert "PASS  the API answers on every manager: m1, m2, m3" in verified
         assert "PASS  a test service is registered, seen passing, and removed" in verified
         assert lab.inv("status").returncode == 0
-        refused = lab.inv("ui", "--port", "18555")
-        assert refused.returncode == 1
-        assert "forbids TCP forwarding" in refused.stderr
-        assert "AllowTcpForwarding yes" in refused.stderr
     finally:
         for host in MANAGERS:
             lab.run(host, f"rm -f {_NO_FORWARDING}; {restart}")

@@ -79,13 +79,13 @@ def address_of(lab: Lab, name: str) -> str:
 
 
 def call(lab: Lab, host: str, token: str, action: tuple[str, str, str]) -> tuple[int, str]:
-    """One HTTP call with curl on the host's loopback. The token goes from stdin to a 0600 file, never into argv."""
+    """One HTTP call with curl on the host's API socket. The token goes from stdin to a 0600 file, never into argv."""
     method, path, body = action
     said = lab.run(
         host,
         "umask 077; h=$(mktemp); cat >$h; curl -s -m 10 -o - -w '\\n%{http_code}' -H @$h -X " + method
         + (f" --data-binary {shlex.quote(body)}" if body else "")
-        + " " + shlex.quote(f"http://127.0.0.1:8500/v1/{path}") + "; rm $h",
+        + " --unix-socket /run/consul/http.sock " + shlex.quote(f"http://localhost/v1/{path}") + "; rm $h",
         stdin=f"X-Consul-Token: {token}\n" if token else "",
     )  # fmt: skip
     answer, _, code = said.rpartition("\n")

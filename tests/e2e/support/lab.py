@@ -255,6 +255,7 @@ rm -rf netfilter-persistent.service.d iptables.service.d
 systemctl daemon-reload
 systemctl reset-failed
 userdel consul
+userdel consul-api
 userdel caddy
 userdel nexus-orchestrator
 userdel nexus-alerts

@@ -10,6 +10,7 @@ from fabfile.lab.compose import container
 
 # The environment that `docker exec` would give, and nothing of the test process's own
 _CLEAN_ENVIRONMENT = ["env", "-i", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root"]
+_CONSUL_ADDRESS = "CONSUL_HTTP_ADDR=unix:///run/consul/http.sock"
 _init_pids: dict[str, tuple[str, str]] = {}  # container -> its id, and the PID of its first process on this machine
 
 
@@ -21,8 +22,9 @@ def exec_argv(host: str) -> list[str]:
     """
     name = container(host)
     if os.geteuid() == 0 and (pid := _init_pid(name)):
-        return [*_CLEAN_ENVIRONMENT, "nsenter", "--target", pid, "--mount", "--uts", "--ipc", "--net", "--pid", "--"]
-    return ["docker", "exec", "--interactive", name]
+        enter = ["nsenter", "--target", pid, "--mount", "--uts", "--ipc", "--net", "--pid", "--"]
+        return [*_CLEAN_ENVIRONMENT, _CONSUL_ADDRESS, *enter]
+    return ["docker", "exec", "--interactive", "--env", _CONSUL_ADDRESS, name]
 
 
 def _init_pid(name: str) -> str | None:

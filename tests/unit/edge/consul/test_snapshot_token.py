@@ -9,30 +9,30 @@ from pathlib import Path
 
 from fabfile.core.judge.acl import rules
 from fabfile.core.state.consul_snapshot import read
+from fabfile.core.state.scripts import script
 from tests.support.real_api import real_consul
-from tests.support.script_host import SCRIPTS
 
 ACL = {"enabled": True, "default_policy": "allow"}
 
 
 def test_the_timers_token_takes_snapshots(tmp_path: Path) -> None:
     """Consul gives one to nobody without a token; what it has written is whole, and root's alone."""
-    with real_consul(tmp_path, acl=ACL) as consul:
+    with real_consul(tmp_path, acl=ACL, unix_socket=True) as consul:
         first = consul.call("PUT", "/v1/acl/bootstrap")[2]["SecretID"]
         policy = {"Name": "timer", "Rules": json.dumps(rules("snapshot/m1", ["m1"]))}
         assert consul.call("PUT", f"/v1/acl/policy?token={first}", policy)[0] == 200
         token = consul.call("PUT", f"/v1/acl/token?token={first}", {"Policies": [{"Name": "timer"}]})[2]["SecretID"]
         root = tmp_path / "root"
-        for folder in ("usr/local/bin", "etc/nexus", "var/lib"):
+        for folder in ("usr/local/bin", "etc/nexus", "var/lib", "run/consul"):
             (root / folder).mkdir(parents=True)
         (root / "usr/local/bin/consul").symlink_to(os.environ.get("NEXUS_TEST_CONSUL") or tmp_path / "consul")
+        (root / "run/consul/http.sock").symlink_to(consul.socket)
 
         def take(secret: str, blocks: str = "unlimited") -> subprocess.CompletedProcess[str]:
             (root / "etc/nexus/secret-snapshot-token").write_text(f"{secret}\n")
             return subprocess.run(
-                ["sh", "-c", f'ulimit -f {blocks} && exec sh "$@"', "sh", str(SCRIPTS / "snapshot.sh"), str(root), "take",
-                 "scheduled", "3"], text=True, timeout=60,
-                env={**os.environ, "CONSUL_HTTP_ADDR": f"127.0.0.1:{consul.port}"}, capture_output=True, check=False,
+                ["sh", "-c", f'ulimit -f {blocks} && exec sh "$@"', "sh", "-s", "--", str(root), "take", "scheduled", "3"],
+                input=script("snapshot"), text=True, timeout=60, capture_output=True, check=False,
             )  # fmt: skip
 
         assert "Permission denied" in take("").stderr

@@ -19,7 +19,7 @@ from fabfile.core.model.cluster import Host
 from fabfile.core.state.node_ids import derived_node_id
 from fabfile.edge.deploy import departure
 from fabfile.edge.ssh.exec_channel import Result
-from fabfile.edge.ssh.http_channel import PORT, HttpResponse
+from fabfile.edge.ssh.http_channel import HttpResponse
 from tests.sim.real_consul import binary
 from tests.support.samples import cluster_of
 
@@ -54,7 +54,7 @@ class Server:
         return self
 
     def request(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None) -> HttpResponse:
-        connection = http.client.HTTPConnection(self.address, PORT, timeout=20)
+        connection = http.client.HTTPConnection(self.address, 8500, timeout=20)
         try:
             connection.request(method, path, body, dict(headers or {}))
             answer = connection.getresponse()

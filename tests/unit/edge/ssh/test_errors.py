@@ -126,26 +126,17 @@ def test_a_tunnel_to_a_host_without_ssh_tells_of_ssh(
         ]  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("error", "message"),
-    [
-        (ChannelException(2, "Connect failed"), "m1: port 8500 on its loopback did not answer (connect failed)"),
-        (SSHException("SSH session not active"), "m1: 192.0.2.1:22: SSH session not active"),
-    ],
-)
-def test_a_tunnel_distinguishes_a_closed_port_from_a_lost_connection(error: Exception, message: str) -> None:
-    """The one is Consul's fault, the other the network's."""
-
+def test_a_tunnel_reports_a_lost_connection() -> None:
     def refuse(*_: object, **__: object) -> None:
-        raise error
+        raise SSHException("SSH session not active")
 
     cluster = given_cluster(m1="manager")
     remote = Remote(cluster, cluster.host("m1"))
-    transport = Given(open_channel=refuse, is_active=lambda: True, join=lambda _: None, channel_timeout=1)
-    remote._connection = Given(transport=transport)
+    transport = Given(open_session=refuse, is_active=lambda: True, join=lambda _: None, channel_timeout=1)
+    remote._connection = Given(transport=transport, user="root")
     with pytest.raises(HostError) as failed:
-        remote.tunnel(8500)
-    assert failed.value.message == message
+        remote.tunnel()
+    assert failed.value.message == "m1: 192.0.2.1:22: SSH session not active"
 
 
 def test_a_refused_login_names_who_refused_whom() -> None:

@@ -28,9 +28,13 @@ def transport() -> Iterator[paramiko.Transport]:
         yield found
 
 
+def over(transport: paramiko.Transport) -> Http:
+    return Http(lambda: transport.open_channel("direct-tcpip", ("127.0.0.1", 80), ("127.0.0.1", 0), timeout=10))
+
+
 @pytest.fixture
 def http_(transport: paramiko.Transport) -> Iterator[Http]:
-    made = Http(lambda port: transport.open_channel("direct-tcpip", ("127.0.0.1", port), ("127.0.0.1", 0), timeout=10))
+    made = over(transport)
     yield made
     made.close()
 
@@ -82,6 +86,7 @@ def test_no_open_channel_is_left_to_the_garbage_collector(
     cluster = cluster_of(m1="manager")
     remote = Remote(cluster, cluster.host("m1"))
     remote._connection = SimpleNamespace(transport=transport, gateway=None, close=lambda: None)
+    remote.http = over(transport)
     for n in range(3):
         assert Consul(remote).request("GET", f"/v1/{n}")["path"] == f"/v1/{n}"
     gc.collect()

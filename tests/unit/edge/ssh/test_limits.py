@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from fabfile.edge.ssh import http_channel, transport
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import WATCHED, Limit
 from tests.e2e.support.timings import Timings
+from tests.support.api_socket import api_socket
 from tests.support.inprocess_sshd import PathEcho
 from tests.support.loopback_sshd import Sshd, remote_of
 from tests.support.polling import wait_for
@@ -95,14 +95,11 @@ def test_an_answer_of_consul_ends(remote: Remote, monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(http_channel, "WHOLE", 1.0 if endless == "drips" else 60.0)
     monkeypatch.setattr(http_channel, "SIZE", 1 << 20)
-    with ThreadingHTTPServer(("127.0.0.1", 0), Endless) as web:
-        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
-        monkeypatch.setattr(http_channel, "PORT", web.server_port)
+    with api_socket(Endless):
         with pytest.raises(http_channel.http.client.HTTPException, match="the answer did not end"):
             remote.http.request("GET", "/v1/x", None, {})
         ended.set()
         remote.reset()
-        web.shutdown()
 
 
 def test_ctrl_c_ends_at_once(server: Sshd, tmp_path: Path, hang: str, timings: Timings) -> None:

@@ -6,7 +6,6 @@ import shutil
 import threading
 from collections.abc import Sequence
 from dataclasses import replace
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,13 +14,13 @@ import pytest
 
 from fabfile.core.errors import HostError
 from fabfile.core.model.cluster import SshDefaults
-from fabfile.edge.ssh import connect, connection, exec_channel, http_channel, login_shell
+from fabfile.edge.ssh import connect, connection, exec_channel, login_shell
 from fabfile.edge.ssh.connect import hops, new_connection
 from fabfile.edge.ssh.connection import Remote
 from fabfile.edge.ssh.exec_channel import Limit
 from fabfile.edge.ssh.fleet import probe
 from fabfile.edge.ssh.trust import offered_key
-from tests.support.inprocess_sshd import PathEcho
+from tests.support.api_socket import api_socket
 from tests.support.loopback_sshd import Sshd, remote_of, sshd
 
 CHATTY = ("sh", "-c", "echo Welcome; echo failed nothing >&2; printf 'no newline> '; eval \"$1\"", "login")
@@ -45,17 +44,12 @@ def test_what_startup_files_print_disturbs_no_command(server: Sshd, remote: Remo
     assert probe(remote).cpus >= 1
 
 
-def test_a_stream_without_forwarding_is_not_disturbed_either(
-    server: Sshd, remote: Remote, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_api_stream_ignores_login_output(server: Sshd, remote: Remote) -> None:
     """The program that carries it is a command as any."""
-    server.shell, server.forwarding = CHATTY, False
-    with ThreadingHTTPServer(("127.0.0.1", 0), PathEcho) as web:
-        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
-        monkeypatch.setattr(http_channel, "PORT", web.server_port)
+    server.shell = CHATTY
+    with api_socket():
         assert b"/v1/x" in remote.http.request("GET", "/v1/x", None, {}).body
         remote.reset()
-        web.shutdown()
 
 
 @pytest.mark.parametrize(
@@ -74,14 +68,14 @@ def test_a_stream_without_forwarding_is_not_disturbed_either(
         (forced("echo \"no: $1\"; exit 1"), "it says: no: echo nexus-begin; exec", "ssh root@"),
     ],
 )  # fmt: skip
-@pytest.mark.parametrize("forwarding", [True, False])
+@pytest.mark.parametrize("relay", [False, True])
 def test_a_login_that_runs_nothing_is_told_in_its_own_words(
-    server: Sshd, remote: Remote, shell: Sequence[str], told: str, hint: str, forwarding: bool
+    server: Sshd, remote: Remote, shell: Sequence[str], told: str, hint: str, relay: bool
 ) -> None:
     """On stdout or stderr, with any exit code, harmless and on one line; with the way out."""
-    server.shell, server.forwarding = shell, forwarding
+    server.shell = shell
     with pytest.raises(HostError) as failed:
-        probe(remote) if forwarding else remote.tunnel(1)
+        remote.tunnel() if relay else probe(remote)
     assert failed.value.message.startswith(f"m1: 127.0.0.1:{server.port} lets root in, but runs no command ")
     assert told in failed.value.message
     assert hint in failed.value.hint

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace as Given
 
@@ -12,6 +10,7 @@ import pytest
 from fabfile.core.errors import ApplyError, HostError
 from fabfile.edge.deploy import apply
 from fabfile.edge.ssh import http_channel
+from tests.support.api_socket import api_socket
 from tests.support.inprocess_sshd import PathEcho
 from tests.support.loopback_sshd import Sshd, remote_of, sshd
 from tests.support.polling import wait_for
@@ -86,7 +85,7 @@ def test_what_was_closed_stays_closed(tmp_path: Path) -> None:
         assert server.logins == 1
 
 
-def test_a_question_to_consul_is_asked_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_question_to_consul_is_asked_again(tmp_path: Path) -> None:
     """A GET whose connection was lost under way, over a new connection; a PUT is not."""
     dropped = []
 
@@ -98,18 +97,13 @@ def test_a_question_to_consul_is_asked_again(tmp_path: Path, monkeypatch: pytest
 
         do_PUT = do_GET  # noqa: N815
 
-    web = ThreadingHTTPServer(("127.0.0.1", 0), DropsOnce)
-    threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
-    monkeypatch.setattr(http_channel, "PORT", web.server_port)
-    with sshd() as server:
+    with api_socket(DropsOnce), sshd() as server:
         remote = remote_of(server, tmp_path)
         assert remote.http.request("GET", "/v1/x", None, {}).status == 200
         dropped.clear()
         with pytest.raises((OSError, http_channel.http.client.HTTPException)):
             remote.http.request("PUT", "/v1/x", "1", {})
         remote.close()
-    web.shutdown()
-    web.server_close()
 
 
 @pytest.mark.parametrize(
