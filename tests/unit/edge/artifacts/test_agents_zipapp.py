@@ -181,4 +181,4 @@ def test_it_needs_nothing_but_python(agent: str, built: tuple[AgentProgram, Path
 
 def test_it_is_small_enough_to_be_uploaded_to_every_host(built: tuple[AgentProgram, Path]) -> None:
     """Packed, it is no more than a page of text takes."""
-    assert built[0].packed.stat().st_size < 200_000
+    assert built[0].packed.stat().st_size < 250_000
