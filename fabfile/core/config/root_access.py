@@ -12,7 +12,8 @@ from ..model.service import Service
 from ..model.volume import Volume
 
 _ROOT = ("root", "0")
-_GROUPS = ("docker", "disk", "lxd", "incus-admin", "libvirt", "shadow", "sudo", "wheel")
+_CLUSTER_USERS = ("caddy", "consul", "consul-api", "nexus-alerts", "nexus-metrics", "nexus-orchestrator")
+_GROUPS = ("consul", "consul-api", "docker", "disk", "lxd", "incus-admin", "libvirt", "shadow", "sudo", "wheel")
 _CAPABILITIES = (
     "BPF",
     "DAC_READ_SEARCH",
@@ -70,6 +71,8 @@ def root_access(service: Service) -> Iterator[RootAccess]:
     user, _, group = (service.user or "").partition(":")
     if service.image is None and user in _ROOT:
         yield RootAccess("user", user, "runs the command with the host's root account")
+    elif service.image is None and user in _CLUSTER_USERS:
+        yield RootAccess("user", user, "runs the command with an account that holds the cluster's credentials")
     elif group in _GROUPS or (service.image is None and group in _ROOT):
         yield RootAccess("user", group, "is a privileged group")
     for name in service.options.get("group_add", ()):

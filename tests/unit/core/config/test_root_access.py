@@ -69,3 +69,8 @@ def test_net_admin_in_the_host_network() -> None:
 def test_the_importer_flags_the_settings_that_it_drops(setting: str) -> None:
     text = f"services: {{web: {{image: app, {setting}}}}}"
     assert flagged_by_import("compose.yml", text) == [setting.partition(":")[0]]
+
+
+@pytest.mark.parametrize("user", ["consul", "nexus-orchestrator", "www-data:consul-api"])
+def test_the_clusters_own_accounts_are_flagged(user: str) -> None:
+    assert planned({"command": ["/bin/true"], "user": user}) == ["user"]
