@@ -28,9 +28,9 @@ class HostFiles:
     def operations(self) -> int:
         """Number of operations in peers/pyinfra_deploy.py.
 
-        They are user, binary, unit, reload, restart, service, and one for each of these folders and files.
+        They are two users, binary, unit, reload, restart, service, and one for each of these folders and files.
         """
-        return 6 + len(self.folders) + len(self.configs)
+        return 7 + len(self.folders) + len(self.configs)
 
     def to_json(self) -> dict[str, list[dict[str, str]]]:
         return {"folders": [dict(d) for d in self.folders], "configs": [dict(f) for f in self.configs]}

@@ -4,11 +4,12 @@
   tasks:
     - name: user
       ansible.builtin.user:
-        name: consul
+        name: "{{ item.name }}"
         system: true
-        home: /var/lib/consul
+        home: "{{ item.home }}"
         shell: /usr/sbin/nologin
         create_home: false
+      loop: [{name: consul, home: /var/lib/consul}, {name: consul-api, home: /nonexistent}]
     - name: folder
       ansible.builtin.file:
         {path: "{{ item.path }}", state: directory, owner: "{{ item.owner }}", group: "{{ item.group }}", mode: "{{ item.mode }}"}

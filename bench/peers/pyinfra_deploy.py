@@ -4,15 +4,16 @@ from pyinfra import host  # type: ignore[import-not-found]
 from pyinfra.operations import files, server, systemd  # type: ignore[import-not-found]
 from pyinfra.operations.util import any_changed  # type: ignore[import-not-found]
 
-server.user(  # noqa: S604  `shell` is the user's login shell
-    name="user",
-    user="consul",
-    system=True,
-    home="/var/lib/consul",
-    shell="/usr/sbin/nologin",
-    ensure_home=False,
-    create_home=False,
-)
+for user, home in (("consul", "/var/lib/consul"), ("consul-api", "/nonexistent")):
+    server.user(  # noqa: S604  `shell` is the user's login shell
+        name=f"user {user}",
+        user=user,
+        system=True,
+        home=home,
+        shell="/usr/sbin/nologin",
+        ensure_home=False,
+        create_home=False,
+    )
 for item in host.data.folders:
     files.directory(
         name=item["path"], path=item["path"], user=item["owner"], group=item["group"], mode=item["mode"].lstrip("0")
