@@ -66,7 +66,8 @@ def test_a_hung_run_ends_at_its_timeout_or_on_request(timed: Lab) -> None:
     }
 
     def sleeping() -> str:
-        return "".join(timed.run(host, "pgrep -f 'sleep 700[12]' || true") for host in ("m1", "w1", "w2"))
+        find = "pgrep -f '^(/bin/busybox )?sleep 700[12]' || true"  # the programs, without Docker's client and init
+        return "".join(timed.run(host, find) for host in ("m1", "w1", "w2"))
 
     with more_services(timed, lines_of(jobs)):
         done = timed.inv("service.start", "limited")
@@ -74,7 +75,7 @@ def test_a_hung_run_ends_at_its_timeout_or_on_request(timed: Lab) -> None:
         assert not sleeping()
         assert "is not running" in timed.inv("service.stop", "hanging", "--yes").stderr
         timed.inv_ok("service.start", "hanging", "--detach")
-        eventually(lambda: len(sleeping().split()) == 2)  # the Docker client and the container
+        eventually(lambda: len(sleeping().split()) == 1, describe=sleeping)
         timed.inv_ok("service.stop", "hanging", "--yes")
         assert last(timed, "hanging")[0]["result"] == "stopped"
         eventually(lambda: not sleeping())
