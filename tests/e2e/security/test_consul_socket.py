@@ -18,19 +18,19 @@ def test_other_users_can_neither_open_nor_replace_the_socket(lab: Lab) -> None:
 
 
 def test_an_impostor_on_port_8500_gets_no_request(lab: Lab) -> None:
-    lab.run("w1", _IMPOSTOR)
+    lab.run("m1", _IMPOSTOR)
     try:
-        lab.eventually("w1", "curl -s -o /dev/null http://127.0.0.1:8500/control")
-        lab.run("w1", "systemctl stop consul; systemctl restart nexus-worker nexus-metrics")
-        assert lab.inv("consul", "--host", "w1", "--", "members").returncode != 0
-        assert "socket did not answer" in lab.inv("ui", "--host", "w1").stderr
-        lab.run("w1", "systemctl start consul")
+        lab.eventually("m1", "curl -s -o /dev/null http://127.0.0.1:8500/control")
+        lab.run("m1", "systemctl stop consul; systemctl restart nexus-worker nexus-metrics")
+        assert lab.inv("consul", "--host", "m1", "--", "members").returncode != 0
+        assert "socket did not answer" in lab.inv("ui", "--host", "m1").stderr
+        lab.run("m1", "systemctl start consul")
         lab.wait_healthy()
-        log = lab.run("w1", "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID impostor)")
+        log = lab.run("m1", "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID impostor)")
         assert "GET /control" in log
         assert "/v1/" not in log
     finally:
-        lab.run("w1", "systemctl stop impostor; systemctl start consul")
+        lab.run("m1", "systemctl stop impostor; systemctl start consul")
 
 
 def test_the_documented_manual_commands_work(lab: Lab) -> None:
