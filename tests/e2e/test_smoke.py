@@ -227,8 +227,10 @@ def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
     token = cluster.secrets()["tokens"]["worker/w1"]["secret"]
     code, body = call(cluster, "w1", token, ("GET", "kv/nexus/placement/w1/orders", ""))
     assert (code, json.loads(body)[0]["Key"]) == (200, "nexus/placement/w1/orders")
-    for request in (("PUT", "kv/nexus/primary", "me"), ("GET", "kv/nexus/placement/w2/orders", ""), ("GET", "snapshot", "")):
+    for request in (("PUT", "kv/nexus/primary", "me"), ("GET", "kv/nexus/placement/w2/orders", "")):
         assert call(cluster, "w1", token, request)[0] == 403, request
+    # A server answers ?stale itself. When Consul forwards a snapshot request, a refusal can arrive as a connection reset.
+    assert call(cluster, "m1", token, ("GET", "snapshot?stale", ""))[0] == 403
     assert call(cluster, "w1", "", ("GET", "kv/nexus/placement/w1/orders", ""))[0] == 403
 
 
