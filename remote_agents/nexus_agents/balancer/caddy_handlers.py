@@ -181,11 +181,11 @@ def _proxy(route: Route, dials: list[str], proxies: Json) -> Json:
     }
     both = {**_to_instances(route, dials), **_health_checks(route, dials), **proxies}
     safe = {**both, "load_balancing": {**_ROUND_ROBIN, **tries}}
-    once = _counted(route, {**both, "load_balancing": _ROUND_ROBIN})
+    once = _with_body_limit(route, {**both, "load_balancing": _ROUND_ROBIN})
     return {"handler": "subroute", "routes": [{"match": [{"method": SAFE_METHODS}], "handle": [safe]}, {"handle": once}]}
 
 
-def _counted(route: Route, proxy: Json) -> list[Json]:
+def _with_body_limit(route: Route, proxy: Json) -> list[Json]:
     """The proxy behind the limit for a body that does not say how long it is."""
     if not route.options.max_body:
         return [proxy]
