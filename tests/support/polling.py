@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 TIMEOUT = 60.0  # seconds; reached only by a failing test
 
@@ -14,3 +15,11 @@ def wait_for(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, f"the condition is still false after {TIMEOUT:.0f} s"
         time.sleep(0.02)
+
+
+def has_exited(pid: int) -> bool:
+    """Return whether process `pid` has exited. A zombie counts as exited."""
+    try:
+        return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):  # the second if it is reaped between open() and read()
+        return True

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.core.resources import ROOT
-from tests.support.polling import wait_for
+from tests.support.polling import has_exited, wait_for
 
 DRIVER = [sys.executable, "-m", "tests.support.attached_driver"]
 
@@ -104,14 +104,7 @@ def test_a_lost_operator_ends_the_program(tmp_path: Path) -> None:
     terminal.driver.kill()
     terminal.driver.wait()
     pid = int(file.read_text())
-
-    def ended() -> bool:
-        try:
-            return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
-        except OSError:
-            return True
-
-    wait_for(ended)
+    wait_for(lambda: has_exited(pid))
 
 
 def test_a_host_that_answers_no_more_can_be_left(tmp_path: Path) -> None:

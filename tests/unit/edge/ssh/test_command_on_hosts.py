@@ -14,7 +14,7 @@ from fabfile.core.errors import HostError
 from fabfile.edge.ssh.command_on_hosts import CommandOnHosts
 from fabfile.edge.ssh.connection import Remote
 from tests.support.loopback_sshd import Sshd
-from tests.support.polling import wait_for
+from tests.support.polling import has_exited, wait_for
 
 as_root = pytest.mark.skipif(os.getuid() != 0, reason="only root becomes another user")
 ME = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
@@ -71,16 +71,11 @@ def begun(remote: Remote, tmp_path: Path) -> tuple[CommandOnHosts, Thread, int, 
     return running, waiting, int(file.read_text()), ends
 
 
-def is_gone(pid: int) -> bool:
-    status = Path(f"/proc/{pid}/status")
-    return not status.exists() or "State:\tZ" in status.read_text()
-
-
 def test_what_is_ended_ends_on_its_host(begun: tuple[CommandOnHosts, Thread, int, list[Any]]) -> None:
     """And nobody has to guess whether it did."""
     running, waiting, pid, ends = begun
     assert running.end(within=30) == []
-    wait_for(lambda: is_gone(pid))
+    wait_for(lambda: has_exited(pid))
     waiting.join(30)
     assert ends == [({"m1": 129}, [])]
 
@@ -97,7 +92,7 @@ def test_what_does_not_end_is_named(remote: Remote, tmp_path: Path, hang: str) -
 def test_a_lost_connection_ends_it(server: Sshd, begun: tuple[CommandOnHosts, Thread, int, list[Any]]) -> None:
     _, waiting, pid, ends = begun
     server.drop()
-    wait_for(lambda: is_gone(pid))
+    wait_for(lambda: has_exited(pid))
     waiting.join(30)
     [(codes, [fault])] = ends
     assert (codes, fault.message) == ({}, "m1: the connection was lost, so the command was told to end")
