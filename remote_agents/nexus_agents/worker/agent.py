@@ -51,7 +51,7 @@ class Worker:
         self._orders: dict[str, Any] | None = self._load_orders()
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
-        self._restarts = RestartTracker()
+        self._restarts = RestartTracker(Path(settings.get("run", ENV)) / "restarts.json")
         self._stop_threads: dict[str, Thread] = {}  # a stop may take long; the other services do not wait
         self._unit_poll = UnitPoll()
         self._cpu_usage = CpuUsage()
@@ -160,6 +160,7 @@ class Worker:
                 self._execute(evaluation.step, spec)
             answer = self._registrar.answers.get(name, "")
             evaluations[name] = self._reasons.add_to(evaluation, name, history.failures, answer, now())
+        self._restarts.save()
         for name in instance_files.set_aside(ENV, wall_time()):
             if units.get(name, Unit(None, "inactive")).active != "deactivating":
                 instance_files.forget_aside(name, ENV)

@@ -6,10 +6,14 @@ between its crashes keeps running and is only reported.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import Any
 
+from ..shared.atomic_files import write_atomically
+from ..shared.notify import log
 from .instance_steps import Evaluation, Unit
 from .restart_causes import Cause, Kind, read_causes
 
@@ -66,10 +70,13 @@ class _Tracked:
 
 
 class RestartTracker:
-    """The restarts of the current revision of each instance since the agent started. Not thread-safe."""
+    """The recent restarts of the current revision of each instance. Not thread-safe."""
 
-    def __init__(self) -> None:
-        self._tracked: dict[str, _Tracked] = {}
+    def __init__(self, file: Path) -> None:
+        """`file` must outlive the agent but not a reboot, because it holds times of the monotonic clock."""
+        self._file = file
+        self._tracked = _load(file)
+        self._saved = _serialize(self._tracked)
 
     def update(self, specs: Mapping[str, Mapping[str, Any]], units: Mapping[str, Unit], now: float) -> None:
         """Record the restarts since the last call. Jobs are ignored."""
@@ -91,6 +98,16 @@ class RestartTracker:
             tracked.killed |= verb == "kill"
             if verb in ("start", "pause"):
                 tracked.pid, tracked.ready, tracked.killed = 0, False, False
+
+    def save(self) -> None:
+        """Write the history if it has changed. After a failure, the next change writes it again."""
+        text = _serialize(self._tracked)
+        if text != self._saved:
+            self._saved = text
+            try:
+                write_atomically(self._file, text, 0o600)
+            except OSError as error:
+                log(f"cannot save the restart history: {error}")
 
     def report(self, name: str, memory_mb: int | None, now: float) -> dict[str, Any] | None:
         """Return `recent_restarts` of kv_schema.REPORT, or None if there are none."""
@@ -119,3 +136,22 @@ def _record(tracked: _Tracked, unit: Unit, causes: Mapping[int, Cause], now: flo
         tracked.pid = unit.pid
     tracked.counter = unit.restarts
     tracked.restarts = [restart for restart in tracked.restarts if now - restart.at < WINDOW]
+
+
+def _serialize(tracked: Mapping[str, _Tracked]) -> str:
+    return json.dumps({name: asdict(one) for name, one in tracked.items() if one.restarts}, default=lambda kind: kind.name)
+
+
+def _load(file: Path) -> dict[str, _Tracked]:
+    try:
+        saved = json.loads(file.read_text(encoding="utf-8"))
+        return {name: _Tracked(**{**one, "restarts": list(map(_restart, one["restarts"]))}) for name, one in saved.items()}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        log(f"ignoring the restart history in {file}: {error!r}")
+        return {}
+
+
+def _restart(saved: Mapping[str, Any]) -> Restart:
+    return Restart(saved["at"], Cause(Kind[saved["cause"]["kind"]], saved["cause"]["number"]), saved["was_ready"])

@@ -129,6 +129,27 @@ def test_a_manual_restart_is_shown_ends_a_loop_and_expires(service: Service) -> 
     assert "recent_restarts" not in service.report
 
 
+def test_a_crash_loop_survives_a_restart_of_the_agent(service: Service) -> None:
+    service.start()
+    for cause in (OOM, EXIT_1, EXIT_1):
+        service.crash(cause, then_run=2)
+    before = service.report["recent_restarts"]
+    service.start()
+    assert service.report["recent_restarts"] == before
+    assert before["loop"]
+    service.agent = service.host.agent(web=True)
+    service.crash(EXIT_1, then_run=1)  # before the new agent has read the unit
+    assert service.report["recent_restarts"]["crashes"] == 4
+
+
+@pytest.mark.parametrize("content", ["{", "[]", '{"web": {"restarts": [{}]}}'])
+def test_a_damaged_restart_history_is_ignored(service: Service, tmp_path: Path, content: str) -> None:
+    (tmp_path / "restarts.json").write_text(content)
+    service.start()
+    service.crash(EXIT_1, then_run=1)
+    assert service.report["recent_restarts"]["count"] == 1
+
+
 def exited(code: str, number: int, command: str = "ExecStart") -> dict[str, str]:
     return {"COMMAND": command, "EXIT_CODE": code, "EXIT_STATUS": str(number)}
 
