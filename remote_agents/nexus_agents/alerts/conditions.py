@@ -15,6 +15,7 @@ from .incidents import Condition
 from .words import plain
 
 NEW_SERVICE = 600.0  # seconds for which a service may lack instances that has never had them all
+FREQUENT_RESTARTS = 5  # unplanned restarts in 15 minutes that raise an alert, whatever their cause
 Rules = Mapping[str, float]
 Roles = Mapping[str, Sequence[str]]
 
@@ -179,7 +180,8 @@ def _crash(name: str, host: str, report: Mapping[str, Any], patience: float) -> 
     restarts = f"restarts in the last 15 min: {plain(recent, 'count')} ({plain(recent, 'causes')})" if recent else ""
     paused = report.get("state") == "looping"
     loop = paused or recent.get("loop") is True
-    if not loop and not recent.get("crashes"):
+    frequent = type(recent.get("unplanned")) is int and recent["unplanned"] >= FREQUENT_RESTARTS
+    if not (loop or frequent or recent.get("crashes")):
         return None
     details = "; ".join(filter(None, (plain(report, "note"), restarts)))
     return Condition(

@@ -47,7 +47,9 @@ def is_crash_loop(restarts: Sequence[Restart], now: float) -> bool:
     latest = [r.at for r in counted[-LOOP_RESTARTS:]]
     if len(crashes) == LOOP_CRASHES and not _has_recovered(crashes, now):
         return True
-    frequent = len(latest) == LOOP_RESTARTS and _longest_gap(latest) <= LOOP_GAP
+    # Drills use SIGKILL, so repeated clean exits are a loop at any rate.
+    exits = all(r.cause.kind is Kind.CLEAN_EXIT for r in counted[-LOOP_RESTARTS:])
+    frequent = len(latest) == LOOP_RESTARTS and (exits or _longest_gap(latest) <= LOOP_GAP)
     return frequent and not _has_recovered(latest, now)
 
 
@@ -118,6 +120,7 @@ class RestartTracker:
         return {
             "count": len(restarts),
             "crashes": sum(restart.was_ready and restart.cause.is_crash for restart in restarts),
+            "unplanned": sum(restart.was_ready and restart.cause.kind is not Kind.MANUAL for restart in restarts),
             "causes": "; ".join(cause.describe(memory_mb) for cause in list(causes)[:MAX_CAUSES]),
             "loop": is_crash_loop(restarts, now),
         }

@@ -95,7 +95,10 @@ def test_repeated_oom_kills_are_unhealthy_although_the_check_passes(service: Ser
     [
         (SIGKILL, 1, 2, True, False),
         (SIGKILL, 4, 10, True, False),
-        (SIGKILL, 6, 40, True, False),
+        (SIGKILL, 6, 40, True, True),
+        (Cause(Kind.FAILED_CHECK), 5, 40, True, True),
+        (Cause(Kind.CLEAN_EXIT), 1, 2, True, False),
+        (Cause(Kind.CLEAN_EXIT), 5, 40, False, True),
         (SIGKILL, 5, 12, False, True),
         (Cause(Kind.CLEAN_EXIT), 5, 12, False, True),
         (EXIT_1, 1, 2, True, True),
