@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -27,11 +27,15 @@ KV_PREFIXES = (
 
 @dataclass(frozen=True, slots=True)
 class RecentRestarts:
-    """An instance's restarts in the last 15 minutes. `loop`: they are a crash loop, even if its check passes now."""
+    """An instance's restarts in the last 15 minutes. `loop`: they are a crash loop, even if its check passes now.
+
+    `unplanned`: how many of them were automatic restarts of a process that had been ready.
+    """
 
     count: int
     causes: str
     loop: bool
+    unplanned: int = 0
 
     @property
     def text(self) -> str:
@@ -155,6 +159,31 @@ class ServicesHealth:
     checks: Mapping[str, DailyCheck] = field(default_factory=dict)
 
 
+class CrashWatch:
+    """Find the instances of the desired revision that crash between successive readings.
+
+    Restarts before an instance is ready do not count: many programs exit until their database accepts connections.
+    """
+
+    def __init__(self, names: Collection[str] | None, new: Collection[str]) -> None:
+        """`names`: the services to watch, or None for all. `new`: services that did not exist before the change."""
+        self._names, self._new = names, new
+        self._counts: dict[tuple[str, str], int] = {}
+        self._has_baseline = False
+        self.crashed: dict[tuple[str, str], RecentRestarts] = {}  # by (service, host)
+
+    def observe(self, health: ServicesHealth) -> None:
+        """Compare a reading with the previous one. Restarts in the first reading count only for new services."""
+        watched = (s for s in health.services if self._names is None or s.name in self._names)
+        current = {(s.name, i.host): i.restarts for s in watched for i in s.instances if i.current}
+        for key, restarts in current.items():
+            has_baseline = self._has_baseline or key[0] in self._new
+            if has_baseline and restarts and restarts.unplanned > self._counts.get(key, 0):
+                self.crashed[key] = restarts
+            self._counts[key] = restarts.unplanned if restarts else 0
+        self._has_baseline = True
+
+
 def read_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence[Mapping[str, Any]]) -> ServicesHealth:
     """`entries`: those of the KV store below KV_PREFIXES; `checks`: all of Consul's health checks. Both as its HTTP API
     gives them."""
@@ -253,7 +282,8 @@ def _recent_restarts(value: Any) -> RecentRestarts | None:
     """None if there were no restarts, or if the worker is too old to report them."""
     recent = _mapping(value)
     count = _count(recent.get("count"))
-    return RecentRestarts(count, visible(str(recent.get("causes", ""))), recent.get("loop") is True) if count else None
+    causes, unplanned = visible(str(recent.get("causes", ""))), _count(recent.get("unplanned"))
+    return RecentRestarts(count, causes, recent.get("loop") is True, unplanned) if count else None
 
 
 def _releasing(spec: Mapping[str, Any] | None, record: Any) -> str:

@@ -66,12 +66,13 @@ def readings(read: Callable[[], T]) -> Iterator[T]:
 
 def wait_until_settled(
     fleet: Fleet, names: set[str] | None, seconds: float, say: Callable[[str], None],
-    is_current: Callable[[ServicesHealth], bool],
+    is_current: Callable[[ServicesHealth], bool], observe: Callable[[ServicesHealth], None] = lambda _: None,
 ) -> bool:  # fmt: skip
     """Waits until these services (None: all) are as wanted, and reports each change to `say`.
 
     seconds: how long to wait for the next instance to become ready, not counting image pulls
     is_current: whether the health that was read is already about the newest services.yml
+    observe: called with each reading
     False when time is up, or when all that is missing crashes in a loop, or lacks an image that cannot be pulled.
     """
     until, reported = time.monotonic() + seconds, ""
@@ -79,6 +80,7 @@ def wait_until_settled(
     looks = readings(lambda: services_health(managers(fleet)))
     while True:
         now = next(looks)
+        observe(now)
         mine = [s for s in now.services if names is None or s.name in names]
         text = ", ".join(map(_progress, mine))
         if text != reported:

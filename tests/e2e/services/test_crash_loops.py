@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from fabfile.lab import service_image as images
-from tests.e2e.support.lab import Lab, eventually, lines_of, more_services, services
+from tests.e2e.support.lab import Lab, eventually, lines_of, services
 
 # Each program stays up long enough to count as ready.
 _COMMAND = "import time; time.sleep(12); raise SystemExit(3)"
 _CONTAINER = "/bin/busybox sleep 12; exec /bin/busybox dd if=/dev/zero of=/dev/null bs=200M count=1"
+_SLOW = "sleep 25; touch /tmp/ready; exec sleep infinity"  # the deploy is still waiting when the others crash
 
 
 def test_a_crash_loop_is_unhealthy_and_names_its_cause(services_lab: Lab) -> None:
     crashing = {
         "exits": {"command": ["python3", "-c", _COMMAND]},
         "hungry": {"image": images.IMAGE, "args": ["/bin/busybox", "sh", "-c", _CONTAINER], "memory": "48M"},
+        "slow": {"command": ["sh", "-c", _SLOW], "check": {"exec": ["test", "-e", "/tmp/ready"]}},
     }
     causes = {"exits": "exit code 3", "hungry": "out of memory at the limit of 48M"}
 
@@ -22,8 +24,18 @@ def test_a_crash_loop_is_unhealthy_and_names_its_cause(services_lab: Lab) -> Non
         restarts = {name: found[name]["instances"][0]["restarts"] for name in causes}
         return all(restarts[name]["loop"] and restarts[name]["causes"] == cause for name, cause in causes.items())
 
-    with more_services(services_lab, lines_of(crashing)):
+    file = services_lab.inventory.parent / "services.yml"
+    before = file.read_text()
+    file.write_text(before + lines_of(crashing))
+    try:
+        deploy = services_lab.inv("service.deploy", "--yes", timeout=400)
+        assert (deploy.returncode, "exit code 3" in deploy.stderr) == (1, True), deploy.stderr
         eventually(both_loop, 90, lambda: services(services_lab))
         status = services_lab.inv("status")
         assert status.returncode == 1
         assert all(cause in " ".join(status.stderr.split()) for cause in causes.values())
+        host = services(services_lab)["exits"]["instances"][0]["host"]
+        assert '"exits"' in services_lab.run(host, "cat /run/nexus-worker/restarts.json")
+    finally:
+        file.write_text(before)
+        services_lab.deploy()

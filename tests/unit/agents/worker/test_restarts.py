@@ -132,6 +132,16 @@ def test_a_manual_restart_is_shown_ends_a_loop_and_expires(service: Service) -> 
     assert "recent_restarts" not in service.report
 
 
+def test_json_counts_only_automatic_restarts_as_unplanned(service: Service) -> None:
+    service.start()
+    service.crash(Cause(Kind.CLEAN_EXIT), then_run=2)
+    service.host.units["web"] = Unit("r1", "active", 0, 999)
+    service.run(1)
+    [instance] = service.cluster().health.consul.services_health.services[0].json()["instances"]
+    causes = "manual restart; exit code 0 or a stop signal"
+    assert instance["restarts"] == {"count": 2, "causes": causes, "loop": False, "unplanned": 1}
+
+
 def test_a_crash_loop_survives_a_restart_of_the_agent(service: Service) -> None:
     service.start()
     for cause in (OOM, EXIT_1, EXIT_1):
