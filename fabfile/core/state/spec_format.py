@@ -12,7 +12,7 @@ from typing import Any
 
 from ..errors import Refused
 
-FORMAT = 4  # that of the agents of this release, as each host's identity file says
+FORMAT = 5  # that of the agents of this release, as each host's identity file says
 _OF_THE_FIRST = frozenset((
     "name", "command", "image", "port", "target_port", "check", "check_host", "env", "user", "memory_mb", "cpu",
     "stop_timeout", "revision", "replicas", "labels",
@@ -74,5 +74,11 @@ def _new(spec: Mapping[str, Any], known: int) -> set[str]:
     """The entries that agents of this format pass over."""
     if known == 1:
         return spec.keys() - _OF_THE_FIRST - _FOLLOW
-    of_images = (spec.keys() | spec.get("options", {}).keys()) & _NEW_OF_IMAGES if spec.get("image") else set[str]()
-    return of_images | (spec.keys() & frozenset[str]().union(*(keys for number, keys in _NEW.items() if number > known)))
+    options = spec.get("options", {}).keys()
+    found = spec.keys() & frozenset[str]().union(*(keys for number, keys in _NEW.items() if number > known))
+    if known < 4 and spec.get("image"):
+        found |= (spec.keys() | options) & _NEW_OF_IMAGES
+    if known < 5:  # older agents apply `ulimits` only to containers, and never stop a job
+        found |= spec.get("schedule", {}).keys() & {"timeout"}
+        found |= set() if spec.get("image") else options & {"ulimits"}
+    return found

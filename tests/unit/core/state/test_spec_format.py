@@ -52,6 +52,16 @@ def test_options_that_are_new_are_refused_to_older_agents() -> None:
         check_agents(new, {"w1": 3}, "")
 
 
+def test_a_job_timeout_and_command_ulimits_are_refused_to_older_agents() -> None:
+    job, limits = {"command": "x", "schedule": "@daily"}, {"ulimits": {"nofile": 4096}}
+    known = specs(job=job, box={"image": "x", "dns": "192.0.2.1", **limits}, web={**PLAIN, "timeout": 5})
+    check_agents(known, {"w1": 4}, "")
+    new = specs(job={**job, "timeout": "5m"}, run={"command": "x", **limits})
+    check_agents(new, {"w1": FORMAT}, "")
+    with pytest.raises(Refused, match=r"timeout of job; ulimits of run$"):
+        check_agents(new, {"w1": 4}, "")
+
+
 def test_a_source_is_older_for_a_command_than_for_an_image() -> None:
     """Agents of the third format would start the container without it."""
     services = {name: {**spec, "source_sha256": "ab"} for name, spec in specs(run=PLAIN, site={"image": "x"}).items()}
