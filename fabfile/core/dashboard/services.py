@@ -91,7 +91,8 @@ def _job(name: str, job: JobHealth, version: str) -> ServiceRow:
     last = f"last: {job.last[0].text}" if job.last else "has not run yet"
     due = f"next: {local_time(job.next, '%Y-%m-%d %H:%M')}" if job.next else ""
     word = f"runs on {job.running}" if job.running else "job"
-    lines = tuple(filter(None, (job.why, last, due)))
+    earlier = f"earlier: {job.failure.text}" if job.failure and job.failure is not job.last[0] else ""
+    lines = tuple(filter(None, (job.why, last, earlier, due)))
     return ServiceRow(name, "ok" if job.ok else "bad", word, job.schedule, version=version, why=lines)
 
 

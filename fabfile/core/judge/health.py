@@ -222,5 +222,5 @@ def _service_problems(service: ServiceHealth) -> Iterator[str]:
     if service.waits:
         yield f"service {service.name} {service.waits}"
     if service.job and not service.job.ok:
-        yield f"job {service.name}: {service.job.why or service.job.last[0].text}"
+        yield f"job {service.name}: {service.job.problem}"
     yield from (f"service {service.name} on {i.host}: {i.note}" for i in service.instances if i.note)

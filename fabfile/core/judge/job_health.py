@@ -9,7 +9,7 @@ from typing import Any
 from ..text import visible
 
 PREFIX = "nexus/jobs/"
-_WELL = ("ok", "skipped")  # results that are no trouble
+_INCONCLUSIVE = ("skipped", "stopped")  # results that neither are a failure nor show that the job works again
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +47,19 @@ class JobHealth:
     last: tuple[LastRun, ...] = ()
 
     @property
+    def failure(self) -> LastRun | None:
+        """The latest run that failed, was lost or was missed, unless a later run succeeded."""
+        run = next((run for run in self.last if run.result not in _INCONCLUSIVE), None)
+        return run if run and run.result != "ok" else None
+
+    @property
+    def problem(self) -> str:
+        """Why the job is unhealthy. Empty if it is healthy."""
+        return self.why or (self.failure.text if self.failure else "")
+
+    @property
     def ok(self) -> bool:
-        """Its newest run, or due time, went well; true before there is one."""
-        return not self.why and (not self.last or self.last[0].result in _WELL)
+        return not self.problem
 
     def json(self) -> dict[str, Any]:
         """The keys that scripts may rely on."""

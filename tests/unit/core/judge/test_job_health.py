@@ -34,9 +34,21 @@ def test_a_run_is_no_instance() -> None:
     assert service.json()["job"]["last"][0]["code"] == 3
 
 
-@pytest.mark.parametrize(("result", "ok"), [("ok", True), ("skipped", True), ("missed", False), ("lost", False)])
-def test_the_newest_due_time_says_whether_all_is_well(result: str, ok: bool) -> None:
-    assert JobHealth("@daily", last=(LastRun(2, result), LastRun(1, "failed"))).ok is ok
+@pytest.mark.parametrize(
+    ("newest_first", "problem"),
+    [
+        ("ok failed", ""),
+        ("missed ok", "missed"),
+        ("lost failed", "lost"),
+        ("stopped", ""),
+        ("stopped skipped ok", ""),
+        ("stopped failed", "failed"),
+        ("skipped failed", "failed"),
+    ],
+)
+def test_skipped_and_stopped_runs_do_not_change_a_jobs_health(newest_first: str, problem: str) -> None:
+    job = JobHealth("@daily", last=tuple(LastRun(1, result) for result in newest_first.split()))
+    assert (job.problem, job.ok) == (problem, not problem)
 
 
 def test_a_service_without_a_schedule_is_no_job() -> None:
