@@ -135,10 +135,21 @@ def _due(name: str, spec: Mapping[str, Any], state: JobState, seen: Seen, now: f
     patient = spec["schedule"]["catch_up"]
     if patient or now - newest <= LATE:
         step = _ordered(name, spec, state, seen, now, newest)
-        if step or patient or now - state.next <= LATE:
+        if step or now - state.next <= LATE:
             return step
     _, why = _place(name, seen)
+    if patient:
+        return _overdue(name, state, state.next, why)
     return _passed_over(name, spec["schedule"], state, now, "missed", why or "no manager was there to start it")
+
+
+def _overdue(name: str, state: JobState, due: int, why: str) -> JobStep | None:
+    """Record once that a `catch_up` job is late, so that it raises an alert. The run stays due."""
+    if state.last and (state.last[0].get("result"), state.last[0].get("due")) == ("missed", due):
+        return None
+    why = f"{why}; it will run as soon as possible"
+    event = ("missed", f"the run of {name} at {utc_text(due)} is overdue: {why}")
+    return JobStep(name, state.with_skipped(due, "missed", why), event=event)
 
 
 def _passed_over(name: str, schedule: Mapping[str, Any], state: JobState, now: float, result: str, why: str) -> JobStep:

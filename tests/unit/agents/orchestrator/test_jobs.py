@@ -199,17 +199,18 @@ def test_a_late_primary_is_in_time() -> None:
 
 
 def test_without_a_worker_it_waits_and_is_then_missed() -> None:
-    """With the reason; with catch_up it goes on waiting."""
-    for catch_up, results in ((False, ["missed"]), (True, [])):
+    """The reason is reported once. With catch_up, the run still starts when a worker returns."""
+    for catch_up in (False, True):
         made = cluster(catch_up=catch_up)
         made.workers = "w1:dead w2:dead"
         made.at(3 * 3600 + 10)
+        assert made.results() == []
         made.at(4 * 3600)
-        assert (made.began, made.results()) == ([], results)
+        assert (made.began, made.results()) == ([], ["missed"])
         made.workers = "w1 w2"
         made.at(5 * 3600)
         assert len(made.began) == catch_up
-        assert ("no live worker can have it" in " ".join(made.events)) != catch_up
+        assert " ".join(made.events).count("no live worker can have it") == 1
 
 
 def test_a_worker_that_dies_in_a_run_costs_that_run_only() -> None:
