@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 
 from ...core.errors import HostError, InputError, Refused
 from ...core.judge.job_health import PREFIX, JobHealth, LastRun
@@ -39,8 +40,13 @@ def start(fleet: Fleet, name: str) -> tuple[str, float]:
 
 def end_of(fleet: Fleet, name: str, due: float) -> LastRun:
     """Waits for the end of that run, however long it takes."""
-    jobs = readings(lambda: _job(fleet, name))
-    return next(run for job in jobs for run in job.last if run.due == due and run.host)
+    return next(filter(None, _poll_result(fleet, name, due)))
+
+
+def _poll_result(fleet: Fleet, name: str, due: float) -> Iterator[LastRun | None]:
+    """Yield the result of the run that was due at `due`, or None while it has not ended."""
+    for job in readings(lambda: _job(fleet, name)):
+        yield next((run for run in job.last if run.due == due and run.host), None)
 
 
 def stop(fleet: Fleet, name: str) -> LastRun:
@@ -53,10 +59,11 @@ def stop(fleet: Fleet, name: str) -> LastRun:
         raise Refused(f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy")
     first_answer(managers(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{PREFIX}{name}/stop", due))
     deadline = time.monotonic() + ANSWERED_WITHIN
-    while time.monotonic() < deadline:
-        if ended := [run for run in _job(fleet, name).last if run.due == due and run.host]:
-            return ended[0]
-        time.sleep(POLL_INTERVAL)
+    for run in _poll_result(fleet, name, due):
+        if run:
+            return run
+        if time.monotonic() > deadline:
+            break
     raise HostError("cluster", f"no primary stopped {name} within {ANSWERED_WITHIN:.0f} s", "inv status")
 
 

@@ -1,0 +1,33 @@
+"""Waiting for the result of a job's run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from unittest.mock import Mock
+
+import pytest
+
+from fabfile.core.errors import HostError
+from fabfile.core.judge.job_health import JobHealth, LastRun
+from fabfile.edge.consul import job_start, service_operations
+
+RUNNING = JobHealth("@daily", running="w1", since=20, last=(LastRun(20, "missed"), LastRun(10, "ok", "w1")))
+STOPPED = JobHealth("@daily", last=(LastRun(20, "stopped", "w1"), *RUNNING.last))
+
+
+def answer(monkeypatch: pytest.MonkeyPatch, readings: Iterable[JobHealth | HostError]) -> None:
+    monkeypatch.setattr(service_operations, "POLL_INTERVAL", 0)
+    monkeypatch.setattr(job_start, "_job", Mock(side_effect=readings))
+    monkeypatch.setattr(job_start, "first_answer", Mock())
+
+
+def test_stop_returns_the_result_of_its_run_after_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer(monkeypatch, [RUNNING, RUNNING, HostError("m1", "no cluster leader"), STOPPED])
+    assert job_start.stop(Mock(), "job") == STOPPED.last[0]
+
+
+def test_stop_fails_if_no_primary_handles_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer(monkeypatch, [RUNNING, RUNNING])
+    monkeypatch.setattr(job_start, "ANSWERED_WITHIN", -1)
+    with pytest.raises(HostError, match="no primary stopped job"):
+        job_start.stop(Mock(), "job")
