@@ -9,8 +9,9 @@ from typing import Any
 
 from fabfile.core.dashboard.observed import Answer, DrillRun, Observed, Traffic
 from fabfile.core.judge.audit import Record
+from fabfile.core.judge.job_health import JobHealth, LastRun
 from fabfile.core.judge.seen import Certificate, Clock
-from fabfile.core.judge.service_health import Instance, ServiceHealth, ServicesHealth
+from fabfile.core.judge.service_health import Instance, RecentRestarts, ServiceHealth, ServicesHealth
 from fabfile.core.model.cluster import Cluster
 from fabfile.core.state.vitals import Disk, Vitals
 from tests.support.doctor_cases import FACTS, GB, seen, status
@@ -122,6 +123,21 @@ def one_dead(now: float) -> Observed:
     return replace(well, status=consul, answers={**well.answers, "w2": silent})
 
 
+def restarting(now: float) -> Observed:
+    """One replica of web is in a crash loop, api restarted once, and a job was stopped after a failed run."""
+    once = Instance("w1", "running", True, True, restarts=RecentRestarts(1, "signal SIGSEGV", False, 1))
+    loop = RecentRestarts(7, "out of memory at the limit of 48M; exit code 3", True, 7)
+    looping = Instance("w2", "looping", False, True, f"crash loop: {loop.text}", restarts=loop)
+    runs = (LastRun(now - 60, "stopped", "w1", "an operator requested it"), LastRun(now - DAY, "failed", "w2", code=3))
+    services = (
+        replace(SHOP[0], instances=(once, SHOP[0].instances[1])),
+        SHOP[1],
+        ServiceHealth("report", 0, (), job=JobHealth("@daily", next=now + DAY, last=runs)),
+        replace(SHOP[2], instances=(SHOP[2].instances[0], looping)),
+    )
+    return observed(SIX, services, now)
+
+
 def no_primary(now: float) -> Observed:
     """Two of three managers are gone."""
     well = six(now)
@@ -141,5 +157,5 @@ def nothing_deployed(now: float) -> Observed:
 
 CASES: Mapping[str, Callable[[float], Observed]] = {
     "six": six, "thirty": thirty, "one-dead": one_dead, "no-primary": no_primary, "nothing-deployed": nothing_deployed,
-    "first-look": lambda _: Observed(SIX),
+    "first-look": lambda _: Observed(SIX), "restarting": restarting,
 }  # fmt: skip

@@ -86,6 +86,22 @@ def test_every_state_fits_every_screen(browser: Any, run_dashboard: Start, case:
     assert [line["message"] for line in browser.get_log("browser") if running.doors.folder in line["message"]] == []
 
 
+def test_restarts_and_their_causes_are_visible(browser: Any, run_dashboard: Start) -> None:
+    show(browser, run_dashboard(CASES["restarting"](time.time())))
+    rows = {
+        row.find_element(By.TAG_NAME, "th").text.split()[-2]: (
+            row.get_attribute("class"),
+            [line.text for line in row.find_elements(By.CLASS_NAME, "why")],
+        )
+        for row in browser.find_elements(By.CSS_SELECTOR, "tr:has(.why)")
+    }
+    assert rows["api"] == ("ok", ["w1: 1 restart in the last 15 min (signal SIGSEGV)"])
+    causes = "out of memory at the limit of 48M; exit code 3"
+    assert rows["web"] == ("bad", [f"w2: crash loop: 7 restarts in the last 15 min ({causes})"])
+    level, lines = rows["report"]
+    assert (level, lines[1]) == ("bad", "earlier: failed on w2 with exit code 3")
+
+
 def test_the_page_can_be_kept_as_one_drawing(browser: Any, run_dashboard: Start, tmp_path: Path) -> None:
     """For the docs: an SVG that needs nothing else, runs nothing, and looks as the page does."""
     show(browser, run_dashboard())
