@@ -187,6 +187,7 @@ def _age(seconds: float) -> str:
 def _wait(fleet: Fleet, managers: list[Remote]) -> None:
     """Until there is a primary, and the services are as wanted. Exit code 1, with the next step, when they are not."""
     from ...edge.consul.overview import services_health
+    from ...edge.consul.published_services import read_published
     from ...edge.consul.service_operations import wait_until_settled
     from ..flows.service_wait import TIMEOUT as SERVICES
 
@@ -198,6 +199,10 @@ def _wait(fleet: Fleet, managers: list[Remote]) -> None:
         say("hint: inv status")
         raise Exit(code=1)
     say(f"{health.primary} is primary, epoch {health.epoch}")
+    if health.services and read_published(managers) == {}:
+        say("warning: no snapshot matches what the hosts run. The services keep running, but without failover until a "
+            "deploy publishes services.yml")
+        return
     if not wait_until_settled(
         fleet, None, SERVICES, lambda text: say(f"services: {text}") if text else None, lambda _: True
     ):

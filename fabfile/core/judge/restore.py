@@ -2,11 +2,15 @@
 
 People's wishes come back: what services.yml wanted, and all keys that are not ours. What is a fact stays as it is now: what
 runs where, where data lie, which epochs there have been, who is locked out. `restored_archive` makes one snapshot of both.
+
+Workers and load balancers are not trusted. Their disks can keep what already runs on them and can show that the snapshot is
+outdated, but they never supply a specification or a route for another host.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -26,7 +30,11 @@ MAX_EPOCH = 10**9  # larger values are damaged
 # How far a host's disk may be ahead of the managers' records: each loss of all managers adds UNHEARD. A larger lead is
 # ignored, so that a compromised worker cannot use up the epochs.
 MAX_LEAD = 100 * UNHEARD
+UNVERIFIED = "unverified"  # marks a spec from a worker's disk, which must not be used for any other host
+MAX_ASSIGNMENTS = 400_000  # bytes per worker; the primary must be able to rewrite them in one transaction
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  # of a service or a volume
 Values = Mapping[str, bytes]  # of the KV store
+Specs = Mapping[str, Mapping[str, Any]]  # by service
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,32 +103,82 @@ def keys_after(now: Values, old: Values, hosts: Hosts) -> dict[str, bytes]:
             after[key] = _without_operation(value)
         elif key.startswith(RELEASES) and "running" not in (_state(value), _state(after.get(key))):
             after[key] = value
-    for host, remembered in hosts.items():
-        if remembered.services is not None and remembered.epoch > _order_epoch(now, host):
-            after |= _as_it_runs(host, remembered.services, epoch)
-    if forgotten(now, hosts):
-        after |= _as_published(after, hosts)
+    running = {name: _well_formed(host.services) for name, host in hosts.items() if host.services is not None}
+    ahead = [name for name in running if hosts[name].epoch > _order_epoch(now, name)]
+    for name in ahead:
+        after |= _as_it_runs(name, running[name], services_of(after), epoch)
+    after |= _homes(after, running, ahead)
+    if WANTED not in now and _is_outdated(after, running, hosts):
+        # Without these keys the primary and the load balancers change nothing until a deploy publishes services.yml.
+        after = {key: value for key, value in after.items() if key not in (WANTED, ROUTES)}
     return {**after, EPOCH: _text(epoch)}
 
 
-def _as_published(after: Values, hosts: Hosts) -> dict[str, bytes]:
-    """What services.yml wanted last, by those who carried it out: a version that is newer than the snapshot runs on."""
-    services = dict(services_of(after))
-    for host in sorted(hosts.values(), key=lambda h: h.epoch):
-        services |= {name: spec for name, spec in (host.services or {}).items() if "run" not in spec}  # of a job
-    routes = next((host.routes for host in hosts.values() if host.routes), None)
-    found = {WANTED: _text({"digest": "", "services": services})}  # the next deploy publishes services.yml in its place
-    return found | ({ROUTES: _text({"routes": routes})} if routes else {})
+def _is_outdated(snapshot: Values, running: Mapping[str, Specs], hosts: Hosts) -> bool:
+    """Return whether a worker runs a spec, or a load balancer serves routes, that differ from the snapshot's."""
+    specs, routes = services_of(snapshot), mapping_of(json_of(snapshot.get(ROUTES))).get("routes")
+    services = ((name, spec) for own in running.values() for name, spec in own.items() if "run" not in spec)
+    return any(spec != specs.get(name) for name, spec in services) or any(
+        _comparable(host.routes) != _comparable(routes or ()) for host in hosts.values() if host.routes
+    )
 
 
-def _as_it_runs(host: str, services: Mapping[str, Mapping[str, Any]], epoch: int) -> dict[str, bytes]:
-    """What the cluster has forgotten, and the worker knows: its orders, and that the data of its services are there."""
-    volumes = {name for spec in services.values() for name in _volumes(spec)}
-    return {
-        f"{PLACEMENT}{host}/orders": _text({"epoch": epoch, "services": services}),
-        **{VOLUMES + name: _text({"host": host, "hold": None}) for name in volumes},
-        **{f"{REPORTS}{host}/volumes/{name}": _text(True) for name in volumes},
+def _comparable(routes: Iterable[Any]) -> set[bytes]:
+    """Ignore `check_path`, which a load balancer clears while the instances do not serve it."""
+    return {_text({**mapping_of(route), "check_path": None}) for route in routes}
+
+
+def _well_formed(services: Specs) -> Specs:
+    """Return the specs that the primary can read, without the marks of an earlier restore."""
+    specs = {
+        name: {key: value for key, value in spec.items() if key != UNVERIFIED}
+        for name, spec in services.items()
+        if _is_name(name) and isinstance(spec.get("replicas", {}), dict) and _are_volumes(spec.get("volumes", []))
     }
+    return specs if len(_text(specs)) <= MAX_ASSIGNMENTS else {}
+
+
+def _are_volumes(value: object) -> bool:
+    if not isinstance(value, list):
+        return False
+    sources = [mapping_of(volume).get("source") for volume in value]
+    return all(isinstance(source, str) and (source.startswith("/") or _is_name(source)) for source in sources)
+
+
+def _is_name(text: str) -> bool:
+    return _NAME.fullmatch(text) is not None
+
+
+def _as_it_runs(host: str, services: Specs, trusted: Specs, epoch: int) -> dict[str, bytes]:
+    """Return the keys that keep a worker's services running: its own assignments, and the volumes that it has data of."""
+    marked = {name: spec if spec == trusted.get(name) else {**spec, UNVERIFIED: True} for name, spec in services.items()}
+    return {
+        f"{PLACEMENT}{host}/orders": _text({"epoch": epoch, "services": marked}),
+        **{f"{REPORTS}{host}/volumes/{name}": _text(True) for spec in services.values() for name in _volumes(spec)},
+    }
+
+
+def _homes(known: Values, running: Mapping[str, Specs], ahead: Iterable[str]) -> dict[str, bytes]:
+    """Return the volume records that change because the workers in `ahead` use the volumes.
+
+    A volume's host receives its service and that service's secrets, so a claim never replaces a record. A disputed volume
+    gets an empty host: the primary then neither starts nor stops its services until the operator names the host.
+    """
+    used = {host: {name for spec in own.values() for name in _volumes(spec)} for host, own in running.items()}
+    records = {}
+    for volume in {name for host in ahead for name in used[host]}:
+        users = [host for host in used if volume in used[host]]
+        record = mapping_of(json_of(known.get(VOLUMES + volume)))
+        if record.get("host") not in users:
+            undisputed = not record and len(users) == 1
+            records[VOLUMES + volume] = _text({"hold": None, **record, "host": users[0] if undisputed else ""})
+    return records
+
+
+def disputed_volumes(values: Values) -> list[str]:
+    """Return the volumes whose host the operator must name."""
+    records = ((key, mapping_of(json_of(value))) for key, value in values.items() if key.startswith(VOLUMES))
+    return sorted(key.removeprefix(VOLUMES) for key, record in records if record.get("host") == "")
 
 
 def _volumes(spec: Mapping[str, Any]) -> list[str]:

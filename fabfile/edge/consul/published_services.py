@@ -60,7 +60,8 @@ def read_running(servers: Iterable[Remote]) -> list[dict[str, Any]]:
 def _ordered(entry: Mapping[str, Any]) -> list[dict[str, Any]]:
     try:
         specs = json.loads(base64.b64decode(entry["Value"]))["services"].values()
-        return [spec for spec in specs if "name" in spec]
+        # An unverified spec came from a worker's disk in a restore, and must not open ports on other hosts.
+        return [spec for spec in specs if "name" in spec and "unverified" not in spec]
     except (ValueError, TypeError, KeyError, AttributeError):  # another key of the worker's, or a damaged one
         return []
 

@@ -14,8 +14,8 @@ from itertools import product
 from typing import Any
 
 from ...core.errors import HostError, NexusError, Refused, Several
-from ...core.judge.restore import PLACEMENT, WANTED, Remembered, epoch_to_give, forgotten
-from ...core.judge.restored_archive import merged
+from ...core.judge.restore import PLACEMENT, VOLUMES, WANTED, Remembered, disputed_volumes, epoch_to_give, forgotten
+from ...core.judge.restored_archive import merged, values_of
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
 from ...core.state.consul_snapshot import Snapshot, read
@@ -111,6 +111,10 @@ def restore(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | None, secre
         say("Consul takes the new state")
         snapshots.put_back(fleet[first_answer(servers, _knows_leader)], archive)
         bring_tokens(fleet.cluster, servers, secrets)
+    for volume in disputed_volumes(values_of(read(archive))):
+        record = json.dumps({"host": "HOST", "hold": None})
+        say(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
+        say(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {VOLUMES}{volume} '{record}'")
     return before
 
 

@@ -94,7 +94,9 @@ def _replicas_meanwhile(before: Spec, spec: Spec) -> Any:
 
 def _version_before(name: str, orders: Mapping[str, Specs], instances: Mapping[tuple[str, str], Instance]) -> Spec | None:
     """Of several, as in the midst of a rolling change, the one that serves on most hosts."""
-    specs = {str(own[name]["revision"]): own[name] for _, own in sorted(orders.items()) if name in own}
+    assigned = (own[name] for _, own in sorted(orders.items()) if name in own)
+    # The result can be placed on any worker, so it must not be a spec that a restore took from one worker's disk.
+    specs = {str(spec["revision"]): spec for spec in assigned if "unverified" not in spec}
 
     def rank(revision: str) -> tuple[int, int, str]:
         hosts = [host for host, own in orders.items() if name in own and own[name]["revision"] == revision]

@@ -31,6 +31,7 @@ WANTED  {"digest": str, "services": {name: spec}}; fabfile/core/config/services.
          "release"?: [str]: runs once before the first instance of a revision, "release_timeout"?: s, "release_image"?: str,
          "schedule"?: of a job: {"text", "minutes", "hours", "days", "months", "weekdays": [int], empty for every one,
           "either", "time_zone", "catch_up", "timeout"?: seconds}; see fabfile/core/model/schedule.py. Its replicas are 0,
+         "unverified"?: true, only in ORDERS: a restore read the spec from this worker's disk; never copy it to another,
          "run"?: id, in ORDERS alone: a job's spec is one run of it, which ends by itself}
 FORMER  one key each, nexus/before/SERVICE: the spec of the version that the last one replaced; the operator's alone
 ROUTES  {"routes": [{"service", "domain", "path", "check_path": str | null, "headers": {str: str | null}, "timeout": s,

@@ -248,3 +248,9 @@ def test_a_version_with_data_is_not_spread_meanwhile(everywhere: bool, actions: 
     seen = observed("w1 w2", "web@w1")
     ready, _ = ready_specs({"web": new}, {}, seen, {"w1": {"web": old}})
     assert action_texts(decide(seen, desired_services(ready, {})).actions) == actions
+
+
+def test_a_spec_from_a_workers_disk_is_never_the_previous_version() -> None:
+    """The previous version is healed and scaled onto other workers while a release is pending."""
+    new, forged = {"web": spec()}, spec(revision="r1", user="root", unverified=True)
+    assert ready_specs(new, {}, observed("w1 w2", ""), {"w1": {"web": forged}}) == (new, {"web"})

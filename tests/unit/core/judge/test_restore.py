@@ -12,6 +12,7 @@ from fabfile.core.judge.restore import (
     LEAP,
     UNHEARD,
     Remembered,
+    disputed_volumes,
     epoch_to_give,
     forgotten,
     keys_after,
@@ -86,28 +87,64 @@ def test_a_worker_cannot_choose_the_epoch() -> None:
 
 
 def test_new_managers_learn_from_the_workers() -> None:
-    """What runs there, and whose data are there, whatever the snapshot says of it: the service may have moved since."""
-    old = values(
-        nexus__epoch=3, nexus__volumes__data={"host": "w2", "hold": None}, nexus__volumes__else={"host": "w2", "hold": 1}
-    )
+    """A worker keeps its services, and the volumes that no record places elsewhere."""
+    old = values(nexus__epoch=3, nexus__volumes__else={"host": "w2", "hold": 1})
     found = after(values(nexus__epoch=1), old, w1=Remembered(7, {"db": DB}), m1=Remembered(7))
     epoch = 7 + LEAP
     assert found == {
-        "nexus/epoch": epoch, ORDERS: {"epoch": epoch, "services": {"db": DB}},
-        HOME: {"host": "w1", "hold": None}, HAD: True, WANTED: {"digest": "", "services": {"db": DB}},
-        "nexus/volumes/else": {"host": "w2", "hold": None},
+        "nexus/epoch": epoch, ORDERS: {"epoch": epoch, "services": {"db": {**DB, "unverified": True}}},
+        HOME: {"host": "w1", "hold": None}, HAD: True, "nexus/volumes/else": {"host": "w2", "hold": None},
     }  # fmt: skip
 
 
-def test_versions_newer_than_the_snapshot_run_on() -> None:
-    """New managers want what the workers were told last, and offer what the balancers did. A job's run is no service."""
-    old = values(
-        nexus__wanted__services={"services": {"db": "old", "gone": "old"}}, nexus__services__routes={"routes": ["old"]}
-    )
-    orders = [{"db": {"revision": "a"}, "job": {"run": "1"}}, {"db": {"revision": "b"}}]
-    found = after({}, old, w1=Remembered(8, orders[1]), w2=Remembered(7, orders[0]), b1=Remembered(0, None, ["new"]))
-    assert found[WANTED]["services"] == {"db": {"revision": "b"}, "gone": "old"}
-    assert found["nexus/services/routes"] == {"routes": ["new"]}
+ROUTES, ROUTE = "nexus/services/routes", {"service": "db", "check_path": "/up", "allow_from": ["10.0.0.0/8"]}
+SNAPSHOT = values(nexus__wanted__services={"services": {"db": DB}}, nexus__services__routes={"routes": [ROUTE]})
+
+
+def test_a_snapshot_that_matches_the_hosts_is_published() -> None:
+    worker = Remembered(7, {"db": DB, "job": {"run": "1"}})
+    found = after({}, SNAPSHOT, w1=worker, b1=Remembered(0, None, [{**ROUTE, "check_path": None}]))
+    assert (found[WANTED], found[ROUTES]) == ({"services": {"db": DB}}, {"routes": [ROUTE]})
+    assert found[ORDERS]["services"]["db"] == DB
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        Remembered(8, {"db": {**DB, "user": "root"}}),
+        Remembered(8, {"new": {"revision": "b", "user": "root"}}),
+        Remembered(0, None, [{"service": "db", "user": "root"}]),
+    ],
+    ids=["changed-spec", "new-spec", "route"],
+)
+def test_a_hosts_disk_decides_nothing_for_other_hosts(host: Remembered) -> None:
+    """The difference may be forged or newer than the snapshot, so neither version is published, also on a second run."""
+    hosts = {"w1": Remembered(7, {"db": DB}), "w2": host}
+    first = keys_after({}, SNAPSHOT, hosts)
+    for found in (first, keys_after(first, SNAPSHOT, hosts)):
+        assert not {WANTED, ROUTES} & found.keys()
+        assert {key for key, value in found.items() if b"root" in value} <= {"nexus/placement/w2/orders"}
+        assert json.loads(found[ORDERS])["services"] == {"db": DB}
+
+
+@pytest.mark.parametrize(
+    ("recorded", "w2", "home"),
+    [("w2", {"db": DB}, "w2"), ("w2", {}, ""), (None, {"db": DB}, ""), ("w1", {}, "w1")],
+)
+@pytest.mark.parametrize("living", [False, True])
+def test_a_worker_cannot_take_over_a_volume(recorded: str | None, w2: dict[str, Any], home: str, living: bool) -> None:
+    record = values(nexus__volumes__data={"host": recorded, "hold": None}) if recorded else {}
+    now = {**SNAPSHOT, **record} if living else {}
+    found = keys_after(now, record, {"w1": Remembered(9, {"db": DB}), "w2": Remembered(7, w2)})
+    assert json.loads(found[HOME])["host"] == home
+    assert disputed_volumes(found) == ([] if home else ["data"])
+
+
+@pytest.mark.parametrize(
+    "damage", [{"volumes": 1}, {"volumes": [{}]}, {"volumes": [{"source": "a/b"}]}, {"replicas": 1}, {"env": "x" * 400_000}]
+)
+def test_specs_that_would_stop_the_primary_are_dropped(damage: dict[str, Any]) -> None:
+    assert after({}, {}, w1=Remembered(7, {"db": {**DB, **damage}}))[ORDERS]["services"] == {}
 
 
 def test_a_drain_outlives_the_managers() -> None:

@@ -15,6 +15,7 @@ from fabfile.core.errors import HostError, NexusError, Refused
 from fabfile.core.judge.restore import LEAP, UNHEARD
 from fabfile.core.state.consul_snapshot import read
 from fabfile.edge.consul import snapshots
+from fabfile.edge.consul.published_services import read_running
 from fabfile.edge.deploy.restore import give_epoch, refuse_forgotten, restore
 from fabfile.edge.disk import snapshot_files
 from tests.sim.real_consul import RealConsul
@@ -93,9 +94,18 @@ def test_new_managers_learn_what_runs(hosts: VolumeHosts, consul: RealConsul) ->
     consul.call("PUT", "/v1/agent/service/register", {"Name": "web"})
     restore(hosts.fleet, servers, None, SEALED, hosts.said.append)
     epoch = 41 + UNHEARD + LEAP
-    wanted = {"digest": "", "services": {"web": WEB}}
-    assert keys(consul) == {"nexus/epoch": epoch, ORDERS: {"epoch": epoch, "services": {"web": WEB}}, WANTED: wanted}
+    assert keys(consul) == {"nexus/epoch": epoch, ORDERS: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}}}
     refuse_forgotten(servers, everybody)
+
+
+def test_a_forged_spec_opens_no_ports_and_takes_no_volume(hosts: VolumeHosts, consul: RealConsul) -> None:
+    servers = [hosts.fleet["m1"]]
+    set_keys(consul, nexus__wanted__services={"services": {}}, nexus__volumes__data={"host": "w2", "hold": None})
+    worker_knows(hosts, 41, web={**WEB, "name": "web", "volumes": [{"source": "data"}]})
+    restore(hosts.fleet, servers, None, SEALED, hosts.said.append)
+    assert list(keys(consul)[ORDERS]["services"]) == ["web"]
+    assert read_running(servers) == []
+    assert "kv put nexus/volumes/data" in hosts.said[-1]
 
 
 def test_new_managers_know_nothing(hosts: VolumeHosts, consul: RealConsul) -> None:
