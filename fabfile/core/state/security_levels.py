@@ -27,7 +27,9 @@ def levels_to_apply(deployed: Mapping[str, int], selected: Collection[str]) -> t
             f"this cluster is not secured yet ({', '.join(left_out)}), and that is done for all hosts together",
             "inv deploy --hosts all",
         )
-    return tuple(range(lowest + 1, FULL_LEVEL + 1))
+    # Hosts report their own level. One that claims a low level must not make new hosts start below the rest of the cluster.
+    first = min(max(1, lowest + 1, *deployed.values()), FULL_LEVEL)
+    return tuple(range(first, FULL_LEVEL + 1))
 
 
 def level_of(host: str, deployed: Mapping[str, int], step: int) -> int:

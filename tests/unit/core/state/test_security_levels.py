@@ -94,3 +94,10 @@ def test_a_deploy_of_some_is_refused_while_others_are_not_secured() -> None:
 def test_a_secured_host_may_be_left_out() -> None:
     """After an interruption, hosts at the full level need not be selected."""
     assert levels_to_apply({"a": 2, "c": FULL_LEVEL}, ["a"]) == (FULL_LEVEL,)
+
+
+@pytest.mark.parametrize("claimed", [0, 1, -1000])
+def test_one_host_cannot_lower_the_level_of_new_hosts(claimed: int) -> None:
+    """Below the full level, a new manager would accept unauthenticated connections and allow requests without a token."""
+    deployed = {"m1": FULL_LEVEL, "w1": claimed}
+    assert [level_of("m2", deployed, step) for step in levels_to_apply(deployed, ["m1", "m2", "w1"])] == [FULL_LEVEL]
