@@ -15,6 +15,7 @@ from .restore import EVENTS, OURS, REPORTS, WANTED, Hosts, epoch_of, json_of, ke
 
 _SESSIONS = b"nexus-orchestrator of "  # the names of the orchestrators' sessions begin with it
 _MANAGEMENT = b"00000000-0000-0000-0000-000000000001"  # Consul's policy that allows everything
+_LATEST = 1e11  # Unix seconds; workers report the times, and a larger one cannot be printed as a date
 
 
 def merged(now: Snapshot, old: Snapshot | None, hosts: Hosts) -> bytes:
@@ -113,7 +114,7 @@ def summary(snapshot: Snapshot) -> Summary:
     ids = {(r.value.get("NodeMeta") or {}).get("nexus_cluster") for r in snapshot.of(NODE)}
     return Summary(
         frozenset(id_.decode("utf-8", "replace") for id_ in ids if id_),
-        max([float(at) for at in times if isinstance(at, int | float)], default=0.0),
+        max([float(at) for at in times if isinstance(at, int | float) and 0 <= at < _LATEST], default=0.0),
         epoch_of(values),
         {name: str(mapping_of(spec).get("revision")) for name, spec in services_of(values).items()},
         sum(not key.startswith(OURS) for key in values),

@@ -133,7 +133,8 @@ class ClusterView:
         found = {}
         for host, value in self._said().items():
             said = value.get("releases") if isinstance(value, dict) else None
-            found[host] = said if isinstance(said, dict) else {}
+            releases = said.items() if isinstance(said, dict) else ()
+            found[host] = {name: _bounded(report) for name, report in releases if isinstance(report, dict)}
         return found
 
     def jobs(self) -> tuple[dict[str, JobState], frozenset[str]]:
@@ -168,8 +169,25 @@ def valid_reports(value: Any) -> dict[str, Mapping[str, Any]]:
         if isinstance(report, dict):
             cpu = report.get("cpu")
             valid = isinstance(cpu, (int, float)) and not isinstance(cpu, bool) and 0 <= cpu < MAX_CPU  # no NaN either
-            reports[name] = {**report, "cpu": cpu if valid else None}
+            reports[name] = {**_bounded(report), "cpu": cpu if valid else None}
+            if isinstance(report.get("run"), dict):
+                reports[name] = {**reports[name], "run": _bounded(report["run"])}
     return reports
+
+
+def _bounded(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Limit the fields that the primary copies into its transactions and its status line.
+
+    Consul rejects a transaction above 512 KiB, which would block the assignments in it on every retry.
+    """
+    texts = {key: _short_text(fields[key]) for key in ("revision", "state", "note", "why") if fields.get(key)}
+    code = {"code": None} if type(fields.get("code")) is int and abs(fields["code"]) >= 2**32 else {}
+    return {**fields, **texts, **code}
+
+
+def _short_text(value: object) -> str:
+    """Truncate to MAX_NOTE, and replace lone surrogates, which JSON allows and UTF-8 does not."""
+    return str(value)[:MAX_NOTE].encode("utf-8", "replace").decode()
 
 
 @dataclass

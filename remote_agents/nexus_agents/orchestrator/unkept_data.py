@@ -5,6 +5,7 @@ It is told once a version, as an event; a deploy reads it to warn beforehand.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -22,7 +23,8 @@ def unkept_data(
         revision = specs[name]["revision"]
         said = [own[name].get("unkept") for own in reports.values() if name in own and own[name].get("revision") == revision]
         texts = {f for one in said if isinstance(one, list) for f in one if isinstance(f, str)}
-        folders = sorted(f for f in texts if len(f) <= LONGEST)
+        # Measured as stored, because an escaped character takes up to 12 bytes.
+        folders = sorted(f for f in texts if len(json.dumps(f)) - len('""') <= LONGEST)
         if folders:
             found[name] = {"revision": revision, "folders": folders[:FOLDERS]}
         elif isinstance(known.get(name), dict) and known[name].get("revision") == revision:

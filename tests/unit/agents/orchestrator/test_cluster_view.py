@@ -16,7 +16,14 @@ from hypothesis import strategies as st
 from remote_agents.nexus_agents.orchestrator import cluster_view
 from remote_agents.nexus_agents.orchestrator.agent import Orchestrator
 from remote_agents.nexus_agents.orchestrator.autoscaler import Autoscaler, measured_cpus
-from remote_agents.nexus_agents.orchestrator.cluster_view import _WATCHES, DEAD_AFTER, ClusterView, WorkerLiveness, instances
+from remote_agents.nexus_agents.orchestrator.cluster_view import (
+    _WATCHES,
+    DEAD_AFTER,
+    ClusterView,
+    WorkerLiveness,
+    instances,
+    valid_reports,
+)
 from remote_agents.nexus_agents.orchestrator.fenced_lock import (
     KEPT_EVENTS,
     MAX_OPERATIONS,
@@ -839,3 +846,12 @@ def test_a_count_of_failures_that_is_no_number_is_none(failures: object) -> None
     found = instances({"w1": {"web": report}}, [])["web", "w1"]
     assert found.failures == 0
     assert len(found.note) == cluster_view.MAX_NOTE
+
+
+@pytest.mark.parametrize("value", ["x" * 100_000, ["x"] * 100_000, "\ud800"], ids=["long", "list", "surrogate"])
+def test_a_report_cannot_overflow_the_primarys_transaction(value: Any) -> None:
+    """These fields are copied into events, job states and the status line."""
+    report = {"revision": value, "state": value, "note": value, "run": {"id": "1", "why": value, "code": 10**4000}}
+    bounded = valid_reports({"services": {"web": report}})
+    assert len(json.dumps(bounded, ensure_ascii=False).encode()) < 2000
+    assert bounded["web"]["run"]["id"] == "1"

@@ -39,3 +39,8 @@ def test_a_worker_may_write_anything(folders: object) -> None:
 
 def test_a_report_of_another_version_does_not_count() -> None:
     assert unkept_data(SPECS, reported("r1"), {}) == {}
+
+
+def test_paths_are_limited_by_their_stored_size() -> None:
+    report = {"revision": "r1", "unkept": ["/data", "\U0001f600" * 200]}
+    assert unkept_data({"web": {"revision": "r1"}}, {"w1": {"web": report}}, {})["web"]["folders"] == ["/data"]

@@ -105,3 +105,9 @@ def test_changes_are_told_before_they_are_made() -> None:
         ("turns back", "1 of your own keys: a"),
     ]  # fmt: skip
     assert changes(now, now) == []
+
+
+def test_a_reported_time_cannot_block_a_restore() -> None:
+    times = (b"100", b"1e300", b"Infinity", b"9" * 400)
+    reports = [key(f"nexus/report/w{n}/state", b'{"at": %b}' % at) for n, at in enumerate(times)]
+    assert summary(snapshot(9, *reports)).at == 100
