@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from .caddy_handlers import (
@@ -38,15 +39,23 @@ def closed_route(route: Route) -> Json:
     return {"match": [matcher(route)], "handle": [hide_server_header(), *response_headers(route), answer], "terminal": True}
 
 
-def ambiguous_route(route: Route) -> Json:
-    """Refuses, at the domains of a restricted path, what is another path to Caddy and may be that one to a program.
+def ambiguous_routes(routes: Sequence[Route], everywhere: Iterable[Route]) -> list[Json]:
+    """Refuse paths that Caddy and a service could read differently, where that would bypass an access check.
 
-    Caddy chooses the route by the cleaned path, and passes on the raw one: `/admin/../x`. Servlets pass over `;a` in a part.
+    Caddy chooses the route by the cleaned path and forwards the raw one, such as `/admin/../x`. Servlet containers ignore
+    `;a` in a segment. So a request can enter a restricted path from elsewhere on its domain, and it can leave a path of
+    a service for a restricted route of the same service. `everywhere` has the routes of both the HTTP and HTTPS servers.
     """
+    restricted = {route.service for route in everywhere if route.options.is_restricted}
+    return [_ambiguous(route) for route in routes if route.path and route.service in restricted]
+
+
+def _ambiguous(route: Route) -> Json:
     parts = [re.escape(part) for part in route.path.split("/")[1:]]
     with_parameter = (f"^/+{'/+'.join(parts[:n])};" for n in range(1, len(parts) + 1))
     pattern = "|".join((r"(?i)/\.\.([;/]|$)", r"/\.?;[^/]*/", r"/\./.*;", r"\\", *with_parameter))
-    match = {**matcher(replace(route, path="")), "vars_regexp": {"{http.request.uri.path}": {"pattern": pattern}}}
+    scope = replace(route, path="") if route.options.is_restricted else route
+    match = {**matcher(scope), "vars_regexp": {"{http.request.uri.path}": {"pattern": pattern}}}
     return {"match": [match], "handle": [hide_server_header(), text_response(400, _AMBIGUOUS)], "terminal": True}
 
 

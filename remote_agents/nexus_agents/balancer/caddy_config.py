@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from .caddy_before_proxy import ambiguous_route, before_proxy, closed_route, redirect_route, refusal_routes, strip_path
+from .caddy_before_proxy import ambiguous_routes, before_proxy, closed_route, redirect_route, refusal_routes, strip_path
 from .caddy_challenges import ONLY_HTTP, challenge_routes
 from .caddy_files import FOLDER, file_handlers, site_route
 from .caddy_forward_auth import forward_auth, unanswered_route, without_forged_headers
@@ -115,7 +115,7 @@ def _proxied(
     newest = f"{settings.get('bind') or '127.0.0.1'}:{settings['https_port']}"
     common: Json = {"trusted_proxies": list(trusted)} if trusted else {}
     lasting = {**common, "stream_close_delay": streams} if streams else common
-    main = [ambiguous_route(route) for route in routes if route.path and route.options.is_restricted]
+    main = ambiguous_routes(routes, everywhere)
     retried: list[Json] = []
     for route in routes:
         dials = _dial_addresses(upstreams.get(route.service, ()), route.port)

@@ -42,6 +42,29 @@ def test_a_retry_stays_on_its_route(balancer: Balancer, instance: Instance, stri
         assert balancer.ask("web.test", "/pub/x").status == 504
 
 
+ACCOUNTS = {"accounts": {"alice": "$2b$04$" + "a" * 53}}
+FORWARD_AUTH = {"forward_auth": {"service": "login", "uri": "/", "copy_headers": []}}
+
+
+@pytest.mark.parametrize(("check", "refusal"), [(ACCOUNTS, 401), (FORWARD_AUTH, 503)], ids=["basic_auth", "forward_auth"])
+def test_a_retry_does_not_bypass_authentication(
+    balancer: Balancer, instance: Instance, check: dict[str, Any], refusal: int, short_retry_window: None
+) -> None:
+    """Neither through another route's failure nor with a forged retry header."""
+    routes = [route("adm", **check), route("pub", path="/pub", timeout=0.05)]
+    with socket.create_server(("127.0.0.1", 0)) as hanging:
+        balancer.publish(routes, instance, pub=[hanging.getsockname()])
+        assert balancer.ask("web.test", "/x", headers={"X-Nexus-Again": "adm@web.test/"}).status == refusal
+        assert balancer.ask("web.test", "/pub/x").status == 504
+
+
+def test_an_open_path_does_not_lead_to_the_restricted_rest_of_a_service(balancer: Balancer, instance: Instance) -> None:
+    balancer.publish([route(**ACCOUNTS), route(path="/pub")], instance)
+    paths = ("/secret/../pub/x", "/secret/..%2fpub", "/pub/..;/secret", "/pub/..%5csecret")
+    assert [balancer.ask("web.test", path).status for path in paths] == [400] * len(paths)
+    assert [balancer.ask("web.test", path).status for path in ("/pub/x", "/secret")] == [200, 401]
+
+
 @pytest.fixture
 def short_retry_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(caddy_handlers, "RETRY_WINDOW", 0.3)
