@@ -13,7 +13,10 @@ from ..model.volume import Volume
 
 _ROOT = ("root", "0")
 _CLUSTER_USERS = ("caddy", "consul", "consul-api", "nexus-alerts", "nexus-metrics", "nexus-orchestrator")
-_GROUPS = ("consul", "consul-api", "docker", "disk", "lxd", "incus-admin", "libvirt", "shadow", "sudo", "wheel")
+_GROUPS = (
+    *_CLUSTER_USERS,
+    *("admin", "disk", "docker", "incus-admin", "kmem", "libvirt", "lxd", "microk8s", "shadow", "sudo", "wheel"),
+)
 _CAPABILITIES = (
     "BPF",
     "DAC_READ_SEARCH",
@@ -28,13 +31,17 @@ _CAPABILITIES = (
     "SYS_TIME",
 )
 _RAW_DEVICE = re.compile(
-    r"/dev/?$|/dev/(sd|vd|xvd|hd|nvme|mmcblk|dm-|md|loop|nbd|rbd|zd|sg\d|(mapper|disk|block|bsg|cpu|root|mem|kmem|port)\b)"
+    r"/dev/?$|/dev/(sd|vd|xvd|hd|nvme|ng\d|mmcblk|mtd|pmem|bcache|drbd|dm-|md|loop|nbd|rbd|zd|zram|sg\d|ipmi"
+    r"|(mapper|disk|block|char|bsg|cpu|root|mem|kmem|port|zfs|btrfs-control|snapshot|uinput|console|tty\d+)\b)"
 )
 
 # Each table maps what a mount exposes to path patterns. A mount matches if it is such a path, is inside one, or contains
 # one. The first table also applies to read-only mounts: they do not prevent reading a token or connecting to a socket.
 _ANY_MOUNT = {
-    "the container runtime": "/run/docker* /run/containerd /run/podman /run/crio /var/lib/docker /var/lib/containerd",
+    "the container runtime": (
+        "/run/docker* /run/containerd /run/podman /run/crio /run/k3s /run/libvirt /run/lxd* /run/snapd* /var/lib/docker "
+        "/var/lib/containerd /var/lib/containers /var/lib/incus /var/lib/lxd /var/snap/docker /var/snap/lxd"
+    ),
     "systemd's control sockets": "/run/systemd/private /run/dbus /run/user/0",
     "the cluster's credentials and data": (
         "/etc/nexus /etc/consul.d /etc/caddy /run/nexus* /run/consul* /run/caddy /run/credentials /var/lib/consul "
@@ -42,13 +49,17 @@ _ANY_MOUNT = {
         "/var/lib/nexus-snapshots /var/lib/nexus-worker"
     ),
     "login credentials": "/etc/shadow* /etc/ssh /root/.ssh /home/*/.ssh",
-    "the host's processes": "/proc/[0-9]* /proc/kcore",
+    "the host's processes": "/proc/[0-9]* /proc/self /proc/thread-self /proc/kcore",
 }
 _WRITABLE_MOUNT = {
     "files that root runs or trusts": (
         "/etc /root /boot /bin /sbin /lib /lib64 /usr/bin /usr/sbin /usr/lib /usr/lib64 /usr/libexec /usr/local/bin "
-        "/usr/local/sbin /usr/local/lib /run/systemd /run/udev /var/spool/cron /var/lib/dpkg"
+        "/usr/local/sbin /usr/local/lib /run/systemd /run/udev /var/spool/cron /var/lib/dpkg /var/lib/apt /var/cache/apt "
+        "/var/lib/cloud /usr/local/etc /usr/share/dbus-1 /usr/share/initramfs-tools /usr/share/polkit-1 /usr/share/perl* "
+        "/usr/share/python3 /usr/share/debconf /usr/share/bash-completion"
     ),
+    "an administrator's shell startup files": "/home/*/.bash* /home/*/.profile /home/*/.zsh*",
+    "the code and data of all services": "/var/lib/nexus-releases /var/lib/nexus-static",
     "kernel settings": "/proc /sys",
 }
 
@@ -81,6 +92,9 @@ def root_access(service: Service) -> Iterator[RootAccess]:
     for volume in service.volumes:
         if exposed := _exposed(volume):
             yield RootAccess("volumes", volume.source, f"exposes {exposed}")
+    for path in service.home_paths:
+        if service.user and user not in _ROOT and (exposed := _exposed(Volume(path, path, read_only=True))):
+            yield RootAccess("working_dir", path, f"exposes {exposed}")
     for name in service.options.get("cap_add", ()):
         if name in _CAPABILITIES:
             yield RootAccess("cap_add", name, "lets the container act on its whole host")
@@ -88,7 +102,7 @@ def root_access(service: Service) -> Iterator[RootAccess]:
             yield RootAccess("cap_add", name, "with network: host lets the container change the host's firewall and routes")
     for device in (entry.partition(":")[0] for entry in service.options.get("devices", ())):
         if _RAW_DEVICE.match(device):
-            yield RootAccess("devices", device, "gives raw access to the host's disks or memory")
+            yield RootAccess("devices", device, "gives raw access to the host's disks, memory or console")
 
 
 def _exposed(volume: Volume) -> str:

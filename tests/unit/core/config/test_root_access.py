@@ -10,6 +10,7 @@ import pytest
 
 from fabfile.core.config import services
 from fabfile.core.config.service_warnings import warnings
+from fabfile.core.errors import InputError
 from fabfile.core.imports.beside import Beside
 from fabfile.core.imports.imported import imported
 from tests.support.samples import CLUSTER
@@ -17,9 +18,13 @@ from tests.support.samples import CLUSTER
 FLAG = "root on the host"
 READ_ONLY = (
     "/ /etc /run /var /var/run /var/run/docker.sock /run/docker.sock /run/systemd /run/systemd/private /proc /dev /dev/sda "
-    "/run/dbus/system_bus_socket /run/containerd/containerd.sock /etc/nexus/tls /var/lib /root /home /home/admin"
+    "/run/dbus/system_bus_socket /run/containerd/containerd.sock /etc/nexus/tls /var/lib /root /home /home/admin "
+    "/proc/self/root /proc/thread-self/root/etc /var/snap/lxd/common/lxd/unix.socket /var/run/libvirt /run/snapd.socket"
 )
-WRITABLE = "/etc/cron.d /usr /usr/local/bin /sys /var/spool /run/systemd/system"
+WRITABLE = (
+    "/etc/cron.d /usr /usr/local/bin /sys /var/spool /run/systemd/system /usr/share /var/cache/apt /home/admin/.bashrc "
+    "/var/lib/nexus-releases"
+)
 
 
 def planned(entry: dict[str, Any]) -> list[str]:
@@ -41,7 +46,8 @@ def flagged_by_import(name: str, text: str) -> list[str]:
         *(({"volumes": [f"{path}:/host:ro"]}, ["volumes"]) for path in READ_ONLY.split()),
         *(({"volumes": [f"{path}:/host"]}, ["volumes"]) for path in WRITABLE.split()),
         ({"cap_add": ["cap_sys_admin"]}, ["cap_add"]),
-        ({"devices": ["/dev/mem"]}, ["devices"]),
+        *(({"devices": [f"/dev/{name}"]}, ["devices"]) for name in ("mem", "zfs", "ng0n1", "uinput", "tty1", "ipmi0")),
+        ({"devices": ["/dev/ttyUSB0"], "volumes": ["/usr/share/fonts:/fonts"]}, []),
         ({"group_add": ["docker"]}, ["group_add"]),
         ({"volumes": ["/etc/localtime:/etc/localtime:ro", "/srv/etc:/a", "/run/app:/b", "etc:/c", "/home/a/data:/d"]}, []),
         ({"user": "root", "cap_add": ["NET_ADMIN"], "devices": ["/dev/net/tun"], "group_add": ["video"]}, []),
@@ -74,3 +80,24 @@ def test_the_importer_flags_the_settings_that_it_drops(setting: str) -> None:
 @pytest.mark.parametrize("user", ["consul", "nexus-orchestrator", "www-data:consul-api"])
 def test_the_clusters_own_accounts_are_flagged(user: str) -> None:
     assert planned({"command": ["/bin/true"], "user": user}) == ["user"]
+
+
+@pytest.mark.parametrize("user", [0, "0", "00", "0:0", "app:0"])
+def test_a_command_cannot_name_root_by_number(user: object) -> None:
+    with pytest.raises(InputError, match="by name"):
+        planned({"command": ["/bin/true"], "user": user})
+
+
+@pytest.mark.parametrize("path", ["//etc", "/run//docker.sock", "/srv/../etc", "/run/./docker.sock"])
+def test_a_mount_cannot_hide_behind_another_spelling(path: str) -> None:
+    with pytest.raises(InputError, match="not a plain path"):
+        planned({"image": "app:1", "volumes": [f"{path}:/host"]})
+
+
+@pytest.mark.parametrize(("directory", "keys"), [("/home/admin", ["working_dir"]), ("/home/admin/app", [])])
+def test_a_whole_home_exposes_its_ssh_keys(directory: str, keys: list[str]) -> None:
+    assert planned({"command": ["/bin/true"], "user": "admin", "working_dir": directory}) == keys
+
+
+def test_the_group_of_a_cluster_account_is_flagged() -> None:
+    assert planned({"command": ["/bin/true"], "user": "app:caddy"}) == ["user"]
