@@ -39,6 +39,15 @@ def former_managers(cluster: Cluster, facts: Mapping[str, Facts]) -> list[Host]:
     return former("manager", cluster, identities(facts))
 
 
+def demotion_warnings(cluster: Cluster, facts: Mapping[str, Facts]) -> list[str]:
+    """Return a warning for each host that stops being a manager: its disk keeps Consul's data, snapshots and server key."""
+    return [
+        f"{host.name} is no longer a manager, but root there can still recover the management token and a server "
+        "certificate; after this deploy, run `inv secrets.rotate tokens` and `inv secrets.rotate certs`"
+        for host in former_managers(cluster, facts)
+    ]
+
+
 def joining_first(cluster: Cluster, facts: Mapping[str, Facts], plans: Mapping[str, HostPlan]) -> tuple[str, ...]:
     """New managers that have to vote before the running ones restart: these are two, as in a replacement, and neither may
     be away. Else none: the running ones go first, and their rules let the new ones in with that. A host that loses

@@ -28,6 +28,7 @@ from ...core.state.facts import Facts
 from ...core.state.firewall import known_chains, open_service_ports
 from ...core.state.managers import (
     check_majority_stays,
+    demotion_warnings,
     joining_first,
     reachable_managers,
     running_managers,
@@ -156,6 +157,8 @@ def draft(
     releases = {} if step is Step.LET_IN else due_releases(offered, selected, facts, published, say)
     if level is None:
         for line in (*vulnerability_warnings(builds), *kept_lines(offered), *changed_users(offered, published)):
+            say(f"warning: {line}")
+        for line in demotion_warnings(cluster, facts):
             say(f"warning: {line}")
         for warning in (*warnings(offered, cluster), *reported_data(offered, published), *ending_soon(offered, time.time())):
             say(f"warning: {warning}")

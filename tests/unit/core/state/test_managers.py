@@ -13,6 +13,7 @@ from fabfile.core.state.facts import Facts, FileFact
 from fabfile.core.state.identity import IDENTITY
 from fabfile.core.state.managers import (
     check_majority_stays,
+    demotion_warnings,
     former_managers,
     joining_first,
     reachable_managers,
@@ -93,3 +94,10 @@ def test_a_host_of_an_early_version_is_not_taken_for_a_former_manager() -> None:
     content = json.dumps({"cluster": "c", "id": "i"}).encode()
     old = bare_facts(files={IDENTITY: FileFact("0", "0644", "root", "root", len(content), content)})
     assert former_managers(CLUSTER, dict.fromkeys(("m1", "w1"), old)) == []
+
+
+def test_demoting_a_manager_warns_about_its_credentials() -> None:
+    (warning,) = demotion_warnings(*fleet(managers=3, former=1))
+    assert warning.startswith("w0 ")
+    assert "secrets.rotate tokens" in warning
+    assert demotion_warnings(*fleet(managers=3, former=0)) == []
