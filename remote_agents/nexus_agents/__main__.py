@@ -38,6 +38,10 @@ def main(argv: list[str]) -> int:
         from .worker import secret_owner
 
         return secret_owner.main(argv[1:])
+    if argv[:1] == ["check-paths"]:
+        from .worker import host_paths
+
+        return host_paths.main(argv[1:])
     if argv[:1] == ["check"] and len(argv) == 3:
         from .drift import check
 

@@ -59,7 +59,11 @@ _WRITABLE_MOUNT = {
         "/usr/share/python3 /usr/share/debconf /usr/share/bash-completion"
     ),
     "an administrator's shell startup files": "/home/*/.bash* /home/*/.profile /home/*/.zsh*",
-    "the code and data of all services": "/var/lib/nexus-releases /var/lib/nexus-static",
+    # Root follows symlinks in these. The last two patterns match the parent directory but not the services' data in it.
+    "directories that root writes to": (
+        "/var/lib/nexus-check /var/lib/nexus-displaced /var/lib/nexus-releases /var/lib/nexus-static "
+        "/var/lib/nexus-volumes/.lock /var/lib/private/.lock"
+    ),
     "kernel settings": "/proc /sys",
 }
 
@@ -90,10 +94,10 @@ def root_access(service: Service) -> Iterator[RootAccess]:
         if name in _GROUPS:
             yield RootAccess("group_add", name, "is a privileged group")
     for volume in service.volumes:
-        if exposed := _exposed(volume):
+        if exposed := exposed_by(volume):
             yield RootAccess("volumes", volume.source, f"exposes {exposed}")
     for path in service.home_paths:
-        if service.user and user not in _ROOT and (exposed := _exposed(Volume(path, path, read_only=True))):
+        if service.user and user not in _ROOT and (exposed := exposed_by(Volume(path, path, read_only=True))):
             yield RootAccess("working_dir", path, f"exposes {exposed}")
     for name in service.options.get("cap_add", ()):
         if name in _CAPABILITIES:
@@ -105,7 +109,7 @@ def root_access(service: Service) -> Iterator[RootAccess]:
             yield RootAccess("devices", device, "gives raw access to the host's disks, memory or console")
 
 
-def _exposed(volume: Volume) -> str:
+def exposed_by(volume: Volume) -> str:
     """Return what a mount of a host path exposes, or an empty string."""
     if volume.named:
         return ""

@@ -25,6 +25,7 @@ from . import (
     foreign_keys,
     home_paths,
     image_keys,
+    nested_mounts,
     schedules,
     service_assets,
     service_exec,
@@ -108,6 +109,7 @@ def parse(
     contents, unread = read_files(tree, read)
     value, tree = _checked(tree, source, [*unread, *faults_in_files(tree, contents)])
     made = Services(tuple(_build(name, own, tree) for name, own in value["services"].items()), source)
+    s.refuse((tree.fault(*error) for error in nested_mounts.errors(made.entries)), source.name, nested_mounts.HINT)
     made = with_texts(with_contents(made, contents), contents)
     if (size := len(json.dumps([wanted(made), routes(made)]))) > MAX_WANTED:
         limit = f"its services come to {size >> 10} KiB; the cluster's store takes {MAX_WANTED >> 10}"

@@ -15,9 +15,11 @@ from typing import Any
 
 from ..shared.atomic_files import write_atomically
 from ..shared.kv_schema import instance_id, unit_name
+from . import host_paths
 from .attached import NOT_RUN, Attached
 from .beside import clear_away, lay_out, program_of, unit_beside
 from .instance_units import FOLDER, hosts_path, secret_owner_argv
+from .instance_volumes import host_sources
 from .process_entry import entry, environment
 from .systemd import systemctl
 
@@ -64,6 +66,7 @@ class ByHand:
         in_image = self._spec["image"] is not None
         text = unit_beside(self._spec, name, command if in_image else keeper, self._host, ["Type=exec"])
         text = text.replace(hosts_path(name), hosts_path(self._spec["name"]))  # the agent keeps that of the instance
+        host_paths.check(host_sources(self._spec))  # a container is started here without its volumes unit
         try:
             lay_out(self._spec, name, self._host)
             if in_image:

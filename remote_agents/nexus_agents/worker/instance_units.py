@@ -91,7 +91,9 @@ def _process(spec: Spec) -> list[str]:
     capability = "CAP_NET_BIND_SERVICE" if low_port else ""
     own = instance_id(spec["name"])
     user, _, group = (spec["user"] or "").partition(":")
-    written = {volume["target"] for volume in spec.get("volumes", ())}  # of two binds at one place, the read-only one wins
+    written = {volume["target"] for volume in spec.get("volumes", ())}
+    # A volume already shows the paths in it. Mounting one again would make it read-only, and follow the service's symlinks.
+    homes = [path for path in spec.get("home_paths", ()) if not any(f"{path}/".startswith(f"{at}/") for at in written)]
     lines = [
         f"ExecStart=:{quoted(spec['command'])}",
         f"User={user}" if user else "DynamicUser=yes",
@@ -100,7 +102,7 @@ def _process(spec: Spec) -> list[str]:
         f"StateDirectory={own}",
         "StateDirectoryMode=0700",
         f"WorkingDirectory={spec.get('working_dir') or f'/var/lib/{own}'}",
-        *_homes([path for path in spec.get("home_paths", ()) if path not in written]),
+        *_homes(homes),
         f"CapabilityBoundingSet={capability}",
         *sandbox_lines(user, written | {target for _, target in mounts(spec, ENV)}),
         f"BindReadOnlyPaths={hosts_path(spec['name'])}:/etc/hosts",

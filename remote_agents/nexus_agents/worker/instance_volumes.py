@@ -25,6 +25,11 @@ def paths_on_host(spec: Spec) -> list[str]:
     return sorted({path_on_host(volume) for volume in spec.get("volumes", ())})
 
 
+def host_sources(spec: Spec) -> list[str]:
+    """Return the sources of the volumes that are host paths."""
+    return sorted({volume["source"] for volume in spec.get("volumes", ()) if volume["source"].startswith("/")})
+
+
 def made_for(spec: Spec) -> dict[str, bool]:
     """Folder -> whether the service writes there, of its named volumes. The operator mounts the shared ones himself."""
     found: dict[str, bool] = {}

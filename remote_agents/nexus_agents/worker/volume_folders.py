@@ -12,12 +12,13 @@ import hashlib
 from collections.abc import Mapping
 from typing import Any
 
-from .instance_units import ENV, quoted
+from .instance_units import ENV, PROGRAM, quoted
 from .instance_volumes import (
     FOLDER,
     at_home,
     container_user,
     docker_mount,
+    host_sources,
     lasting_user,
     made_for,
     path_on_host,
@@ -102,7 +103,8 @@ def volumes_text(spec: Mapping[str, Any]) -> str | None:
         argv += [kind, path, permissions.get(path, "-")]
     after = "" if spec["image"] is None else "After=docker.service\n"
     text = _UNIT.format(name=spec["name"], paths=" ".join(paths), after=after, command=quoted(argv))
-    return text + "".join(f"ExecStart=:{quoted(command)}\n" for command in _container_commands(spec))
+    check = [[*PROGRAM, "check-paths", *sources]] if (sources := host_sources(spec)) else []
+    return text + "".join(f"ExecStart=:{quoted(command)}\n" for command in (*check, *_container_commands(spec)))
 
 
 def _container_commands(spec: Mapping[str, Any]) -> list[list[str]]:

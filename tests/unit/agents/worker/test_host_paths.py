@@ -1,0 +1,51 @@
+"""Root does not mount a host path through a symlink that a service may have created."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from fabfile.core.model.volume import Volume
+from remote_agents.nexus_agents.__main__ import main
+from remote_agents.nexus_agents.worker import host_paths
+from remote_agents.nexus_agents.worker.by_hand import ByHand
+from remote_agents.nexus_agents.worker.instance_units import PROGRAM, unit_text
+from remote_agents.nexus_agents.worker.volume_folders import volumes_text
+
+from .test_instance_units import argv, required_binds, values
+from .test_instance_volumes import spec
+
+
+def can_start(source: Path | str) -> bool:
+    """Run the last command of the volumes unit."""
+    line = values(volumes_text(spec(Volume(str(source), "/x"))) or "", "ExecStart")[-1]
+    return main(argv(line)[len(PROGRAM) :]) == 0
+
+
+def test_a_symlink_in_a_host_path_prevents_the_start(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "real/sub").mkdir(parents=True)
+    (tmp_path / "link").symlink_to("real")
+    assert [can_start(tmp_path / name) for name in ("real/sub", "link", "link/sub")] == [True, False, False]
+    assert f"'{tmp_path}/link' is a symlink" in capsys.readouterr().err
+    with pytest.raises(OSError, match="is a symlink"):
+        ByHand(spec(Volume(f"{tmp_path}/link", "/x"), image="x"), "w1", None, "").run(["true"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create trusted links")
+def test_only_roots_links_in_system_directories_are_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert can_start("/var/run/docker.sock")
+    monkeypatch.setattr(host_paths, "TRUSTED", re.compile(re.escape(str(tmp_path))))
+    (tmp_path / "data").mkdir()
+    links = {"good": "data/../data", "user": "data", "data/bad": "/etc", "via": f"{tmp_path}/good/bad", "loop": "loop"}
+    for name, target in links.items():
+        (tmp_path / name).symlink_to(target)
+    os.lchown(tmp_path / "user", 1000, 1000)
+    assert [name for name in links if can_start(tmp_path / name)] == ["good"]
+
+
+def test_a_home_path_inside_a_volume_is_not_mounted_again() -> None:
+    text = unit_text(spec(Volume("/home/a/site", "/home/a/site"), home_paths=("/home/a/site/src", "/home/a/site2")))
+    assert [bind for bind in required_binds(text) if "/home" in bind] == ['"/home/a/site2"']
