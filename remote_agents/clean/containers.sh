@@ -13,7 +13,7 @@ remove_containers() {
     if [ -n "$(ls "$notes" 2>/dev/null)" ]; then say "left images of services: Docker does not run"; fi
     return
   fi
-  live docker ps --all --format '{{.Names}}' | { grep -E '^nexus-(svc|assets)-' || :; } | while read -r name; do
+  live docker ps --all --format '{{.Names}}' | { grep -E '^nexus-(svc|assets|passwd)-' || :; } | while read -r name; do
     live docker rm --force --volumes "$name" >/dev/null || :
     say "step remove the container $name"
   done

@@ -38,6 +38,10 @@ def main(argv: list[str]) -> int:
         from .worker import secret_owner
 
         return secret_owner.main(argv[1:])
+    if argv[:1] == ["volume-owner"] and len(argv) == 5:
+        from .worker import volume_owner
+
+        return volume_owner.main(argv[1:])
     if argv[:1] == ["check-paths"]:
         from .worker import host_paths
 

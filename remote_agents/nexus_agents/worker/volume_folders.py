@@ -67,24 +67,6 @@ _SCRIPT = (
     'if [ -n "$owner" ] && [ "$1" = w ] && empty "$2"; then chown "$owner" "$2/"; fi; '
     "fi; shift 3; done"
 )
-# Gives an empty volume to a container's user. $1: the image; $2: `user`, or empty for the image's own; $3: the volume's
-# path; $4: its `--mount`. With `user`, creating a container copies the image's files first, and they change owner too.
-# Without it, only a directory that root still owns does. Names are resolved in the image, and chown follows no symlink.
-_CONTAINER_SCRIPT = (
-    "set -eu; image=$1; user=$2; path=$3; mount=$4; "
-    'entries() { find "$path/" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name .nexus-ops "$@"; }; '
-    '[ -z "$(entries -print -quit)" ] || exit 0; '
-    'default=$(docker image inspect --format "{{.Config.User}}" "$image") || exit 0; '
-    'if [ -n "$user" ]; then set -- --mount "$mount"; else set --; user=$default; '
-    '[ -n "$user" ] && [ "$(stat -c %u "$path/")" = 0 ] || exit 0; fi; '
-    'id=$(docker create --pull never --network none --entrypoint none "$@" "$image"); '
-    "trap 'docker rm --volumes \"$id\" >/dev/null' EXIT; "
-    'number() { case "$2" in *[!0-9]*) docker cp -L "$id:/etc/$1" - | tar -xO | '
-    "awk -F : -v name=\"$2\" '$1 == name && $3 ~ /^[0-9]+$/ { print $3; exit }' ;; *) echo \"$2\" ;; esac; }; "
-    'owner=$(number passwd "${user%%:*}"); [ -n "$owner" ] || exit 0; '
-    'case "$user" in *:*) gid=$(number group "${user#*:}"); owner=$owner${gid:+:$gid} ;; esac; '
-    'chown "$owner" "$path/"; [ $# = 0 ] || entries -exec chown -hR "$owner" {} +'
-)
 
 
 def volumes_text(spec: Mapping[str, Any]) -> str | None:
@@ -113,7 +95,7 @@ def _container_commands(spec: Mapping[str, Any]) -> list[list[str]]:
     if spec["image"] is None or (spec["user"] and not user):
         return []
     return [
-        ["/bin/sh", "-c", _CONTAINER_SCRIPT, "volumes", spec["image"], user, path_on_host(v), docker_mount(spec, v)]
+        [*PROGRAM, "volume-owner", spec["image"], user, path_on_host(v), docker_mount(spec, v)]
         for v in spec["volumes"]
         if path_on_host(v) in made_for(spec) and not v["read_only"]
     ]

@@ -12,10 +12,11 @@ import pytest
 
 from fabfile.core.model.service import Check, Replicas, Service
 from fabfile.core.model.volume import Volume
-from remote_agents.nexus_agents.worker import failure_reason
+from remote_agents.nexus_agents.__main__ import main
+from remote_agents.nexus_agents.worker import failure_reason, image_users
 from remote_agents.nexus_agents.worker.failure_reason import FailureReasons
 from remote_agents.nexus_agents.worker.instance_steps import NOT_BEGUN, Evaluation, InstanceHistory
-from remote_agents.nexus_agents.worker.instance_units import unit_text
+from remote_agents.nexus_agents.worker.instance_units import PROGRAM, unit_text
 from remote_agents.nexus_agents.worker.instance_volumes import docker_options, lasting_user
 from remote_agents.nexus_agents.worker.volume_folders import uid_of, volumes_text
 from tests.support.volume_hosts import can_mount
@@ -188,7 +189,9 @@ esac
 @pytest.mark.parametrize(
     ("user", "owner"), [("1000", (1000, 0)), ("1000:50", (1000, 50)), ("app:staff", (70, 71)), (None, (70, 0))]
 )
-def test_a_containers_user_owns_its_new_volume(tmp_path: Path, user: str | None, owner: tuple[int, int]) -> None:
+def test_a_containers_user_owns_its_new_volume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: str | None, owner: tuple[int, int]
+) -> None:
     """Names are the image's. The target of a symlink keeps its owner, and so does a volume that has files."""
     data = tmp_path / "volumes/data"
     data.mkdir(parents=True)
@@ -199,14 +202,15 @@ def test_a_containers_user_owns_its_new_volume(tmp_path: Path, user: str | None,
     box = spec(DATA, Volume("read", "/r", read_only=True), image="x", user=user)
     _, command = values(volumes_text(box) or "", "ExecStart")
     words = [word.replace("/var/lib/nexus-volumes", str(data.parent)) for word in argv(command)]
-    env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    subprocess.run(words, cwd=tmp_path, env=env, check=True)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(image_users, "DOCKER", str(tmp_path / "docker"))
+    assert main(words[len(PROGRAM) :]) == 0
     assert {(p.lstat().st_uid, p.lstat().st_gid) for p in (data, *data.iterdir())} == {owner}
     assert {p.stat().st_uid for p in (tmp_path / "etc", tmp_path / "etc/passwd")} == {0}
     assert [option.endswith(",volume-nocopy") for option in docker_options(box)[1::2]] == [bool(user), False]
     (data / "file").touch()
     os.chown(data, 0, 0)
-    subprocess.run(words, cwd=tmp_path, env=env, check=True)
+    assert main(words[len(PROGRAM) :]) == 0
     assert data.stat().st_uid == 0
 
 

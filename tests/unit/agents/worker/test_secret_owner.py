@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from remote_agents.nexus_agents.worker import secret_owner
+from remote_agents.nexus_agents.worker import image_users, secret_owner
 from remote_agents.nexus_agents.worker.instance_units import unit_text
 
 from .test_instance_units import argv, spec, values
@@ -54,7 +54,7 @@ def test_a_container_user_owns_the_files(
     (run / "passwd").write_text("root:x:0:0::/:/bin/sh\napp:x:70:71::/:/bin/sh\n")
     (run / "docker").write_text(DOCKER)
     (run / "docker").chmod(0o755)
-    monkeypatch.setattr(secret_owner, "DOCKER", str(run / "docker"))
+    monkeypatch.setattr(image_users, "DOCKER", str(run / "docker"))
     monkeypatch.setattr(secret_owner, "ENV", str(run))
     monkeypatch.setenv("IMAGE_USER", image_user)
     line = values(unit_text({**spec(image="x", user=user), "secrets_digest": "ab"}), "ExecStartPre")[-1]
