@@ -61,6 +61,7 @@ forget_old() {
   find "$own" -mindepth 1 -maxdepth 1 -name '[!.]*' -printf '%T@ %f\n' | sort -rn | tail -n +4 | while read -r _ old; do
     if [ "$old" = "$in_use" ]; then continue; fi
     if is_used "$old"; then continue; fi
+    if grep -qsF -e "/$service/$old/" -e "/$service/$old " /proc/self/mountinfo; then continue; fi   # rm would empty the mount
     rm -rf "${own:?}/$old"
   done
 }

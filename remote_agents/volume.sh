@@ -101,8 +101,15 @@ find_copy() {
   if ! exists "$1" && is_disk "${1%.*}"; then enter_store "${1%.*}" || :; fi
 }
 
+# `is_bound_from PATH NAME`: whether PATH is a bind mount of the directory NAME, or of a directory in it.
+is_bound_from() {
+  is_directory "$2" && is_disk "$1" && [ "$(stat -c %d "$1")" = "$(stat -c %d "./$2")" ] &&
+    [ -n "$(find "./$2" -xdev -type d -samefile "$1" -print -quit 2>/dev/null)" ]
+}
+
 layout() {
   for link in "$volumes"/*; do
+    if [ "$link" != "$volumes/$1" ] && is_bound_from "$link" "$1"; then printf 'linked %s\n' "$link"; fi
     [ -L "$link" ] || continue
     if [ "$link" = "$volumes/$1" ]; then
       printf 'symlink %s\n' "$(readlink -m "$link")"

@@ -77,7 +77,7 @@ forget() {
   remove /var/lib/nexus.removing
   [ -d "$state" ] || return 0
   if is_mounted /var/lib/nexus; then
-    find "$state" -mindepth 1 -xdev -delete 2>/dev/null || :
+    for entry in "$state"/* "$state"/.[!.]*; do remove "${entry#"$root"}"; done   # `find -xdev` would enter a bind mount
     say "left /var/lib/nexus, emptied: something is mounted there"
     return
   fi

@@ -77,6 +77,35 @@ def test_leftovers_with_a_mount_are_not_deleted(tmp_path: Path) -> None:
     assert run(tmp_path, steps) == [".removing-data", "data", "link"]
 
 
+@pytest.mark.parametrize("source", ["data", "data/sub"])
+def test_the_source_of_another_volumes_bind_mount_is_refused(tmp_path: Path, source: str) -> None:
+    steps = f"""mkdir data/sub live other
+    mount --bind {source} live; mount --bind "$root/share" other; volume layout data"""
+    [finding] = read_layout(run(tmp_path, steps))
+    with pytest.raises(Refused, match=r"/live is a symlink into it or a bind mount"):
+        check_layout("data", "w1", [finding], Change.REMOVE)
+
+
+def test_the_host_cleanup_spares_a_mount_in_the_state_directory(tmp_path: Path) -> None:
+    steps = """
+    state=$root/var/lib/nexus; mkdir -p "$state/share" "$state/store" "$root/proc/self"; touch "$state/.lock"
+    mount --bind "$root/share" "$state/share"; cat /proc/self/mountinfo >"$root/proc/self/mountinfo"
+    . "$scripts/clean/head.sh"; eval "$(sed '$d' "$scripts/clean/main.sh")"
+    forget >&2; ls -A "$state"
+    """
+    assert run(tmp_path, steps) == ["share"]
+
+
+def test_an_old_release_with_a_mount_is_not_deleted(tmp_path: Path) -> None:
+    steps = """
+    mkdir -p ../nexus-releases/web; cd ../nexus-releases/web; mkdir -p mounted/uploads old b c
+    touch -d 2001-01-01 mounted old; mount --bind "$root/share" mounted/uploads
+    digest=$(gzip -dc "$root/backup" | sha256sum); size=$(stat -c %s "$root/backup")
+    dash "$scripts/release.sh" "$root" web "${digest%% *}" - source "$size" <"$root/backup" >&2
+    [ -d mounted ]; [ ! -e old ]"""
+    run(tmp_path, steps)
+
+
 def test_a_volume_on_its_own_disk_is_restored(tmp_path: Path) -> None:
     """An old copy that fits nowhere else stays on the disk. It is left out of backups, and can be listed and removed."""
     steps = """

@@ -24,7 +24,7 @@ class Feature(Enum):
     """How a volume differs from a plain directory. The values are the first words of `volume.sh layout`."""
 
     SYMLINK = "symlink"
-    LINKED = "linked"  # another volume is a symlink into this one
+    LINKED = "linked"  # another volume is a symlink into this one, or a bind mount from it
     DISK = "disk"
     DISK_MISSING = "disk-missing"
     RESERVED = "reserved"  # the name of the store for old copies is taken
@@ -61,7 +61,8 @@ def _obstacle(name: str, finding: Finding, change: Change) -> tuple[str, str] | 
         case Feature.MOUNT, _:
             return f"it contains the mount point {path}", f"unmount {path} (and mount it again afterwards if you need it)"
         case Feature.LINKED, _:
-            return f"the volume {path} is a symlink into it", f"replace {path} with the directory that it points to"
+            problem = f"the volume {path} is a symlink into it or a bind mount from it"
+            return problem, f"replace {path} with the directory that it points to"
         case Feature.SYMLINK, _:
             steps = {
                 Change.REPLACE: f"run `rm {volume} && mkdir {volume} && mount --bind {path} {volume}` "
