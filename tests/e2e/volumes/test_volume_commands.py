@@ -22,14 +22,13 @@ def tidy(lab: Lab) -> None:
 
 
 @pytest.fixture
-def data_lab(services_lab: Lab) -> Iterator[Lab]:
-    """The lab with a service whose volume has odd files in it."""
+def keeper_lab(services_lab: Lab) -> Iterator[Lab]:
+    """The lab with a service that has an empty volume."""
     file = services_lab.inventory.parent / "services.yml"
     before = file.read_text()
     file.write_text(before + SERVICE)
     try:
         services_lab.deploy()
-        fill(services_lab, home(services_lab), 150_000_000)
         yield services_lab
     finally:
         file.write_text(before)
@@ -37,6 +36,13 @@ def data_lab(services_lab: Lab) -> Iterator[Lab]:
         for name, at in volumes(services_lab):
             if name.startswith(NAME):  # its service may still be on the way out
                 eventually(lambda at=at, name=name: removed(services_lab, name, at))  # type: ignore[misc]
+
+
+@pytest.fixture
+def data_lab(keeper_lab: Lab) -> Lab:
+    """The lab with a service whose volume has unusual files in it."""
+    fill(keeper_lab, home(keeper_lab), 150_000_000)
+    return keeper_lab
 
 
 def test_a_volume_moves_with_its_service(data_lab: Lab) -> None:
@@ -123,3 +129,28 @@ def test_without_its_disk_a_volume_is_neither_saved_nor_moved(data_lab: Lab, tmp
         assert list(tmp_path.iterdir()) == []
     finally:
         lab.run(host, f"umount -l {FOLDER}; rmdir {FOLDER} && mv {disk} {FOLDER}")
+
+
+def test_a_disk_is_restored_and_a_nested_mount_is_not_deleted(keeper_lab: Lab, tmp_path: Path) -> None:
+    lab, host, saved, share = keeper_lab, home(keeper_lab), str(tmp_path / "saved.tar.gz"), "/var/lib/a-share"
+    lab.run(host, f"mount -t tmpfs -o size=64m,mode=755 disk {FOLDER} && echo saved >{FOLDER}/file")
+    try:
+        lab.inv_ok("volume.backup", NAME, saved, "--live")
+        lab.run(host, f"echo changed >{FOLDER}/file && touch {FOLDER}/extra")
+        lab.inv_ok("volume.restore", NAME, saved, "--yes")
+        assert lab.run(host, f"mountpoint -q {FOLDER} && ls -A {FOLDER} && cat {FOLDER}/file").split() == ["file", "saved"]
+        assert lab.inv_ok("service.exec", "keeper", "--", "cat", "/srv/data/file").split()[0] == "saved"
+
+        [copy] = lab.run(host, f"ls -d {FOLDER}.replaced-*").split()
+        lab.run(host, f"mkdir {share} {copy}/media && echo shared >{share}/file && mount --bind {share} {copy}/media")
+        refused = lab.inv("volume.remove", Path(copy).name, "--host", host, "--yes")
+        assert refused.returncode == 1
+        assert f"contains the mount point {copy}/media" in " ".join(refused.stderr.split())
+        assert lab.run(host, f"cat {copy}/file {share}/file").split() == ["changed", "shared"]
+
+        lab.run(host, f"umount {copy}/media")
+        lab.inv_ok("volume.remove", Path(copy).name, "--host", host, "--yes")
+        assert lab.run(host, f"test ! -e {copy} && cat {share}/file").split() == ["shared"]
+    finally:
+        mark = f"/var/lib/nexus-volumes/.disk-{NAME}"
+        lab.run(host, f"umount -l {FOLDER}.replaced-*/media; umount -l {FOLDER}; rm -rf {share} {mark}")
