@@ -22,6 +22,7 @@ from .instance_units import FOLDER, hosts_path, secret_owner_argv
 from .instance_volumes import host_sources
 from .process_entry import entry, environment
 from .systemd import systemctl
+from .volume_folders import volumes_text
 
 SETTINGS = "/etc/nexus/worker.json"
 Spec = Mapping[str, Any]
@@ -66,7 +67,8 @@ class ByHand:
         in_image = self._spec["image"] is not None
         text = unit_beside(self._spec, name, command if in_image else keeper, self._host, ["Type=exec"])
         text = text.replace(hosts_path(name), hosts_path(self._spec["name"]))  # the agent keeps that of the instance
-        host_paths.check(host_sources(self._spec))  # a container is started here without its volumes unit
+        if in_image:
+            _check_volumes(self._spec)
         try:
             lay_out(self._spec, name, self._host)
             if in_image:
@@ -95,6 +97,15 @@ class ByHand:
             return _fail(f"{self._spec['name']} does not run on {self._host}: journalctl --unit {unit}")
         env = environment(name, pid) | ({"TERM": self._term} if self._term else {})
         return self._attached.run(command, env, entry(pid))
+
+
+def _check_volumes(spec: Spec) -> None:
+    """Run the checks of the volumes unit, which a container that is started directly bypasses. Raises OSError."""
+    host_paths.check(host_sources(spec))
+    if text := volumes_text(spec):
+        done = subprocess.run(program_of(text), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise OSError((done.stdout or done.stderr).strip())
 
 
 def _fail(why: str) -> int:

@@ -46,6 +46,13 @@ def test_only_roots_links_in_system_directories_are_followed(tmp_path: Path, mon
     assert [name for name in links if can_start(tmp_path / name)] == ["good"]
 
 
+def test_a_one_off_container_does_not_start_without_its_disk(tmp_path: Path) -> None:
+    (tmp_path / "share").mkdir()
+    box = spec(Volume(f"{tmp_path}/share", "/x", shared=True), image="x")
+    with pytest.raises(OSError, match="share is not mounted on this host"):
+        ByHand(box, "w1", None, "").run(["true"])
+
+
 def test_a_home_path_inside_a_volume_is_not_mounted_again() -> None:
     text = unit_text(spec(Volume("/home/a/site", "/home/a/site"), home_paths=("/home/a/site/src", "/home/a/site2")))
     assert [bind for bind in required_binds(text) if "/home" in bind] == ['"/home/a/site2"']
