@@ -138,6 +138,14 @@ def test_a_port_that_no_machine_has_is_refused(typed: Callable[..., tuple[int, l
     assert typed("ui", "--port", "99999")[1][0] == "error: --port 99999: is not a port (1-65535)"
 
 
+def test_ui_refuses_a_host_that_is_not_a_manager(typed: Callable[..., tuple[int, list[str]]]) -> None:
+    """The browser would send the management token through that host."""
+    Path("hosts.yml").write_text(HOSTS.replace("}}", "}, w1: {ssh: 192.0.2.2, roles: [worker]}}"))
+    code, lines = typed("ui", "--host", "w1")
+    assert code == 1
+    assert lines[0].startswith("error: --host: w1 is not a manager")
+
+
 @pytest.mark.parametrize(
     ("words", "flag"),
     [

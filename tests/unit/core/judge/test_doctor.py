@@ -253,6 +253,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ({"facts": {"w1": replace(FACTS, lock=LOCK)}}, "at work", "risk", "somebody is at work, which may explain the rest"),
     (certificate("agent", 59), "certificates", "soon", "lb1: the certificate of Consul there ends on"),
     (certificate("agent", -1), "certificates", "down", "lb1: the certificate of Consul there ends on"),
+    (certificate("authority", 179), "certificates", "soon", "lb1: the certificate of the cluster's authority ends on"),
     (certificate("own", 20), "your certificates", "risk", "lb1: your certificate for a.test ends on"),
     (certificate("own", 5), "your certificates", "soon", "lb1: your certificate for a.test ends on"),
     (certificate("users", 10), "users' certificates", "soon", "lb1: the certificate of a.test ends on"),
