@@ -1,0 +1,41 @@
+"""docs/SECURITY.md cites tests that exist, and its table of secret files matches what a deploy writes."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from fabfile.core.judge.acl import token_names
+from fabfile.core.model.cluster import Alerts
+from fabfile.core.model.secrets import Token
+from fabfile.core.resources import ROOT
+from tests.support.samples import CLUSTER, CONTEXT, HOSTS, SECRETS, wanted
+
+DOCUMENT = (ROOT / "docs/SECURITY.md").read_text()
+CITATION = re.compile(r"\btest_\w+\b(?!\.py)")
+
+
+def test_every_cited_test_exists() -> None:
+    sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    cited = set(CITATION.findall(DOCUMENT))
+    assert cited
+    assert cited - set(re.findall(r"\ndef (test_\w+)", sources)) == set()
+    assert [path for path in re.findall(r"\btests/[\w/]+\.py", DOCUMENT) if not (ROOT / path).is_file()] == []
+
+
+def test_every_protection_cites_a_test() -> None:
+    tables = re.findall(r"\| Test \|\n\|[-|]+\n((?:\|.*\n)+)", DOCUMENT)
+    assert tables
+    assert [row for table in tables for row in table.splitlines() if not CITATION.search(row)] == []
+
+
+def test_secret_files_have_the_documented_permissions() -> None:
+    tokens = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, alerts=True)}
+    cluster = replace(CLUSTER, alerts=Alerts({"slack": {"url": "https://x.example/"}}, {}))
+    context = replace(CONTEXT, cluster=cluster, secrets=replace(SECRETS, tokens=tokens))
+    deployed = {
+        (file.path, file.mode, file.owner if file.mode == "0600" else f"{file.owner}:{file.group}")
+        for file in wanted("all1", context=context).files  # this host has every role
+        if file.secret
+    }
+    assert set(re.findall(r"^\| `(/\S+)` \| (\d{4}) \| `(\S+)` \|", DOCUMENT, re.MULTILINE)) == deployed
