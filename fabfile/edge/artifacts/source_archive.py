@@ -13,8 +13,8 @@ import posixpath
 import shutil
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, cast
@@ -24,7 +24,7 @@ from ...core.state.service_sources import archive_name
 from ...core.state.source_entries import END, IGNORE_FILE, Entry, Ignored, link_fault, ordered, read_ignored
 from ...core.state.static_entries import is_hidden, served_link_fault, time_of
 from ..disk.atomic import replacing
-from ..disk.project_paths import ProjectPaths, scan_file
+from ..disk.project_paths import ProjectPaths, scan_chunks
 
 _CHUNK = 1 << 20
 _LEVEL = 6  # of gzip, as for the binaries
@@ -63,8 +63,7 @@ def pack(source: Path, cache: Path, paths: ProjectPaths | None = None, served: b
             raise ValueError(fault)
         if not any(entry.kind == "file" for entry in entries):
             raise ValueError("has no file in it")
-        likely_secrets = tuple(_likely_secrets(source, entries, openers))
-        sha256, size = _sum(_content(entries, openers))
+        sha256, size, likely_secrets = _scan_and_hash(source, entries, openers)
         packed = cache / archive_name(sha256)
         if packed.exists():
             os.utime(packed)  # the newest ones are kept
@@ -74,12 +73,27 @@ def pack(source: Path, cache: Path, paths: ProjectPaths | None = None, served: b
     return SourceArchive(sha256, size, packed, entries, likely_secrets)
 
 
-def _likely_secrets(source: Path, entries: tuple[Entry, ...], openers: Openers) -> Iterator[str]:
+def _scan_and_hash(source: Path, entries: tuple[Entry, ...], openers: Openers) -> tuple[str, int, tuple[str, ...]]:
+    """Return the SHA-256 and size of the plain tar, and the files that look like secrets. Reads each file once."""
+    sha256, size, likely_secrets = hashlib.sha256(), 0, []
+
+    def hashed(chunk: bytes) -> bytes:
+        nonlocal size
+        sha256.update(chunk)
+        size += len(chunk)
+        return chunk
+
     for entry in entries:
+        hashed(entry.header())
         if entry.kind == "file":
-            with openers[entry]() as file:
-                if scan_file(entry.path, source / entry.path, file):
-                    yield entry.path
+            with closing(_file_chunks(entry, openers)) as chunks:
+                if scan_chunks(entry.path, source / entry.path, map(hashed, chunks)):
+                    likely_secrets.append(entry.path)
+                for unscanned in chunks:  # the scan skips the rest of an executable
+                    hashed(unscanned)
+            hashed(entry.padding())
+    hashed(END)
+    return sha256.hexdigest(), size, tuple(likely_secrets)
 
 
 @contextmanager
@@ -130,7 +144,7 @@ def _for_everyone(openers: Openers) -> Iterator[tuple[Entry, Callable[[], IO[byt
         sha256 = "0"
         if entry.kind == "file":
             with opener() as file:
-                sha256 = _sum(iter(lambda file=file: file.read(_CHUNK), b""))[0]  # type: ignore[misc]
+                sha256 = _file_digest(file)
         yield replace(entry, time=time_of(sha256)), opener
 
 
@@ -194,23 +208,26 @@ def _content(entries: tuple[Entry, ...], openers: Openers) -> Iterator[bytes]:
     for entry in entries:
         yield entry.header()
         if entry.kind == "file":
-            left = entry.size
-            with openers[entry]() as file:
-                while left and (chunk := file.read(min(left, _CHUNK))):
-                    left -= len(chunk)
-                    yield chunk
-                if left or file.read(1):
-                    raise ValueError(f"{entry.path} changed while it was read")
+            yield from _file_chunks(entry, openers)
             yield entry.padding()
     yield END
 
 
-def _sum(content: Iterator[bytes]) -> tuple[str, int]:
-    sha256, size = hashlib.sha256(), 0
-    for chunk in content:
+def _file_chunks(entry: Entry, openers: Openers) -> Generator[bytes, None, None]:
+    left = entry.size
+    with openers[entry]() as file:
+        while left and (chunk := file.read(min(left, _CHUNK))):
+            left -= len(chunk)
+            yield chunk
+        if left or file.read(1):
+            raise ValueError(f"{entry.path} changed while it was read")
+
+
+def _file_digest(file: IO[bytes]) -> str:
+    sha256 = hashlib.sha256()
+    while chunk := file.read(_CHUNK):
         sha256.update(chunk)
-        size += len(chunk)
-    return sha256.hexdigest(), size
+    return sha256.hexdigest()
 
 
 def _write(packed: Path, sha256: str, content: Iterator[bytes]) -> None:

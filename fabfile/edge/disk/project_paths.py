@@ -104,8 +104,13 @@ def scan_file(name: str, path: Path, file: IO[bytes]) -> bool:
 
     `name` is the file's name in messages, and `path` is its resolved location.
     """
-    start = file.read(_CHUNK)
-    if has_private_key(chain([start], iter(lambda: file.read(_CHUNK), b""))):
+    return scan_chunks(name, path, iter(lambda: file.read(_CHUNK), b""))
+
+
+def scan_chunks(name: str, path: Path, chunks: Iterator[bytes]) -> bool:
+    """Like `scan_file`, for a file given as consecutive chunks. It can return before `chunks` is exhausted."""
+    start = next(chunks, b"")
+    if has_private_key(chain([start], chunks)):
         raise PathRefused(name, _PRIVATE_KEY)
     return looks_secret(path.as_posix(), start)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import io
 import os
 import tarfile
@@ -52,6 +53,31 @@ def test_two_copies_are_one_archive(tmp_path: Path) -> None:
         with tarfile.open(tmp_path / "made.tar", mode) as tar:  # type: ignore[call-overload]
             tar.add(one, ".")
         assert pack(tmp_path / "made.tar", tmp_path / "cache1").sha256 == first.sha256
+
+
+def bytes_read() -> int:
+    """Return the number of bytes that this thread has read, as counted by the kernel."""
+    counters = dict(line.split(": ") for line in Path("/proc/thread-self/io").read_text().splitlines())
+    return int(counters["rchar"])
+
+
+def test_an_unchanged_source_is_read_once(tmp_path: Path) -> None:
+    source, size = tmp_path / "dist", 3 << 19  # more than one chunk
+    source.mkdir()
+    (source / "data").write_bytes(bytes(size))
+    pack(source, tmp_path / "cache")
+    before = bytes_read()
+    pack(source, tmp_path / "cache")
+    assert (bytes_read() - before) // size == 1
+
+
+def test_the_digest_covers_the_part_of_an_executable_that_is_not_scanned(tmp_path: Path) -> None:
+    source = tmp_path / "dist"
+    source.mkdir()
+    (source / "program").write_bytes(b"\x7fELF" + bytes(3 << 19))
+    archive = pack(source, tmp_path / "cache")
+    plain = gzip.decompress(archive.packed.read_bytes())
+    assert (archive.sha256, archive.size) == (hashlib.sha256(plain).hexdigest(), len(plain))
 
 
 def test_what_goes_along(tmp_path: Path) -> None:
