@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.interruptions import kill_at_each
-from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, eventually, wipe
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, wipe
 from tests.e2e.support.timings import Timings
+from tests.support.toolkit_releases import checked_out, git
 
 FIRST_SECURE = "fabfile/core/consul_files.py"  # the commit that brought this file is the first that secures
 API = "http://127.0.0.1:8500/v1"
@@ -37,10 +38,6 @@ with open("/run/leader.log", "w", buffering=1) as log:
 """
 
 
-def git(*words: str) -> str:
-    return subprocess.run(["git", *words], cwd=ROOT, text=True, capture_output=True, check=True).stdout.strip()
-
-
 @pytest.fixture(scope="module")
 def toolkit_before(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A checkout of the toolkit as it was just before it secured clusters."""
@@ -48,10 +45,8 @@ def toolkit_before(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         commit = git("rev-parse", "--verify", git("log", "--diff-filter=A", "--format=%H", "--", FIRST_SECURE) + "^")
     except (subprocess.CalledProcessError, FileNotFoundError):
         pytest.skip("the toolkit as it was before is not in this checkout's history (a shallow clone?)")
-    tree = tmp_path_factory.mktemp("before") / "toolkit"
-    git("worktree", "add", "--detach", str(tree), commit)
-    yield tree
-    git("worktree", "remove", "--force", str(tree))
+    with checked_out(commit, tmp_path_factory.mktemp("before") / "toolkit") as tree:
+        yield tree
 
 
 @dataclass

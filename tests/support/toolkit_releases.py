@@ -1,0 +1,40 @@
+"""The commits of the toolkit's releases. Upgrade tests deploy one of them, then upgrade to the working tree."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+
+# Full hashes instead of tags, which can move and are not always fetched.
+RELEASE_COMMITS = {
+    "0.1.0": "01e982d3e4ae89ddd967c8f99b8ca68d50e909e8",
+    "0.2.0": "f42993aee9803a85874057ff716c29e58f4ea1bc",
+}
+
+
+def git(*arguments: str) -> str:
+    """Run Git in this checkout and return its output. Raises CalledProcessError if it fails."""
+    return subprocess.run(["git", *arguments], cwd=ROOT, text=True, capture_output=True, check=True).stdout.strip()
+
+
+@contextmanager
+def checked_out(commit: str, directory: Path) -> Iterator[Path]:
+    """Check out `commit` in the new `directory` for the duration of the block.
+
+    Skips the test if the commit is missing, as in a shallow clone. Use it only in the full tier.
+    """
+    try:
+        git("cat-file", "-e", f"{commit}^{{commit}}")
+    except (subprocess.CalledProcessError, FileNotFoundError):
+        pytest.skip(f"commit {commit} is not in this checkout; run `git fetch --unshallow`")
+    git("worktree", "add", "--detach", str(directory), commit)
+    try:
+        yield directory
+    finally:
+        git("worktree", "remove", "--force", str(directory))
