@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from .instance_volumes import FOLDER
 
 # Directories where the system or an administrator creates symlinks, such as /var/run, /etc/localtime and /srv/media.
-TRUSTED = re.compile(rf"/(home|media|mnt|opt|run|srv|var|var/lib)?|{FOLDER}|/(dev|etc|proc|sys|usr)(/.*)?")
+# /dev/shm is excluded because services can write to it.
+TRUSTED = re.compile(rf"/(home|media|mnt|opt|run|srv|var|var/lib)?|{FOLDER}|/(dev(?!/shm(/|$))|etc|proc|sys|usr)(/.*)?")
 _MAX_LINKS = 40  # the kernel's limit; see path_resolution(7)
 
 

@@ -34,6 +34,11 @@ def test_a_symlink_in_a_host_path_prevents_the_start(tmp_path: Path, capsys: pyt
         ByHand(spec(Volume(f"{tmp_path}/link", "/x"), image="x"), "w1", None, "").run(["true"])
 
 
+@pytest.mark.parametrize(("directory", "trusted"), [("/dev/disk/by-id", True), ("/dev/shm", False), ("/dev/shm/app", False)])
+def test_shared_memory_is_not_a_system_directory(directory: str, trusted: bool) -> None:
+    assert bool(host_paths.TRUSTED.fullmatch(directory)) is trusted
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can create trusted links")
 def test_only_roots_links_in_system_directories_are_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert can_start("/var/run/docker.sock")
