@@ -14,7 +14,11 @@ def _none(_: str) -> Sequence[str]:
 
 @dataclass(frozen=True, slots=True)
 class Beside:
-    """read: a file's content, OSError; files_in: the files below a folder by their paths from it, the first hundred."""
+    """read: a file's content, OSError; files_in: the files below a folder by their paths from it, the first hundred.
+
+    check: raises PathRefused for a path that must not be used, without reading its content
+    """
 
     read: Reader = nothing_beside
     files_in: Callable[[str], Sequence[str]] = _none
+    check: Callable[[str], object] = _none

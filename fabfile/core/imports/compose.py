@@ -14,7 +14,7 @@ from ..config.yaml_tree import Tree
 from .beside import Beside
 from .caddyfile import take_places
 from .compose_jobs import take_jobs
-from .compose_keys import READ, Source, files_of_secrets
+from .compose_keys import READ, Source, read_secret_files
 from .compose_merge import extended, joined
 from .compose_tables import ALWAYS, HANDED_ON, LOST, TOP
 from .draft import Draft, Drafts, as_mapping
@@ -37,7 +37,7 @@ def read_compose(trees: Sequence[Tree], beside: Beside, look: Look) -> Drafts:
         if key in TOP:
             drafts.note("needless", key)
         elif key == "secrets":
-            drafts.secrets |= files_of_secrets(as_mapping(top[key]))
+            read_secret_files(as_mapping(top[key]), drafts, beside)
         elif key not in ("services", "volumes", "configs") and not key.startswith("x-"):
             drafts.note("lost", key, "services.yml has nothing like it")
     folders = written_folders((_name(name), mounted(entry, look)) for name, own in services.items()

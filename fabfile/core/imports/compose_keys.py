@@ -8,6 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..config.beside import PathRefused
+from ..config.fault import shown
 from ..config.filled_in import Look
 from ..config.variables import FILE as ENV_FILE
 from .beside import Beside
@@ -15,7 +17,7 @@ from .builds import read_build
 from .caddyfile import take_own
 from .compose_check import read_check
 from .compose_tables import LOST
-from .draft import Draft, Opening, as_mapping
+from .draft import Draft, Drafts, Opening, as_mapping
 from .env_file import take_env_file
 from .mounts import mount
 from .passwords import is_secret
@@ -218,10 +220,16 @@ def _name_of_secret(theirs: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]+", "_", theirs)
 
 
-def files_of_secrets(top: Mapping[str, Any]) -> dict[str, str]:
-    """Name in the vault -> where its value is now, of the secrets at the top."""
-    files = {name: as_mapping(own).get("file") for name, own in top.items()}
-    return {_name_of_secret(name): f"--file {file}" for name, file in files.items() if file}
+def read_secret_files(top: Mapping[str, Any], drafts: Drafts, beside: Beside) -> None:
+    """Record each top-level secret's file for the suggested `inv secrets.set`, or report that its path is refused."""
+    for name, own in top.items():
+        if file := as_mapping(own).get("file"):
+            try:
+                beside.check(str(file))
+            except PathRefused as error:
+                drafts.note("decide", "secrets", f"{shown(str(file))} {error.strerror}")
+            else:
+                drafts.secrets[_name_of_secret(name)] = f"--file {file}"
 
 
 def _secrets(draft: Draft, value: Any, _: Source) -> None:

@@ -105,6 +105,17 @@ def test_import_reports_unsafe_paths(project: Project, monkeypatch: pytest.Monke
     assert not [line for line in made.text.splitlines() if "dist" in line.partition("#")[0]]
 
 
+@pytest.mark.parametrize("attack", ATTACKS)
+def test_import_suggests_no_unsafe_file_as_a_secret(project: Project, monkeypatch: pytest.MonkeyPatch, attack: str) -> None:
+    monkeypatch.setenv("NEXUS_STATE", str(project.path / "var"))
+    project.attack(attack)
+    compose = b"{services: {web: {image: a, secrets: [S]}}, secrets: {S: {file: dist/data}}}"
+    made = import_files(str(project.write("compose.yml", compose)))
+    allowed = attack == "private key"  # a secret is the right place for one
+    assert ("--file dist/data" in made.text) == allowed
+    assert any(ATTACKS[attack] in note.text for note in made.notes) != allowed
+
+
 def test_a_copy_of_the_cluster_secrets_is_refused_also_in_a_tar(project: Project) -> None:
     Vault(project.cluster.state).ensure(project.cluster)
     shutil.copytree(project.cluster.state, project.dist)
