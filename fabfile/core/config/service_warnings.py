@@ -97,6 +97,8 @@ def _secret_files(service: Service, contents: Mapping[str, bytes]) -> Iterator[t
     for file in service.files:
         if looks_secret(file.source, contents.get(file.sha256, b"")):
             yield ("files",), f"{file.source} looks like a secret, and the plan shows its content; use secret_files"
+    if (page := service.maintenance) and looks_secret(page.file, page.page.encode()):
+        yield ("maintenance",), f"{page.file} looks like a secret and will be published; use an HTML page"
 
 
 def _data_left_behind(service: Service, fit: int) -> Iterator[tuple[tuple[str, ...], str]]:

@@ -151,7 +151,7 @@ def test_an_ignored_key_is_allowed(project: Project, entry: str) -> None:
     assert project.plan(entry) == []
 
 
-@pytest.mark.parametrize("entry", DIRECTORY_KEYS + FILE_KEYS[:1])
+@pytest.mark.parametrize("entry", [*DIRECTORY_KEYS, FILE_KEYS[0], FILE_KEYS[3]])
 def test_the_plan_lists_a_file_with_a_password(project: Project, entry: str) -> None:
     project.write("dist/data", b"DB_PASSWORD=correct-horse\n")
     [warning] = project.plan(entry)
