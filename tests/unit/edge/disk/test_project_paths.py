@@ -126,6 +126,14 @@ def test_a_copy_of_the_cluster_secrets_is_refused_also_in_a_tar(project: Project
             project.plan(f"static: {path}, domain: a.test")
 
 
+@pytest.mark.parametrize("target", [".git", ".git/objects", ".hg", ".svn"])
+def test_a_repository_cannot_be_published(project: Project, target: str) -> None:
+    project.write(f"{target}/data")
+    project.dist.symlink_to(target)
+    with pytest.raises(NexusError, match="version control directory"):
+        project.plan(DIRECTORY_KEYS[0])
+
+
 def test_a_chain_of_links_cannot_leave_a_source(project: Project) -> None:
     project.write("dist/data")
     (project.dist / "here").symlink_to(".")
