@@ -88,6 +88,7 @@ def _doubts(service: Service, cluster: Cluster) -> Iterator[tuple[tuple[str, ...
     yield from _data_left_behind(service, fit)
     yield from _local_only(service)
     yield from _ways_around(service)
+    yield from _exposed_by_strip(service)
     yield from option_doubts(service, fit)
     if any(service.name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; to services, {service.name} is this service, wherever it runs"
@@ -118,6 +119,23 @@ def _local_only(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:
     if service.port and addresses and all(map(_LOCAL.match, addresses)):
         key, port = "args" if service.image else "command", service.target_port or service.port
         yield (key,), f"it listens on {addresses[0]}, which load balancers and other hosts cannot reach; use 0.0.0.0:{port}"
+
+
+def _exposed_by_strip(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Warn about a restricted path that an open route to the same port also reaches by removing its own prefix."""
+    restricted = [route for route in service.offered if route.balancing.is_restricted]
+    for route in service.offered:
+        if not route.balancing.strip or route.balancing.is_restricted or route.path == "/":
+            continue
+        prefix = route.path.rstrip("/").lower()
+        nested = [own for own in restricted if own.domain == route.domain and own.path.lower().startswith(f"{prefix}/")]
+        for target in restricted:
+            if (target.port or service.port) != (route.port or service.port) or target in nested:
+                continue
+            path = prefix + ("/" if target.balancing.strip else target.path)
+            if not any(f"{path}/".lower().startswith(f"{own.path.rstrip('/')}/".lower()) for own in nested):
+                problem = f"{target.domain}{target.path} is restricted, but strip exposes it at {route.domain}{path}"
+                yield ("routes",), f"{problem}; restrict that path too, or remove strip"
 
 
 def _ways_around(service: Service) -> Iterator[tuple[tuple[str, ...], str]]:

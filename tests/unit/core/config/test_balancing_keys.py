@@ -172,3 +172,19 @@ def test_a_second_domain_around_a_restricted_path_is_told(own: dict[str, Any], n
     admin = {"domain": names, "path": "/admin", "allow_from": ["192.0.2.1"]}
     told = warnings(made(web={**WEB, "domain": ["a.b", "c.d"], "routes": [admin], **own}), CLUSTER)
     assert ["open to everyone at c.d;" in line for line in told] == [True] * warned
+
+
+@pytest.mark.parametrize(
+    ("api", "more", "warned"),
+    [
+        ({"strip": True}, [], True),
+        ({}, [], False),
+        ({"strip": True, "port": 9001}, [], False),
+        ({"strip": True, "allow_from": ["192.0.2.1"]}, [], False),
+        ({"strip": True}, ["/api/admin"], False),
+    ],
+)
+def test_strip_that_exposes_a_restricted_path_is_reported(api: dict[str, Any], more: list[str], warned: bool) -> None:
+    routes = [{"domain": "a.b", "path": path, "allow_from": ["192.0.2.1"]} for path in ("/admin", *more)]
+    web = {**WEB, "domain": "a.b", "ports": [9001], "routes": [*routes, {"domain": "a.b", "path": "/api", **api}]}
+    assert ["a.b/api/admin;" in line for line in warnings(made(web=web), CLUSTER)] == [True] * warned
