@@ -14,7 +14,7 @@ import shutil
 import tarfile
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, cast
@@ -112,7 +112,9 @@ def _opened(source: Path, scratch: Path, paths: ProjectPaths) -> Iterator[Opener
 def _of_folder(root: Path, paths: ProjectPaths) -> Iterator[tuple[Entry, Callable[[], IO[bytes]]]]:
     ignored, due = Ignored(), [""]
     private = {os.path.realpath(path) for path in (*paths.state_directories, paths.directory / variables.FILE)}
-    with suppress(FileNotFoundError):
+    if (root / IGNORE_FILE).exists():
+        if not (root / IGNORE_FILE).is_file():  # reading a pipe would block forever
+            raise ValueError(f"{IGNORE_FILE} must be a regular file")
         ignored = read_ignored((root / IGNORE_FILE).read_text(encoding="utf-8"))
     while due:
         around = due.pop()

@@ -124,6 +124,13 @@ def test_a_link_out_of_the_source_is_refused(target: str, tmp_path: Path) -> Non
         pack(folder, tmp_path / "cache")
 
 
+def test_an_ignore_file_that_is_a_pipe_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "dist").mkdir()
+    os.mkfifo(tmp_path / "dist/.nexusignore")
+    with pytest.raises(ValueError, match="must be a regular file"):
+        pack(tmp_path / "dist", tmp_path / "cache")
+
+
 def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
     """A pipe would be waited for, for ever; an empty source is a build that failed."""
     folder = tmp_path / "dist"
