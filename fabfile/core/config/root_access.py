@@ -59,10 +59,10 @@ _WRITABLE_MOUNT = {
         "/usr/share/python3 /usr/share/debconf /usr/share/bash-completion"
     ),
     "an administrator's shell startup files": "/home/*/.bash* /home/*/.profile /home/*/.zsh*",
-    # Root follows symlinks in these. The last two patterns match the parent directory but not the services' data in it.
+    # Root follows symlinks in these. The last three patterns match the parent directory but not the services' data in it.
     "directories that root writes to": (
         "/var/lib/nexus-check /var/lib/nexus-displaced /var/lib/nexus-releases /var/lib/nexus-static "
-        "/var/lib/nexus-volumes/.lock /var/lib/private/.lock"
+        "/var/lib/nexus-volumes/.lock /var/lib/private/.lock /var/log/wtmp"
     ),
     "kernel settings": "/proc /sys",
 }

@@ -49,6 +49,8 @@ def flagged_by_import(name: str, text: str) -> list[str]:
         *(({"devices": [f"/dev/{name}"]}, ["devices"]) for name in ("mem", "zfs", "ng0n1", "uinput", "tty1", "ipmi0")),
         ({"devices": ["/dev/ttyUSB0"], "volumes": ["/usr/share/fonts:/fonts"]}, []),
         ({"group_add": ["docker"]}, ["group_add"]),
+        ({"volumes": ["/var/log:/a"]}, ["volumes"]),
+        ({"volumes": ["/var/log:/a:ro", "/var/log/app:/b"]}, []),
         ({"volumes": ["/etc/localtime:/etc/localtime:ro", "/srv/etc:/a", "/run/app:/b", "etc:/c", "/home/a/data:/d"]}, []),
         ({"user": "root", "cap_add": ["NET_ADMIN"], "devices": ["/dev/net/tun"], "group_add": ["video"]}, []),
     ],
