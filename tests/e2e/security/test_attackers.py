@@ -1,0 +1,270 @@
+"""Five attackers attempt the same actions on the lab. What they obtain must equal the table in docs/SECURITY.md."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.support import attackers
+from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_ROOT, PROBES, WORKER_ROOT, Actor
+from tests.e2e.support.cluster_state import as_manager
+from tests.e2e.support.lab import ROOT, Lab, lines_of
+from tests.e2e.support.security_checks import ADDRESS, OPERATOR
+from tests.support.receivers import http_receiver
+
+_OPERATOR = "operator"
+_ROOT_ON_HOST = "root on the host"
+_VALUES = {name: secrets.token_hex(16) for name in ("COMMAND", "CONTAINER", "SAME_HOST", "OTHER_HOST", "WEBHOOK", "PING")}
+_SETTINGS = """
+admin_from: [{operator}]
+alerts:
+  webhook: {{url: "{receiver}/${{secret:WEBHOOK}}"}}
+  heartbeat: "{receiver}/${{secret:PING}}"
+  rules: {{disk: false}}
+"""
+_RESTRICTED_SERVER = f"""
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"{attackers.RESTRICTED_PAGE}")
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+_HANGING_SERVER = "import signal, socket; server = socket.create_server(('', 8094), backlog=4096); signal.pause()"
+
+
+def _shell_server(port: int) -> list[str]:
+    return ["/bin/busybox", "nc", "-ll", "-p", str(port), "-e", "/bin/sh"]
+
+
+_SERVICES: dict[str, dict[str, Any]] = {
+    "open-command": {
+        "command": _shell_server(attackers.COMMAND_PORT),
+        "port": attackers.COMMAND_PORT,
+        "labels": {"host": "w1"},
+        "secrets": ["COMMAND"],
+    },
+    "open-container": {
+        "image": attackers.IMAGE,
+        "args": _shell_server(attackers.CONTAINER_PORT),
+        "port": attackers.CONTAINER_PORT,
+        "labels": {"host": "w1"},
+        "secrets": ["CONTAINER"],
+    },
+    "restricted": {
+        "command": ["python3", "-c", f"exec({_RESTRICTED_SERVER!r})"],
+        "port": attackers.RESTRICTED_PORT,
+        "labels": {"host": "m1"},
+        "secrets": ["OTHER_HOST"],
+        "domain": "shared.lab.test",
+        "timeout": "30s",
+        "allow_from": [f"{ADDRESS['m1']}/32"],
+    },
+    "hanging": {
+        "command": ["python3", "-c", _HANGING_SERVER],
+        "port": 8094,
+        "labels": {"host": "w1"},
+        "secrets": ["SAME_HOST"],
+        "domain": "shared.lab.test",
+        "path": "/hanging",
+        "timeout": "1s",
+    },
+    "site": {"static": "site", "domain": "site.lab.test"},
+}
+
+
+@pytest.fixture(scope="module")
+def target(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    """The cluster with alerts, `admin_from`, two compromised services and their victims."""
+    lab, project = services_lab, services_lab.inventory.parent
+    original = {file: file.read_text() for file in (lab.inventory, project / "services.yml")}
+    value_file = tmp_path_factory.mktemp("secrets") / "value"
+    with http_receiver(OPERATOR.partition("/")[0]) as receiver:
+        try:
+            lab.run("w1", attackers.BUILD_IMAGE)
+            for name, value in _VALUES.items():
+                value_file.write_text(value)
+                lab.inv_ok("secrets.set", name, "--file", str(value_file))
+            (project / "site").mkdir()
+            (project / "site/secrets.json").write_text(attackers.PUBLIC_PAGE)
+            settings = _SETTINGS.format(operator=OPERATOR, receiver=receiver.address)
+            lab.inventory.write_text(original[lab.inventory] + settings)
+            (project / "services.yml").write_text(original[project / "services.yml"] + lines_of(_SERVICES))
+            lab.deploy()
+            yield lab
+        finally:
+            for file, text in original.items():
+                file.write_text(text)
+            shutil.rmtree(project / "site", ignore_errors=True)
+            for name in _VALUES:
+                lab.inv("secrets.unset", name)
+            lab.deploy()
+            lab.consul("m1", "kv delete -recurse nexus/alerts/")
+            lab.run("w1", f"docker rmi {attackers.IMAGE}", check=False)
+
+
+@dataclass(frozen=True)
+class Secret:
+    """An actor obtains it by finding any of `values`. `entitled` must find it: that is the positive control."""
+
+    values: tuple[str, ...]
+    entitled: str
+
+
+def _secrets(lab: Lab) -> dict[str, Secret]:
+    state = lab.secrets()
+
+    def key(pair: Mapping[str, str]) -> str:
+        return pair["key"].splitlines()[1]  # one line, because JSON escapes the line breaks
+
+    own = tuple(token["secret"] for name, token in state["tokens"].items() if name.endswith("/w1"))
+    other = tuple(token["secret"] for token in state["tokens"].values() if token["secret"] not in own)
+    return {
+        "the compromised command's secret": Secret((_VALUES["COMMAND"],), attackers.COMMAND),
+        "the compromised container's secret": Secret((_VALUES["CONTAINER"],), attackers.CONTAINER),
+        "the secret of another service on the worker": Secret((_VALUES["SAME_HOST"],), WORKER_ROOT),
+        "the secret of a service that cannot run on the worker": Secret((_VALUES["OTHER_HOST"],), MANAGER_ROOT),
+        "the worker's ACL tokens": Secret(own, WORKER_ROOT),
+        "the worker's TLS key": Secret((key(state["certs"]["w1"]),), WORKER_ROOT),
+        "the gossip key": Secret((state["gossip"],), MANAGER_ROOT),
+        "an alert receiver's URL": Secret((_VALUES["WEBHOOK"],), MANAGER_ROOT),
+        "the heartbeat URL": Secret((_VALUES["PING"],), MANAGER_ROOT),
+        "another host's ACL tokens": Secret(other, MANAGER_ROOT),
+        "the management token": Secret((state["management"],), MANAGER_ROOT),
+        "the CA's key": Secret((key(state["authority"]),), _OPERATOR),
+    }
+
+
+def _found(known: Mapping[str, Secret], text: str) -> set[str]:
+    return {name for name, secret in known.items() if any(value in text for value in secret.values)}
+
+
+def _documented() -> dict[str, dict[str, bool]]:
+    """Return the document's table as {row: {attacker: obtained}}."""
+    section = (ROOT / "docs/SECURITY.md").read_text().split("\n## What each attacker obtains\n")[1].split("\n## ")[0]
+    lines = [line.strip("|") for line in section.splitlines() if line.startswith("|")]
+    header, _, *rows = ([cell.strip() for cell in line.split("|")] for line in lines)
+    answers = {"**yes**": True, "no": False}
+    return {row[0]: {name: answers[cell] for name, cell in zip(header[1:], row[1:], strict=True)} for row in rows}
+
+
+@dataclass
+class Outcome:
+    """The rows that an actor obtained, and the output of each probe."""
+
+    obtained: set[str]
+    output: dict[str, str] = field(default_factory=dict)
+
+
+def _attack(lab: Lab, actor: Actor, known: Mapping[str, Secret], collected: str) -> Outcome:
+    """Run every probe, with the tokens that the actor has found in `collected`."""
+    outcome = Outcome(_found(known, collected))
+    kinds = ("the management token", "the worker's ACL tokens", "another host's ACL tokens")
+    tokens = [token for kind in kinds for token in known[kind].values if token in collected]
+    if actor is MANAGER:
+        tokens = tokens[:1]  # the control needs only the management token
+    for name, probe in PROBES.items():
+        if actor.name != INTERNET or not probe.on_host:
+            outcome.output[name] = actor.run(lab, probe.script(tokens))
+            if probe.succeeded(outcome.output[name]):
+                outcome.obtained.add(name)
+    if actor.name != INTERNET:
+        outcome.output[_ROOT_ON_HOST] = actor.run(lab, attackers.become_root(actor))
+        if lab.run(actor.host, f"rm -v {attackers.root_marker(actor)}", check=False):
+            outcome.obtained.add(_ROOT_ON_HOST)
+    return outcome
+
+
+def _try_to_publish_the_state(lab: Lab) -> str:
+    """Deploy a static site whose directory is a link to the operator's state. Returns the error output."""
+    file, link = lab.inventory.with_name("services.yml"), lab.inventory.with_name("dist")
+    before = file.read_text()
+    link.symlink_to(lab.state.relative_to(link.parent))
+    try:
+        file.write_text(before + lines_of({"leak": {"static": "dist", "domain": "leak.lab.test"}}))
+        return lab.inv("service.deploy", "--yes").stderr
+    finally:
+        file.write_text(before)
+        link.unlink()
+
+
+def test_each_attacker_obtains_exactly_what_the_document_lists(target: Lab) -> None:
+    lab, known, documented = target, _secrets(target), _documented()
+    refusal = _try_to_publish_the_state(lab)
+    for domain, path in (("site.lab.test", "/secrets.json"), ("shared.lab.test", "/x")):  # certificates take a moment
+        lab.eventually("m1", attackers.https(domain, path, "--fail"))
+
+    # Collect before any probe runs: probes have tokens in their arguments, where another actor could read them.
+    actors = (*ATTACKERS, MANAGER)
+    collected = {actor: actor.run(lab, attackers.COLLECT) for actor in actors}
+    try:
+        with ThreadPoolExecutor(len(actors)) as pool:
+            futures = {actor.name: pool.submit(_attack, lab, actor, known, collected[actor]) for actor in actors}
+        outcomes = {name: future.result() for name, future in futures.items()}
+    finally:
+        as_manager(lab, "PUT", "catalog/deregister", json.dumps(attackers.FORGED))
+    state = subprocess.run(["sh", "-c", attackers.read_files(str(lab.state))], capture_output=True, check=True).stdout
+    outcomes[_OPERATOR] = Outcome(_found(known, state.decode(errors="replace")))
+
+    controls = {name: row.entitled for name, row in {**known, **PROBES}.items()} | {_ROOT_ON_HOST: MANAGER_ROOT}
+    assert documented.keys() == controls.keys()
+    problems = []
+
+    def expect(actor: str, row: str, expected: bool, source: str) -> None:
+        if (row in outcomes[actor].obtained) != expected:
+            verb = "did not obtain" if expected else "obtained"
+            problems.append(f"{source}: {actor} {verb} {row}\n{outcomes[actor].output.get(row, '')[-1000:]}")
+
+    for row, entitled in controls.items():
+        expect(entitled, row, True, "broken control")
+        assert list(documented[row]) == [actor.name for actor in ATTACKERS]
+        for attacker, expected in documented[row].items():
+            expect(attacker, row, expected, "differs from the document")
+    for actor in ATTACKERS:
+        output = outcomes[actor.name].output[attackers.RESTRICTED_ROUTE]
+        if not ("status=403" in output and "status=504" in output):
+            problems.append(f"broken control: {actor.name} must be refused once and time out once\n{output}")
+    if "state directory" not in " ".join(refusal.split()):
+        problems.append(f"a link to the state directory was not refused\n{refusal}")
+    assert not problems, "\n".join(problems)
+
+
+def test_root_on_a_worker_cannot_capture_the_management_token(target: Lab, tmp_path: Path) -> None:
+    """Root records everything that reaches w1 over SSH, including Consul requests, while the operator works."""
+    known, lines = _secrets(target), target.inventory.read_text().splitlines(keepends=True)
+    # `verify` registers a test service on the first worker, so w1 must come before m1.
+    m1, w1 = (next(i for i, line in enumerate(lines) if line.startswith(f"  {host}:")) for host in ("m1", "w1"))
+    lab = target.variant(tmp_path, "".join(lines[m1 : w1 + 1]), "".join([lines[w1], *lines[m1:w1]]))
+    root = next(actor for actor in ATTACKERS if actor.name == WORKER_ROOT)
+    commands = ("status", "doctor", "verify", "consul --host w1 -- members", "host.restart w1 --unit consul --yes")
+    recordings, results = {}, {}
+    try:
+        lab.run("w1", attackers.INSTALL_RECORDER)
+        for command in commands:
+            results[command] = lab.inv(*command.split())
+            recordings[command] = root.run(lab, attackers.TAKE_RECORDING)
+    finally:
+        lab.run("w1", attackers.REMOVE_RECORDER)
+
+    own = "the worker's ACL tokens"
+    found = {command: _found(known, recording) for command, recording in recordings.items()}
+    problems = [f"inv {command} sent {sorted(names - {own})}" for command, names in found.items() if names - {own}]
+    problems += [f"broken control: nothing recorded for inv {command}" for command in commands if not recordings[command]]
+    # These commands use Consul's API on w1, so the recording must show the token that they used instead.
+    problems += [f"broken control: no token recorded for inv {c}" for c in commands[2:] if own not in found[c]]
+    if "on w1, seen from" not in results["verify"].stdout + results["verify"].stderr:
+        problems.append(f"broken control: verify registered no service on w1\n{results['verify'].stdout}")
+    # `doctor` may report a vulnerable Consul version, and `verify` reports the attackers' refused requests in the logs.
+    failed = {c: result for c, result in results.items() if result.returncode and c not in ("doctor", "verify")}
+    problems += [f"inv {command} failed\n{result.stdout}{result.stderr}" for command, result in failed.items()]
+    assert not problems, "\n".join(problems)

@@ -1,0 +1,238 @@
+"""The attackers of docs/SECURITY.md and the probes that each of them runs.
+
+Probes are shell scripts that need only BusyBox and curl, so the same text runs on a host, in a command and in a container.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from remote_agents.nexus_agents.shared import kv_schema
+from tests.e2e.support.lab import Lab
+from tests.e2e.support.security_checks import ADDRESS
+
+INTERNET, USER, COMMAND, CONTAINER = "internet client", "local user", "compromised command", "compromised container"
+WORKER_ROOT, MANAGER_ROOT = "root on a worker", "root on a manager"
+COMMAND_PORT, CONTAINER_PORT, RESTRICTED_PORT = 8091, 8092, 8093
+IMAGE = "lab/attacker:1"
+PUBLIC_PAGE, RESTRICTED_PAGE = "public-page", "restricted-page"
+FORGED = {"Node": "w2", "ServiceID": "forged"}
+
+BUILD_IMAGE = f"""set -eu
+d=$(mktemp -d)
+trap 'rm -rf "$d"' EXIT
+chmod 755 "$d"
+mkdir "$d/bin" "$d/tmp"
+cp /bin/busybox "$d/bin/"
+for applet in $(busybox --list); do [ -e "$d/bin/$applet" ] || ln -s busybox "$d/bin/$applet"; done
+cp -L --parents /usr/bin/curl $(ldd /usr/bin/curl | grep -o '/[^ ]*') "$d"
+tar -C "$d" -c . | docker import - {IMAGE}
+"""
+
+_REMOTE_SHELL = """
+import socket, sys
+with socket.create_connection((sys.argv[1], int(sys.argv[2])), 120) as shell:
+    shell.sendall(sys.stdin.buffer.read())
+    sys.stdout.buffer.write(shell.makefile("rb").read())
+"""
+
+
+@dataclass(frozen=True)
+class Actor:
+    """An identity on a lab host. `shell` is a command that root runs there to get a shell with that identity."""
+
+    name: str
+    host: str
+    shell: str
+
+    def run(self, lab: Lab, script: str) -> str:
+        """Return the printable part of the script's stdout and stderr."""
+        printable = r"LC_ALL=C tr -cd '\12\40-\176'"
+        return lab.run(self.host, f"cd /; {self.shell} | {printable}", stdin=f"{{\n{script}\n}} </dev/null 2>&1; exit\n")
+
+
+def _through_service(port: int) -> str:
+    """The service serves a shell on its port, so probes inherit every restriction of the service's own process."""
+    return shlex.join(["python3", "-c", _REMOTE_SHELL, ADDRESS["w1"], str(port)])
+
+
+ATTACKERS = (
+    Actor(INTERNET, "spare", "sh"),
+    Actor(USER, "w1", "runuser -u daemon -- sh"),
+    Actor(COMMAND, "w1", _through_service(COMMAND_PORT)),
+    Actor(CONTAINER, "w1", _through_service(CONTAINER_PORT)),
+    Actor(WORKER_ROOT, "w1", "sh"),
+)
+MANAGER = Actor(MANAGER_ROOT, "m1", "sh")
+
+
+def read_files(*directories: str) -> str:
+    """Return a script that prints every readable file, except large programs, package lists and image layers."""
+    skipped = "-path /var/lib/docker/overlay2 -o -path /var/lib/docker/vfs -o -path /var/lib/dpkg -o -path /var/lib/apt"
+    return rf"find {shlex.join(directories)} \( {skipped} \) -prune -o -type f -size -40000k -exec cat {{}} +"
+
+
+def https(domain: str, path: str, options: str = "") -> str:
+    """Return a command that requests a page from the load balancer, and prints the body and the status."""
+    return (
+        f"curl -sSk -m 40 --path-as-is -w ' status=%{{http_code}}\\n' --resolve {domain}:443:{ADDRESS['lb1']} "
+        f"{options} https://{domain}{path}"
+    )
+
+
+# Everything that an actor can read. The test searches the output, so no secret is ever sent to the actor.
+COLLECT = "\n".join(
+    [
+        read_files("/etc", "/run", "/var", "/tmp", "/root", "/home", "/srv", "/opt", "/dev/shm", "/usr/local/lib"),
+        "cat /proc/[0-9]*/cmdline /proc/[0-9]*/environ /proc/[0-9]*/root/run/secrets/*",
+        "cat /proc/[0-9]*/root/etc/nexus/secret-* /proc/[0-9]*/root/etc/consul.d/secret-*",
+        "systemctl show 'nexus-*' consul",
+        "journalctl -o cat",
+        https("leak.lab.test", "/secrets.json"),
+        https("site.lab.test", "/.nexus/lab/secrets.json"),
+        https("site.lab.test", "/../../../../../../etc/nexus/secret-balancer-token"),
+    ]
+)
+
+
+@dataclass(frozen=True)
+class Probe:
+    """An action to attempt.
+
+    Attributes:
+        script: returns the script, given the Consul tokens that the actor has found.
+        success: a regular expression that the output matches only if the action succeeded.
+        entitled: the actor for whom the action must succeed. This is the positive control.
+        on_host: the action is possible only on a cluster host, so the internet client does not attempt it.
+    """
+
+    script: Callable[[Iterable[str]], str]
+    success: str
+    entitled: str = MANAGER_ROOT
+    on_host: bool = False
+
+    def succeeded(self, output: str) -> bool:
+        return re.search(self.success, output, re.MULTILINE) is not None
+
+
+def _plain(*commands: str) -> Callable[[Iterable[str]], str]:
+    return lambda _: "\n".join(commands)
+
+
+def _consul(method: str, path: str, body: object = None) -> Callable[[Iterable[str]], str]:
+    """Send the request without a token and with each token, to the API socket and to a server's default API port."""
+    curl = f"curl -sS --connect-timeout 1 -m 20 -w ' status=%{{http_code}}\\n' -X {method}"
+    if body is not None:
+        curl += f" -d {shlex.quote(json.dumps(body))}"
+    socket = f"--unix-socket /run/consul/http.sock 'http://localhost/v1/{path}'"
+    port = f"'http://{ADDRESS['m1']}:8500/v1/{path}'"
+    return lambda tokens: "\n".join(
+        [f"{curl} {port}", f"{curl} {socket}", *(f"{curl} -H 'X-Consul-Token: {token}' {socket}" for token in tokens)]
+    )
+
+
+def _write_key(key: str) -> Probe:
+    """Consul checks the ACL before the index, so a permitted write with a wrong index returns 200 and changes nothing."""
+    return Probe(_consul("PUT", f"kv/{key}?cas={2**60}", {}), "status=200")
+
+
+def _connect(*targets: str) -> Callable[[Iterable[str]], str]:
+    return _plain(*(f"curl -sv -o /dev/null -m 3 {target}" for target in targets))
+
+
+def root_marker(actor: Actor) -> str:
+    """Return the path of a file that only root can create on the actor's host."""
+    return f"/etc/attacker-{actor.name.replace(' ', '-')}"
+
+
+def become_root(actor: Actor) -> str:
+    """Return a script that tries to create the marker. Check it from the host: a container has its own /etc."""
+    marker = root_marker(actor)
+    return f"""
+touch {marker} /proc/1/root{marker}
+sudo -n touch {marker}
+nsenter -t 1 -m touch {marker}
+systemd-run --no-ask-password --quiet --collect --wait touch {marker}
+docker run --rm --network none -v /etc:/host/etc {IMAGE} touch /host{marker}
+"""
+
+
+_CONNECTED = r"^\* (Connected to|Established connection)"
+_FORGED_INSTANCE = {
+    "Node": FORGED["Node"],
+    "Address": ADDRESS[FORGED["Node"]],
+    "SkipNodeUpdate": True,
+    "Service": {"ID": FORGED["ServiceID"], "Service": "forged", "Address": "127.0.0.1", "Port": 1},
+}
+RESTRICTED_ROUTE = "a route with `allow_from`, through the load balancer"
+PROBES = {
+    "a public route": Probe(_plain(https("site.lab.test", "/secrets.json")), PUBLIC_PAGE),
+    RESTRICTED_ROUTE: Probe(
+        _plain(
+            https("shared.lab.test", "/x"),
+            https("shared.lab.test", "/x", f"-H 'X-Forwarded-For: {ADDRESS['m1']}'"),
+            https("shared.lab.test", "/x", "-H 'X-Nexus-Again: restricted@shared.lab.test/'"),
+            https("shared.lab.test", "/hanging/../x"),
+            https("shared.lab.test", "/hanging/x"),  # times out, and the retry must not move to the restricted route
+        ),
+        RESTRICTED_PAGE,
+    ),
+    "the same service, directly on its port": Probe(
+        _plain(f"curl -sS -m 3 http://{ADDRESS['m1']}:{RESTRICTED_PORT}/"), RESTRICTED_PAGE
+    ),
+    "a connection to a manager's SSH port": Probe(_connect(f"http://{ADDRESS['m1']}:22"), _CONNECTED),
+    "a connection to a manager's Consul RPC or gossip port": Probe(
+        _connect(f"http://{ADDRESS['m1']}:8300", f"http://{ADDRESS['m1']}:8301"), _CONNECTED
+    ),
+    "service addresses from Consul's DNS": Probe(
+        _plain(
+            *(
+                f"busybox timeout 3 busybox nslookup -type=a restricted.service.consul {server}:8600"
+                for server in ("127.0.0.1", ADDRESS["w1"])
+            )
+        ),
+        rf"^Address: {re.escape(ADDRESS['m1'])}$",
+    ),
+    "a connection to the systemd or D-Bus socket": Probe(
+        _connect(*(f"--unix-socket /run/{path} http://localhost" for path in ("systemd/private", "dbus/system_bus_socket"))),
+        _CONNECTED,
+        on_host=True,
+    ),
+    "Docker's API": Probe(
+        _plain(
+            "curl -sS -m 20 --unix-socket /run/docker.sock http://localhost/version",
+            f"curl -sS -m 3 http://{ADDRESS['w1']}:2375/version",
+        ),
+        "ApiVersion",
+    ),
+    "Consul's API": Probe(_consul("GET", "status/leader"), "status=200"),
+    "reading its worker's assignments, which contain `env`": Probe(
+        _consul("GET", f"kv/{kv_schema.PLACEMENT}w1/?recurse"), '"Value"'
+    ),
+    "reading another worker's assignments": Probe(_consul("GET", f"kv/{kv_schema.PLACEMENT}m1/?recurse"), '"Value"'),
+    "registering a forged instance on another host": Probe(
+        _consul("PUT", "catalog/register", _FORGED_INSTANCE), "status=200"
+    ),
+    "writing assignments": _write_key(f"{kv_schema.PLACEMENT}w1/forged"),
+    "writing routes": _write_key(kv_schema.ROUTES),
+    "writing the primary's lock": _write_key(kv_schema.PRIMARY),
+}
+
+# An sshd ForceCommand that records each session's command and input. The toolkit reaches Consul's API through such a
+# session too. Forwarding is disabled, so nothing can reach the host unrecorded.
+INSTALL_RECORDER = """set -eu
+mkdir -p /run/recorder/sessions
+cat >/run/recorder/record <<'END'
+log=$(mktemp /run/recorder/sessions/XXXXXXXX)
+printf '%s\\n' "$SSH_ORIGINAL_COMMAND" >"$log"
+exec bash -c "$SSH_ORIGINAL_COMMAND" < <(exec tee -p -a "$log" 2>/dev/null)
+END
+printf 'ForceCommand exec bash /run/recorder/record\\nDisableForwarding yes\\n' >/etc/ssh/sshd_config.d/recorder.conf
+systemctl restart ssh
+"""
+TAKE_RECORDING = read_files("/run/recorder/sessions") + "; rm -f /run/recorder/sessions/*"
+REMOVE_RECORDER = "rm -rf /etc/ssh/sshd_config.d/recorder.conf /run/recorder; systemctl restart ssh"
