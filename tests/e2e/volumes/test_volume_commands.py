@@ -133,7 +133,7 @@ def test_without_its_disk_a_volume_is_neither_saved_nor_moved(data_lab: Lab, tmp
 
 def test_a_disk_is_restored_and_a_nested_mount_is_not_deleted(keeper_lab: Lab, tmp_path: Path) -> None:
     lab, host, saved, share = keeper_lab, home(keeper_lab), str(tmp_path / "saved.tar.gz"), "/var/lib/a-share"
-    lab.run(host, f"mount -t tmpfs -o size=64m,mode=755 disk {FOLDER} && echo saved >{FOLDER}/file")
+    lab.run(host, f"mount -t tmpfs -o size=256m,mode=755 disk {FOLDER} && echo saved >{FOLDER}/file")
     try:
         lab.inv_ok("volume.backup", NAME, saved, "--live")
         lab.run(host, f"echo changed >{FOLDER}/file && touch {FOLDER}/extra")
