@@ -152,7 +152,7 @@ def test_without_consul_it_is_not_called_undone(host: Cluster) -> None:
     host.put(BEFORE + "web", OLDER)
     assert host.observe() == "absent"
     text = host.script.read_text()
-    host.script.write_text(text.replace(f"127.0.0.1:{host.consul.port}", "127.0.0.1:1"))
+    host.script.write_text(text.replace(str(host.consul.socket), "/nonexistent/http.sock"))
     assert host.observe() == "present"
     host.script.write_text(text)
     assert host.revert() == ("reverted",)
