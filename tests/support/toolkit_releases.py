@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # Full hashes instead of tags, which can move and are not always fetched.
 RELEASE_COMMITS = {
     "0.1.0": "01e982d3e4ae89ddd967c8f99b8ca68d50e909e8",
-    "0.2.0": "f42993aee9803a85874057ff716c29e58f4ea1bc",
+    "0.2.0": "7cc368f37fc034651e12c97ded19a42ffb98090d",
 }
 
 
