@@ -18,6 +18,7 @@ from remote_agents.nexus_agents.worker import command_checks, process_check
 from remote_agents.nexus_agents.worker.command_checks import CommandChecks, ProcessCheck, Said
 from remote_agents.nexus_agents.worker.instance_units import unit_text
 from remote_agents.nexus_agents.worker.process_check import answer_path, check_argv, read_answer
+from tests.support.polling import has_exited
 
 from .test_instance_units import COMMANDS, HOSTILE, argv, spec, values
 
@@ -62,10 +63,7 @@ def answer(check: ProcessCheck, but: Said | None = None) -> Said:
 def is_gone(pid: int) -> bool:
     """Return whether the process exits within 30 s. A zombie counts as exited."""
     for _ in range(1500):
-        try:
-            if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
-                return True
-        except OSError:
+        if has_exited(pid):
             return True
         time.sleep(0.02)
     return False
