@@ -49,7 +49,7 @@ def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug
     with Fleet(cluster) as fleet:  # the deploy would notice it half way
         refuse_outdated(managers(fleet), cluster)
     if kind == "tokens":
-        say("This also deletes every ACL token that the toolkit did not create. `inv doctor` lists them.")
+        say("This also deletes every ACL token and auth method that the toolkit did not create. `inv doctor` lists them.")
     confirm(f"Replace the {kind} of cluster {cluster.name} on all its hosts?", yes)
 
     def deploy() -> None:
@@ -98,9 +98,7 @@ def import_(
 
 
 @command(help={"passphrase_file": _PASSPHRASE, "prefer": "mine or file: whose value counts where both have changed it"})
-def sync(
-    c: Context, inventory_: str = "", passphrase_file: str = "", prefer: str = "", debug: bool = False
-) -> None:
+def sync(c: Context, inventory_: str = "", passphrase_file: str = "", prefer: str = "", debug: bool = False) -> None:
     """Keep the secrets in step with an encrypted file beside hosts.yml, for operators who share a repository."""
     from ...edge.disk.shared_file import path_of, synchronize
     from ...edge.disk.upkeep import note_copy

@@ -100,9 +100,9 @@ def _unusable(seen: Seen) -> Iterator[Case]:
     yield from (Case((), {"what": fault}) for fault in seen.unusable)
 
 
-def _unknown_tokens(seen: Seen) -> Iterator[Case]:
-    for token in seen.unknown_tokens:
-        yield Case((), {"token": token.label, "accessor": token.accessor}, Harm.BROKEN if token.suspicious else None)
+def _unknown_credentials(seen: Seen) -> Iterator[Case]:
+    for found in seen.unknown_credentials:
+        yield Case((), {"what": found.label, "read": found.read_command}, Harm.BROKEN if found.suspicious else None)
 
 
 def _warnings(seen: Seen) -> Iterator[Case]:
@@ -129,9 +129,9 @@ CHECKS: tuple[Check[Seen], ...] = (
     Check("no check", "each service with a port has a check that asks it", Harm.RISK,
           "services whose port nobody asks, so that a hang is not seen: {names}", "check: tcp, or /PATH, in services.yml",
           _unchecked),
-    Check("unknown tokens", "Consul has only the ACL tokens that the toolkit created", Harm.RISK,
-          "the toolkit did not create the ACL token {token}",
-          "inv consul -- acl token read -id {accessor}\nif it is not yours: inv secrets.rotate tokens", _unknown_tokens),
+    Check("unknown tokens", "Consul has only the ACL tokens that the toolkit created, and no auth method", Harm.RISK,
+          "the toolkit did not create the ACL {what}",
+          "{read}\nif it is not yours: inv secrets.rotate tokens", _unknown_credentials),
     Check("files", "services.yml and the state folder are as a deploy can take them", Harm.SOON, "{what}",
           "mend it: until then every deploy is refused", _unusable),
     Check("warnings", "hosts.yml and services.yml mean what they say; an even number of managers is hardly meant", Harm.RISK,

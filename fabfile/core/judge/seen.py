@@ -11,7 +11,7 @@ from ..state.topology import Address
 from ..state.vitals import Vitals
 from .alerts import Sent
 from .health import Health
-from .unknown_tokens import UnknownToken
+from .unknown_credentials import UnknownCredential
 
 CertificateKind = Literal["agent", "authority", "own", "users"]
 
@@ -78,7 +78,7 @@ class Seen:
     agents: the sum of the agents' program as the toolkit has it; empty: not known
     unusable: what is wrong in services.yml or the state folder, so that a deploy refuses it; warnings: what it takes
     messages: of the alerts' outbox
-    unknown_tokens: ACL tokens that the toolkit did not create
+    unknown_credentials: ACL tokens and auth methods that the toolkit did not create
     """
 
     health: Health
@@ -100,4 +100,4 @@ class Seen:
     unusable: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     messages: tuple[Sent, ...] = ()
-    unknown_tokens: tuple[UnknownToken, ...] = ()
+    unknown_credentials: tuple[UnknownCredential, ...] = ()

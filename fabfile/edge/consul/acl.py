@@ -14,7 +14,7 @@ from ...core.deadline import ProgressDeadline
 from ...core.errors import ApplyError, NexusError
 from ...core.foreign import understood
 from ...core.judge import acl
-from ...core.judge.unknown_tokens import UnknownToken, unknown_tokens
+from ...core.judge.unknown_credentials import UnknownCredential, unknown_credentials
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
 from ..disk.vault import Vault
@@ -52,11 +52,12 @@ def sync(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> Secre
     return secrets
 
 
-def find_unknown_tokens(server: Remote, secrets: Secrets) -> tuple[UnknownToken, ...]:
-    """Return the tokens that Consul has and the vault does not. Raises HostError if Consul cannot list them."""
+def find_unknown_credentials(server: Remote, secrets: Secrets) -> tuple[UnknownCredential, ...]:
+    """Return the tokens and auth methods that the toolkit did not create. Raises HostError if Consul cannot list them."""
     with understood(server.host.name, "what Consul answers"):
         own = str(_request(server, "GET", "/v1/acl/token/self")["AccessorID"])
-        return unknown_tokens(_request(server, "GET", "/v1/acl/tokens"), secrets, own)
+        auth_methods = _request(server, "GET", "/v1/acl/auth-methods")
+        return unknown_credentials(auth_methods, _request(server, "GET", "/v1/acl/tokens"), secrets, own)
 
 
 def _compare(server: Remote, wanted: acl.Wanted) -> tuple[acl.Changes, set[str]]:

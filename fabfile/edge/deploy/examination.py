@@ -16,7 +16,7 @@ from ...core.foreign import understood
 from ...core.judge.alerts import Sent
 from ...core.judge.health import Health
 from ...core.judge.seen import Certificate, CertificateKind, Clock, Member, Seen
-from ...core.judge.unknown_tokens import UnknownToken
+from ...core.judge.unknown_credentials import UnknownCredential
 from ...core.model.service import Services
 from ...core.state.artifacts import Program, version_numbers
 from ...core.state.certificate_files import FOLDER as OWN_CERTIFICATES
@@ -28,7 +28,7 @@ from ...core.state.scripts import script
 from ...core.state.vitals import Vitals, read_vitals
 from ..artifacts import agents_zipapp
 from ..artifacts.resolve import cache_dir, load_pins
-from ..consul.acl import find_unknown_tokens
+from ..consul.acl import find_unknown_credentials
 from ..consul.alerts import messages
 from ..consul.client import Consul
 from ..consul.overview import assess_probed
@@ -75,7 +75,7 @@ def examine(fleet: Fleet, files: OperatorFiles) -> Seen:
         {fact.lock.id for fact in facts.values() if fact.lock and is_dead(fact.lock)},
         dict(_versions(_readable(state.versions, {}), members)), _readable(_own_agents, ""), upkeep,
         (*files.unusable, *([fault] if fault else ())), files.warnings, _messages(fleet, health),
-        _unknown_tokens(fleet, health),
+        _unknown_credentials(fleet, health),
     )  # fmt: skip
 
 
@@ -130,12 +130,12 @@ def _messages(fleet: Fleet, health: Health) -> tuple[Sent, ...]:
     return ()
 
 
-def _unknown_tokens(fleet: Fleet, health: Health) -> tuple[UnknownToken, ...]:
+def _unknown_credentials(fleet: Fleet, health: Health) -> tuple[UnknownCredential, ...]:
     """Return nothing if Consul or the vault cannot be read, which other checks report."""
     if health.consul.server and health.consul.leader:
         with suppress(NexusError, OSError):
             if secrets := Vault(fleet.cluster.state).load():
-                return find_unknown_tokens(fleet[health.consul.server], secrets)
+                return find_unknown_credentials(fleet[health.consul.server], secrets)
     return ()
 
 

@@ -14,7 +14,7 @@ from ...core.foreign import understood
 from ...core.judge import acl
 from ...core.model.cluster import Cluster
 from ...core.model.secrets import Secrets
-from ..consul.acl import find_unknown_tokens
+from ..consul.acl import find_unknown_credentials
 from ..consul.client import Consul, ConsulApiError, members
 from ..consul.snapshots import save_before
 from ..disk.pki import issue, make_authority
@@ -86,19 +86,19 @@ def _own_accessor(server: Remote) -> str:
 
 
 def _delete_other_tokens(server: Remote, secrets: Secrets, say: Say) -> None:
-    """Delete the retired tokens and all tokens that the toolkit did not create.
+    """Delete the retired tokens and all tokens and auth methods that the toolkit did not create.
 
     A stolen token can create another until it is deleted, so the list is read again until it is clean.
     """
     for _ in range(_SWEEPS):
-        others = find_unknown_tokens(server, replace(secrets, retired=()))
+        others = find_unknown_credentials(server, replace(secrets, retired=()))
         if not others:
             return
-        for token in others:
-            if token.accessor:  # empty for a moment on a token from the legacy API
-                Consul(server).request("DELETE", f"/v1/acl/token/{token.accessor}")
-                if token.accessor not in secrets.retired:
-                    say(f"deleted token {token.label}, which the toolkit did not create")
+        for other in others:
+            if other.id:  # empty for a moment on a token from the legacy API
+                Consul(server).request("DELETE", f"/v1/acl/{other.kind.value}/{other.id}")
+                if other.id not in secrets.retired:
+                    say(f"deleted {other.label}, which the toolkit did not create")
     raise NexusError(
         "new ACL tokens keep appearing in Consul while the old ones are deleted",
         "find their source with `inv consul -- acl token list`, stop it, and run the same command again",

@@ -15,7 +15,7 @@ from fabfile.core.judge.health import ConsulStatus
 from fabfile.core.judge.job_health import JobHealth, LastRun
 from fabfile.core.judge.seen import Certificate, Clock, Member, Seen, Upkeep
 from fabfile.core.judge.service_health import Instance, ServiceHealth, ServicesHealth
-from fabfile.core.judge.unknown_tokens import UnknownToken
+from fabfile.core.judge.unknown_credentials import CredentialKind, UnknownCredential
 from fabfile.core.model.cluster import Cluster, Host
 from fabfile.core.state.facts import FileFact, LockFact, OtherFirewall, RulesFact
 from fabfile.core.state.left_faults import LeftoverFault
@@ -280,8 +280,18 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "lb1: the only load balancer",
     ),
-    ({"unknown_tokens": (UnknownToken("a1", "ci", False),)}, "unknown tokens", "risk", "the toolkit did not create"),
-    ({"unknown_tokens": (UnknownToken("a2", "", True),)}, "unknown tokens", "broken", "the toolkit did not create"),
+    (
+        {"unknown_credentials": (UnknownCredential(CredentialKind.TOKEN, "a1", "ci", False),)},
+        "unknown tokens",
+        "risk",
+        "the toolkit did not create the ACL token a1",
+    ),
+    (
+        {"unknown_credentials": (UnknownCredential(CredentialKind.AUTH_METHOD, "sso", "", True),)},
+        "unknown tokens",
+        "broken",
+        "the toolkit did not create the ACL auth-method sso",
+    ),
     ({"unusable": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
     ({"warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),
 ]

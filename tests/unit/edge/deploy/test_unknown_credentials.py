@@ -8,6 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from fabfile.core.judge.acl import ANONYMOUS, DNS, MARK
 from fabfile.edge.consul import acl
@@ -21,6 +23,11 @@ from tests.support.samples import cluster_of
 
 MANAGEMENT = "11111111-2222-3333-4444-555555555555"
 EVERYTHING = [{"Name": "global-management"}]
+
+
+def public_key() -> str:
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
 
 
 def test_doctor_finds_and_rotation_deletes_an_attackers_tokens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,7 +48,7 @@ def test_doctor_finds_and_rotation_deletes_an_attackers_tokens(tmp_path: Path, m
     with real_consul(tmp_path, acl={"enabled": True, "default_policy": "allow", "tokens": {"master": MANAGEMENT}}) as consul:
         server.http = Api(consul)
         deploy()
-        assert examination._unknown_tokens(fleet, health) == ()
+        assert examination._unknown_credentials(fleet, health) == ()
         made = {
             put("token", Description="monitoring", Policies=[{"Name": DNS}])["AccessorID"]: False,
             put("token", Description="", Policies=EVERYTHING)["AccessorID"]: True,
@@ -49,15 +56,19 @@ def test_doctor_finds_and_rotation_deletes_an_attackers_tokens(tmp_path: Path, m
             put("token", Description=MARK + "agent/m1", Policies=[{"Name": DNS}])["AccessorID"]: True,
         }
         put("role", Name="all", Policies=EVERYTHING)
+        put("auth-method", Name="backdoor", Type="jwt", Config={"JWTValidationPubKeys": [public_key()]})
+        put("binding-rule", AuthMethod="backdoor", BindType="role", BindName="all")
+        made["backdoor"] = True
         put(f"token/{ANONYMOUS}", Policies=[{"Name": DNS}, *EVERYTHING])
         check = vault.ensure(cluster).tokens["check/m1"].accessor
         put(f"token/{check}", Policies=[{"Name": "nexus-check-m1"}], Roles=[{"Name": "all"}])
-        assert {t.accessor: t.suspicious for t in examination._unknown_tokens(fleet, health)} == made
+        assert {t.id: t.suspicious for t in examination._unknown_credentials(fleet, health)} == made
         assert {"~ the anonymous token", "~ token check/m1"} <= set(drift([server], cluster, vault.load()) or ())
 
         said: list[str] = []
         rotation.tokens(cluster, vault, deploy, said.append)
         assert not made.keys() & {t["AccessorID"] for t in Consul(server).request("GET", "/v1/acl/tokens")}
+        assert Consul(server).request("GET", "/v1/acl/auth-methods") == []
         assert any("'monitoring'" in line for line in said)
-        assert examination._unknown_tokens(fleet, health) == ()
+        assert examination._unknown_credentials(fleet, health) == ()
         assert drift([server], cluster, vault.load()) == ()
