@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -298,10 +297,7 @@ def test_an_upgrade_of_the_agents_costs_nothing(services_lab: Lab, tmp_path: Pat
         more.write("# newer\n")
     pids = running(services_lab, "nexus-svc-hello.service")
     with Load(HELLO, rate=20) as load:
-        words = [sys.executable, "-m", "invoke", "--search-root", str(tmp_path), "deploy", "--yes"]
-        done = subprocess.run(words, cwd=tmp_path, env=services_lab.env(), text=True, capture_output=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert "restart nexus-worker" in done.stderr
+        assert "restart nexus-worker" in services_lab.deploy_from(tmp_path)
         time.sleep(3)
     assert running(services_lab, "nexus-svc-hello.service") == pids
     assert load.failed() == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -32,9 +30,7 @@ def test_an_upgrade_restarts_no_service(baseline: Baseline, tmp_path: Path, vers
     service_image.ensure()
     lab.inventory.with_name("services.yml").write_text(plain_services())
     with checked_out(RELEASE_COMMITS[version], tmp_path / "toolkit") as toolkit:
-        deploy = [sys.executable, "-m", "invoke", "--search-root", str(toolkit), "deploy", "--yes"]
-        done = subprocess.run(deploy, cwd=toolkit, env=lab.env(), text=True, capture_output=True, timeout=400, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+        lab.deploy_from(toolkit)
     before = running_instances(lab)
     assert len(before) == _INSTANCES
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -95,11 +94,7 @@ def opened(lab: Lab, toolkit_before: Path) -> Iterator[Open]:
     """The lab's hosts wiped, and deployed by the toolkit of before."""
     wipe(lab)
     shutil.rmtree(lab.state)
-    done = subprocess.run(
-        [sys.executable, "-m", "invoke", "--search-root", str(toolkit_before), "deploy", "--yes"],
-        cwd=toolkit_before, env=lab.env(), text=True, capture_output=True, timeout=180, check=False,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
+    lab.deploy_from(toolkit_before)
     assert not (lab.state / "secrets.json").exists()
     assert "security" not in lab.run("m1", "cat /etc/nexus/host.json")
     lab.run("m1", f"curl -sf -X PUT -d x {API}/kv/open | grep true")

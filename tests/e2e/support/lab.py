@@ -93,8 +93,8 @@ class Lab:
         raise AssertionError(f"inv {' '.join(arguments)} never printed {step!r}:\n{''.join(lines)}")
 
     @staticmethod
-    def argv(*arguments: str) -> list[str]:
-        return [sys.executable, "-m", "invoke", "--search-root", str(ROOT), *arguments]
+    def argv(*arguments: str, checkout: Path = ROOT) -> list[str]:
+        return [sys.executable, "-m", "invoke", "--search-root", str(checkout), *arguments]
 
     def env(self, extra: dict[str, str] | None = None) -> dict[str, str]:
         return {**os.environ, "NEXUS_HOSTS": str(self.inventory), "COLUMNS": "200", **(extra or {})}
@@ -138,6 +138,13 @@ class Lab:
 
     def deploy(self) -> str:
         return self.inv_ok("deploy", "--hosts", "all", "--yes")
+
+    def deploy_from(self, checkout: Path) -> str:
+        """Deploy with the toolkit in `checkout`, which must succeed. Returns stdout and stderr."""
+        argv = self.argv("deploy", "--yes", checkout=checkout)
+        done = subprocess.run(argv, cwd=checkout, env=self.env(), text=True, capture_output=True, timeout=400, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
 
     def variant(self, tmp_path: Path, old: str, new: str) -> Lab:
         """The same cluster and state with another inventory: `new` replaces the text `old`."""
