@@ -57,7 +57,8 @@ def _signal_service(lab: LabCluster, signal: str, limit: float) -> Measurement:
     """Recovered: another process answers on the host, and Consul calls it passing."""
     host = worker_of_service(lab)
     watcher = lab.watcher(host)
-    pid = lab.run(host, f"systemctl show -P MainPID {UNIT}").strip()
+    # Mark the process as a drill does, so that repeated runs are not a crash loop.
+    pid = lab.run(host, f"systemctl show -P MainPID {UNIT} | tee /run/nexus-worker/{UNIT}.fault").strip()
     with ProcessWatcher(lab.cluster, host, UNIT, PORT, pid, limit) as process:
         began = time.monotonic()
         try:

@@ -51,3 +51,28 @@ unit_check() {
 }
 
 is_contained() { [ -e "$folder/contained" ]; }
+
+# Print the units of the instances that a fault on `unit` hits directly.
+target_instances() {
+  case "$unit" in
+    nexus-svc-*) printf '%s\n' "$unit" ;;
+    docker.service)
+      grep -ls '^ExecStart=:"/usr/bin/docker"' "$root"/run/systemd/system/nexus-svc-*.service | sed 's|.*/||'
+      ;;
+  esac
+}
+
+# Record each target's main PID, so that the worker agent does not count its exit toward a crash loop (restarts.py).
+mark_instances() {
+  for instance in $(target_instances); do
+    if is_up "$instance"; then printf '%s\n' "$pid" >"$root/run/nexus-worker/$instance.fault" || :; fi
+  done 2>/dev/null
+}
+
+# A later exit of a process that survived the fault is a real failure. The worker agent deletes the other markers.
+unmark_survivors() {
+  for instance in $(target_instances); do
+    marker=$root/run/nexus-worker/$instance.fault
+    if is_up "$instance" && grep -qsx "$pid" "$marker"; then rm -f "$marker" || :; fi
+  done
+}

@@ -123,6 +123,7 @@ inject() {
   read_what || refuse "the fault $id is not armed on this host"
   [ ! -e "$folder/injected" ] || refuse "the fault $id has been injected already"
   ctl is-active --quiet "nexus-fault-$id.timer" || refuse "the undo of the fault $id is not armed"
+  mark_instances
   uptime_cs >"$folder/injected"
   why=
   # shellcheck disable=SC2086  # no word has blanks, see check_words
@@ -134,6 +135,7 @@ inject() {
   fi
   why=$(head -n 1 "$folder/said")
   "${family}_undo" >/dev/null 2>&1 || :
+  unmark_survivors
   fail "$fault did not take; what there was of it is undone${why:+: $why}"
 }
 
@@ -164,6 +166,7 @@ revert() {
   if read_what; then
     why=$("${family}_undo" 2>&1) || :
     is_gone_within 5 || fail "$fault is still there: ${why:-all was done to undo it}"
+    unmark_survivors
   else
     sweep
   fi

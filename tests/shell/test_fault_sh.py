@@ -419,6 +419,26 @@ def test_a_killed_process_is_there_until_another_stands_in(
     assert not [line for line in host.log if line.startswith("systemctl start")]
 
 
+@pytest.mark.parametrize(
+    ("fault", "words", "survives"),
+    [("kill-service", ["web"], False), ("hang-service", ["web"], True), ("stop-docker", [], True)],
+)
+def test_an_instance_is_marked_unless_it_survives(host: FaultyHost, fault: str, words: list[str], survives: bool) -> None:
+    markers, units = host.root / "run/nexus-worker", host.root / "run/systemd/system"
+    markers.mkdir(parents=True)
+    units.mkdir(parents=True)
+    (units / WEB).write_text('ExecStart=:"/usr/bin/docker" "run"\n' if fault == "stop-docker" else "")
+    (units / "nexus-svc-other.service").touch()
+    pid, *_ = map(host.unit, (WEB, "nexus-svc-other.service", "docker.service"))
+    host.reap_on_exit()
+    host.injected(fault, *words)
+    assert {path.name: path.read_text() for path in markers.iterdir()} == {f"{WEB}.fault": f"{pid}\n"}
+    if not survives:
+        host.unit(WEB)
+    assert host.revert() == ("reverted",)
+    assert any(markers.iterdir()) != survives
+
+
 def test_what_does_not_come_back_is_started(host: FaultyHost) -> None:
     """A killed unit that systemd does not bring back is started by the undo."""
     host.unit(WEB)

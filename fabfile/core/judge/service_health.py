@@ -29,7 +29,7 @@ KV_PREFIXES = (
 class RecentRestarts:
     """An instance's restarts in the last 15 minutes. `loop`: they are a crash loop, even if its check passes now.
 
-    `unplanned`: how many of them were automatic restarts of a process that had been ready.
+    `unplanned`: how many of them were automatic restarts of a process that had been ready, except by drills.
     """
 
     count: int

@@ -49,8 +49,8 @@ REPORT  {"epoch": int, "at": unix s, "services": {name: {"revision", "state", "c
          Of a job also "run"?: {"id", "began": unix s, "ended", "lost": bool, "seconds", "code", "why"}, and the state
          `ended`. "unkept"?: [folder]: its image has data there, and no volume holds them.
          "recent_restarts"?: {"count": int, "crashes": int, "unplanned": int, "causes": str, "loop": bool}, of the last 15
-         minutes. unplanned: automatic restarts after it was ready; crashes: those in which the program failed; loop: it is
-         in a crash loop, even if its state is `running`.
+         minutes. unplanned: automatic restarts after it was ready, except by drills; crashes: those in which the program
+         failed; loop: it is in a crash loop, even if its state is `running`.
         "jobs": true beside "services": this worker knows jobs
          "releases"?: {name: {"run", "state": pulling | pull-failed | waiting | running | done | failed, "why": str}}
 HAD     of a worker, one key each, REPORTS + host + "/volumes/" + name: true. It has had data of that volume; the operator's

@@ -32,6 +32,7 @@ class Kind(Enum):
     CLEAN_EXIT = "exit code 0 or a stop signal"  # systemd logs both as a success, without details
     FAILED_CHECK = "killed after its health check failed"
     MANUAL = "manual restart"
+    DRILL = "fault injected by a drill"
     UNKNOWN = "unknown cause"
 
 

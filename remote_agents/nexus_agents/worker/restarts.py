@@ -13,15 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from ..shared.atomic_files import write_atomically
+from ..shared.kv_schema import unit_name
 from ..shared.notify import log
 from .instance_steps import Evaluation, Unit
 from .restart_causes import Cause, Kind, read_causes
 
 WINDOW = 900.0  # seconds for which a restart is reported; kv_schema.REPORT documents it
 LOOP_CRASHES = 3  # crashes within WINDOW that make a crash loop
-# Drills and operators kill an instance a few times within minutes, so other causes must be more frequent to count.
-LOOP_RESTARTS = 5
-LOOP_GAP = 30.0  # most seconds from one of those restarts to the next
+LOOP_RESTARTS = 5  # the same for unplanned restarts of any cause; higher, because an operator may kill a process
 MIN_RECOVERY = 15.0  # seconds without a restart before a crash loop can end
 MAX_CAUSES = 3  # distinct causes in a report
 
@@ -34,31 +33,30 @@ class Restart:
     cause: Cause
     was_ready: bool
 
+    @property
+    def is_unplanned(self) -> bool:
+        return self.was_ready and self.cause.kind not in (Kind.MANUAL, Kind.DRILL)
+
 
 def is_crash_loop(restarts: Sequence[Restart], now: float) -> bool:
-    """Whether these restarts, oldest first and all within WINDOW, are a crash loop that has not ended.
+    """Whether these restarts, oldest first, are a crash loop that has not ended.
 
     A loop ends when the instance stays up twice as long as it did between its last restarts. A manual restart resets the
     count, as it does in systemd.
     """
     reset_at = max((r.at for r in restarts if r.cause.kind is Kind.MANUAL), default=float("-inf"))
-    counted = [r for r in restarts if r.was_ready and r.at > reset_at]
-    crashes = [r.at for r in counted if r.cause.is_crash][-LOOP_CRASHES:]
-    latest = [r.at for r in counted[-LOOP_RESTARTS:]]
-    if len(crashes) == LOOP_CRASHES and not _has_recovered(crashes, now):
-        return True
-    # Drills use SIGKILL, so repeated clean exits are a loop at any rate.
-    exits = all(r.cause.kind is Kind.CLEAN_EXIT for r in counted[-LOOP_RESTARTS:])
-    frequent = len(latest) == LOOP_RESTARTS and (exits or _longest_gap(latest) <= LOOP_GAP)
-    return frequent and not _has_recovered(latest, now)
+    counted = [r for r in restarts if r.is_unplanned and r.at > reset_at]
+    crashes = [r for r in counted if r.cause.is_crash]
+    return _is_repeating(crashes, LOOP_CRASHES, now) or _is_repeating(counted, LOOP_RESTARTS, now)
 
 
-def _has_recovered(times: Sequence[float], now: float) -> bool:
-    return now - times[-1] >= max(MIN_RECOVERY, 2 * _longest_gap(times))
-
-
-def _longest_gap(times: Sequence[float]) -> float:
-    return max(times[i] - times[i - 1] for i in range(1, len(times)))
+def _is_repeating(restarts: Sequence[Restart], count: int, now: float) -> bool:
+    # The window ends at the last restart. If it ended now, a slow loop would be healthy before each restart.
+    times = [restart.at for restart in restarts[-count:]]
+    if len(times) < count or times[-1] - times[0] >= WINDOW:
+        return False
+    longest_gap = max(times[i] - times[i - 1] for i in range(1, count))
+    return now - times[-1] < min(WINDOW, max(MIN_RECOVERY, 2 * longest_gap))
 
 
 @dataclass(slots=True)
@@ -75,7 +73,10 @@ class RestartTracker:
     """The recent restarts of the current revision of each instance. Not thread-safe."""
 
     def __init__(self, file: Path) -> None:
-        """`file` must outlive the agent but not a reboot, because it holds times of the monotonic clock."""
+        """`file` must outlive the agent but not a reboot, because it holds times of the monotonic clock.
+
+        Drills write their markers to the same directory.
+        """
         self._file = file
         self._tracked = _load(file)
         self._saved = _serialize(self._tracked)
@@ -90,7 +91,12 @@ class RestartTracker:
         restarted = {n: specs[n]["image"] is not None for n, t in self._tracked.items() if units[n].restarts > t.counter}
         causes = read_causes(restarted) if restarted else {}
         for name, tracked in self._tracked.items():
-            _record(tracked, units[name], causes.get(name, {}), now)
+            own = causes.get(name, {})
+            if name in restarted and _take_drill_marker(self._file.parent, name, tracked.pid):
+                own = {**own, tracked.counter + 1: Cause(Kind.DRILL)}
+            elif name in restarted and tracked.killed:
+                own = {**own, tracked.counter + 1: Cause(Kind.FAILED_CHECK)}
+            _record(tracked, units[name], own, now)
 
     def observe(self, name: str, evaluation: Evaluation) -> None:
         """Record the worker's own decision about an instance, which explains its next restart."""
@@ -113,23 +119,34 @@ class RestartTracker:
 
     def report(self, name: str, memory_mb: int | None, now: float) -> dict[str, Any] | None:
         """Return `recent_restarts` of kv_schema.REPORT, or None if there are none."""
-        restarts = self._tracked[name].restarts if name in self._tracked else []
+        history = self._tracked[name].restarts if name in self._tracked else []
+        restarts = [restart for restart in history if now - restart.at < WINDOW]
         if not restarts:
             return None
         causes = dict.fromkeys(restart.cause for restart in reversed(restarts))
         return {
             "count": len(restarts),
             "crashes": sum(restart.was_ready and restart.cause.is_crash for restart in restarts),
-            "unplanned": sum(restart.was_ready and restart.cause.kind is not Kind.MANUAL for restart in restarts),
+            "unplanned": sum(restart.is_unplanned for restart in restarts),
             "causes": "; ".join(cause.describe(memory_mb) for cause in list(causes)[:MAX_CAUSES]),
-            "loop": is_crash_loop(restarts, now),
+            "loop": is_crash_loop(history, now),
         }
+
+
+def _take_drill_marker(directory: Path, service: str, pid: int) -> bool:
+    """Whether a drill injected a fault into this process. Deletes the marker, which fault/process.sh writes."""
+    marker = directory / f"{unit_name(service)}.fault"
+    try:
+        if int(marker.read_bytes()) != pid:
+            return False
+        marker.unlink()
+    except (OSError, ValueError):
+        return False
+    return True
 
 
 def _record(tracked: _Tracked, unit: Unit, causes: Mapping[int, Cause], now: float) -> None:
     found = [causes.get(number + 1, Cause(Kind.UNKNOWN)) for number in range(tracked.counter, unit.restarts)]
-    if found and tracked.killed:
-        found[0] = Cause(Kind.FAILED_CHECK)
     if not found and unit.active == "active" and tracked.pid not in (0, unit.pid):
         found = [Cause(Kind.MANUAL)]  # systemd counts only automatic restarts
     for cause in found:
@@ -138,7 +155,8 @@ def _record(tracked: _Tracked, unit: Unit, causes: Mapping[int, Cause], now: flo
     if unit.active == "active":
         tracked.pid = unit.pid
     tracked.counter = unit.restarts
-    tracked.restarts = [restart for restart in tracked.restarts if now - restart.at < WINDOW]
+    # A loop spans up to one WINDOW, and lasts up to another after its last restart.
+    tracked.restarts = [restart for restart in tracked.restarts if now - restart.at < 2 * WINDOW]
 
 
 def _serialize(tracked: Mapping[str, _Tracked]) -> str:

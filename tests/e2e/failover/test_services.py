@@ -50,11 +50,16 @@ _BACK = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {be
 def test_many_kills_in_a_row(services_lab: Lab) -> None:
     """An instance that is killed 50 times restarts each time, is never paused, and recovers. The other one serves."""
     with Load(HELLO, rate=10) as load:
-        kills(services_lab, hosts_of(services_lab, "hello")[0], 50)
+        host = hosts_of(services_lab, "hello")[0]
+        kills(services_lab, host, 50)
     eventually(lambda: settled(services_lab))
     assert "crashed" not in services_lab.inv_ok("service.list")
     assert len(load.failed()) <= len(load.samples) // 4  # a request under way may be lost
     eventually(lambda: len(running(services_lab, "nexus-svc-hello.service")) == 2)
+    # Reset the count. Otherwise, one more kill in a later test would continue this crash loop.
+    services_lab.run(host, "systemctl restart nexus-svc-hello.service")
+    eventually(lambda: "manual restart" in " ".join(services_lab.inv("service.list").stderr.split()))
+    eventually(lambda: settled(services_lab))
 
 
 def kills(lab: Lab, host: str, times: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -30,18 +31,28 @@ class Service:
         self.host = Host(directory, monkeypatch)
         self.causes: dict[int, Cause] = {}
         self.states: list[str] = []
+        self.marker = directory / "nexus-svc-web.service.fault"
         monkeypatch.setattr(restarts, "read_causes", lambda _: {"web": self.causes})
         monkeypatch.setattr(failure_reason, "read_log", lambda _: [])
 
     def start(self, check: str = "http") -> None:
         self.host.store_orders(orders(1, spec(kind=check) | {"memory_mb": 48}))
         self.agent = self.host.agent(web=True)
-        self.run(2)
+        self.run(1)
+        self.host.units["web"] = replace(unit := self.host.units["web"], pid=100 + unit.restarts)
+        self.run(1)
 
     def run(self, seconds: int) -> None:
         for _ in range(seconds):
             self.host.turns(self.agent, 1)
             self.states.append(self.report["state"])
+
+    def skip(self, seconds: int) -> None:
+        self.host.turns(self.agent, seconds, each=seconds)
+
+    def mark(self, pid: int) -> None:
+        """Write the marker as the fault script does."""
+        self.marker.write_text(f"{pid}\n")
 
     def crash(self, cause: Cause, then_run: int) -> None:
         count = self.host.units["web"].restarts + 1
@@ -95,8 +106,9 @@ def test_repeated_oom_kills_are_unhealthy_although_the_check_passes(service: Ser
     [
         (SIGKILL, 1, 2, True, False),
         (SIGKILL, 4, 10, True, False),
-        (SIGKILL, 6, 40, True, True),
-        (Cause(Kind.FAILED_CHECK), 5, 40, True, True),
+        (SIGKILL, 6, 40, False, True),
+        (Cause(Kind.FAILED_CHECK), 5, 40, False, True),
+        (Cause(Kind.UNKNOWN), 5, 40, False, True),
         (Cause(Kind.CLEAN_EXIT), 1, 2, True, False),
         (Cause(Kind.CLEAN_EXIT), 5, 40, False, True),
         (SIGKILL, 5, 12, False, True),
@@ -116,6 +128,51 @@ def test_every_restart_is_shown_and_only_a_loop_is_unhealthy(
     [finding] = (f for f in diagnose(cluster).findings if cause.describe(48) in f.text)
     assert finding.harm is (Harm.RISK if healthy else Harm.BROKEN)
     assert (_crash("web", "w1", service.report, 0) is not None) == alerts
+
+
+@pytest.mark.parametrize(("cause", "times", "period"), [(SIGKILL, 5, 210), (EXIT_1, 3, 420)])
+def test_a_slow_loop_is_unhealthy_between_its_restarts(service: Service, cause: Cause, times: int, period: int) -> None:
+    """The oldest restart leaves the 15-minute window before the next one occurs."""
+    service.start()
+    for _ in range(times):
+        service.crash(cause, then_run=2)
+        service.skip(period - 2)
+    assert service.report["recent_restarts"]["count"] == times - 1
+    assert service.cluster().health.problems
+    service.skip(period + 2)
+    assert service.cluster().health.problems == ()
+
+
+def test_restarts_that_are_spread_beyond_the_window_are_not_a_loop(service: Service) -> None:
+    service.start()
+    for _ in range(5):
+        service.skip(240)
+        service.crash(SIGKILL, then_run=2)
+    assert service.cluster().health.problems == ()
+
+
+@pytest.mark.parametrize("cause", [SIGKILL, EXIT_1])
+def test_restarts_caused_by_drills_are_only_shown(service: Service, cause: Cause) -> None:
+    service.start()
+    for _ in range(8):
+        service.mark(service.host.units["web"].pid)
+        service.crash(cause, then_run=2)
+    recent = service.report["recent_restarts"]
+    assert (recent["count"], recent["causes"], recent["unplanned"]) == (8, "fault injected by a drill", 0)
+    assert service.cluster().health.problems == ()
+    assert _crash("web", "w1", service.report, 0) is None
+    assert not service.marker.exists()
+
+
+def test_a_drill_neither_hides_nor_ends_a_crash_loop(service: Service) -> None:
+    service.start()
+    service.mark(99)  # a process that no longer exists
+    for _ in range(3):
+        service.crash(EXIT_1, then_run=2)
+    service.mark(service.host.units["web"].pid)
+    service.crash(SIGKILL, then_run=2)
+    recent = service.report["recent_restarts"]
+    assert (recent["crashes"], recent["loop"]) == (3, True)
 
 
 def test_a_manual_restart_is_shown_ends_a_loop_and_expires(service: Service) -> None:

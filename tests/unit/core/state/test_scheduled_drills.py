@@ -27,6 +27,7 @@ def test_only_managers_have_it_and_only_with_consent() -> None:
     made = {file.path: (file.content or b"").decode() for file in wanted("m1", context=context).files}
     assert set(PATHS) <= made.keys()
     assert "OnCalendar=Sun 04:00 UTC\n" in made[f"/etc/systemd/system/{TIMER}"]
+    assert "\nReadWritePaths=-/run/nexus-worker\n" in made["/etc/systemd/system/nexus-drill.service"]  # for the marker
     settings = json.loads(made["/etc/nexus/drills.json"])
     assert (settings["host"], settings["only"]) == ("m1", ["kill-primary"])
     assert made[settings["token"]]
