@@ -22,6 +22,7 @@ from .instance_steps import Evaluation, InstanceHistory, Unit, evaluate
 KEPT = 200  # jobs whose last run is remembered
 QUEUED = 60.0  # seconds that systemd may take until it begins: volumes and Docker come first
 TIMED_OUT = "exceeded its timeout"
+OUT_OF_MEMORY = "out of memory"
 _KILLED = 128  # added to a signal's number, as shells do
 Spec = Mapping[str, Any]
 
@@ -52,7 +53,10 @@ def finished(run: Run, properties: Mapping[str, str]) -> Run:
         return replace(run, ended=True, why=f"it could not be started ({why or 'systemctl status says why'})")
     if result == "timeout":  # no exit code: a program that handles SIGTERM may exit 0
         return replace(run, ended=True, seconds=seconds, why=TIMED_OUT)
-    return replace(run, ended=True, seconds=seconds, code=status + _KILLED * killed, why=why)
+    code = status + _KILLED * killed
+    if result == "oom-kill":  # if only a child process was killed, the main process may exit 0
+        return replace(run, ended=True, seconds=seconds, code=code or None, why=OUT_OF_MEMORY)
+    return replace(run, ended=True, seconds=seconds, code=code, why=why)
 
 
 class JobRuns:
@@ -116,7 +120,7 @@ class JobRuns:
             found = finished(run, systemd.run_properties(name))
         except (systemd.SystemdError, ValueError):
             return run
-        if found.code != 0 and found.why != TIMED_OUT:
+        if found.code != 0 and found.why not in (TIMED_OUT, OUT_OF_MEMORY):
             since = run.began * 1e6
             entries = [e for e in failure_reason.read_log(name) if float(e.get("__REALTIME_TIMESTAMP", 0)) >= since]
             found = replace(found, why=failure_reason.explain(entries).text or found.why)

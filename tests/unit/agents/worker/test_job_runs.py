@@ -143,7 +143,7 @@ def test_one_that_cannot_be_started_has_failed(runs: Host, monkeypatch: pytest.M
         ({}, Run("1", 0.0, True, seconds=12.4, code=0)),
         ({"Result": "exit-code", "ExecMainStatus": "3"}, Run("1", 0.0, True, seconds=12.4, code=3, why="exit-code")),
         ({"Result": "oom-kill", "ExecMainCode": "2", "ExecMainStatus": "9"},
-         Run("1", 0.0, True, seconds=12.4, code=137, why="oom-kill")),
+         Run("1", 0.0, True, seconds=12.4, code=137, why="out of memory")),
         ({"ExecMainStartTimestampMonotonic": "0"},
          Run("1", 0.0, True, why="it could not be started (systemctl status says why)")),
     ],
@@ -172,15 +172,18 @@ def test_systemd_limits_a_run_to_the_timeout(keys: dict[str, str], seconds: floa
     assert f"TimeoutStartSec={seconds:.3f}" in unit_text({**job.spec(), "run": "60"}).splitlines()
 
 
-def test_a_run_that_times_out_fails_even_if_it_exits_0(runs: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(systemd, "run_properties", lambda _: {**ENDED_WELL, "Result": "timeout"})
+@pytest.mark.parametrize(("result", "why"), [("timeout", job_runs.TIMED_OUT), ("oom-kill", "out of memory")])
+def test_a_run_that_systemd_stops_fails_even_if_it_exits_0(
+    result: str, why: str, runs: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(systemd, "run_properties", lambda _: {**ENDED_WELL, "Result": result})
     monkeypatch.setattr(failure_reason, "read_log", lambda _: [{"MESSAGE": "bye", "__REALTIME_TIMESTAMP": "2000000000"}])
     agent = runs.agent()
     begun(runs, agent)
     runs.units["job"] = Unit("r1.60", "failed")
     runs.turns(agent, 1)
     run = told(agent)[1]
-    assert (run["ended"], run["code"], run["why"]) == (True, None, job_runs.TIMED_OUT)
+    assert (run["ended"], run["code"], run["why"]) == (True, None, why)
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"job": 5}', '{"job": {"id": "1", "x": 2}}'])
