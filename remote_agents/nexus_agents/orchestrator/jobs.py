@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from ..shared.kv_schema import JOB_TIMEOUT
 from ..shared.runtime import utc_text
 from .due_times import NoTimes, newest_due, next_due
 from .job_state import JobState, Run
@@ -22,6 +23,7 @@ from .volume_placement import VolumePlacement
 LATE = 300.0  # seconds after its time within which a run may begin; later it is missed
 LOST_AFTER = 600.0  # seconds for which a worker is dead until its run counts as lost: one that was cut off still has its end
 BEGINS_WITHIN = 1800.0  # seconds from the order to the begin: an image may have to be pulled
+PREPARING = ("pulling", "waiting", "stopping")  # states in which BEGINS_WITHIN applies; in any other, LATE does
 AHEAD = 86400.0  # seconds: a state from so far in the future was written by a clock that was wrong
 AGAIN = 600.0  # seconds until times that could not be worked out are tried again
 ENDS = {"ok": "ended well", "failed": "failed", "lost": "is lost", "stopped": "was stopped"}
@@ -206,8 +208,10 @@ def _end(name: str, state: JobState, run: Run, seen: Seen, now: float, needed: b
         result, why = "lost", f"{run.host} died during it"
     elif held:
         result, why = "stopped", held[0]
-    elif not told and now - run.at > BEGINS_WITHIN:
+    elif not told and now - run.at > (BEGINS_WITHIN if report.get("state") in PREPARING else LATE):
         result, why = "failed", f"it did not begin: {report.get('note') or 'its worker says nothing of it'}"
+    elif told and now > _latest_end(run, seen.orders[run.host][name], told.get("began")) + LOST_AFTER:
+        result, why = "lost", f"its timeout has passed, but nexus-worker on {run.host} has not reported a result"
     else:
         return None
     after = state.with_end(run, result, why=why, **fields)
@@ -215,6 +219,12 @@ def _end(name: str, state: JobState, run: Run, seen: Seen, now: float, needed: b
     said += f" after {fields['seconds']:.0f} s" if "seconds" in fields else ""
     said += f": {why}" if why else ""
     return JobStep(name, after, _removal(name, state, seen, "its run is over"), event=("ended", said))
+
+
+def _latest_end(run: Run, spec: Mapping[str, Any], began: Any) -> float:
+    """Return the Unix time by which systemd has ended the run. `began` is bounded because it is on the worker's clock."""
+    delay = min(max(began - run.at, 0.0), BEGINS_WITHIN) if _is_number(began) else BEGINS_WITHIN
+    return float(run.at + delay + spec["schedule"].get("timeout", JOB_TIMEOUT) + spec.get("stop_timeout", 0))
 
 
 def _removal(name: str, state: JobState | None, seen: Seen, why: str) -> Action | None:

@@ -118,6 +118,7 @@ SCALES = "nexus/scale"
 MISFITS = "nexus/misfits"
 VOLUMES = "nexus/volumes/"
 JOBS = "nexus/jobs/"
+JOB_TIMEOUT = 3600.0  # seconds; the default of `Schedule.timeout`, which a spec omits
 WAITING = "nexus/waiting"
 UNKEPT = "nexus/unkept"
 RELEASES = "nexus/release/"

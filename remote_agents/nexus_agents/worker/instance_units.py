@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
-from ..shared.kv_schema import instance_id
+from ..shared.kv_schema import JOB_TIMEOUT, instance_id
 from . import container_options
 from .instance_files import SECRETS, mounts
 from .instance_ports import has_low_port, published
@@ -67,7 +67,6 @@ RemainAfterExit=yes
 Restart=no
 TimeoutStartSec={timeout:.3f}
 """
-JOB_TIMEOUT = 3600.0  # seconds; the default of `Schedule.timeout`, which a spec omits
 
 
 def unit_text(spec: Spec, host: str = "") -> str:

@@ -257,6 +257,41 @@ def test_a_run_that_never_begins_is_given_up() -> None:
     assert made.states["job"].last[0]["why"] == "it did not begin: cannot pull it"
 
 
+@pytest.mark.parametrize(
+    ("report", "limit"),
+    [
+        ({}, LATE),
+        ({"state": "ended", "run": {"id": "an earlier run", "ended": True, "code": 0}}, LATE),
+        ({"state": "pull-failed"}, LATE),
+        ({"state": "pulling"}, BEGINS_WITHIN),
+    ],
+)
+def test_a_run_may_start_late_only_while_its_worker_prepares_it(report: dict[str, Any], limit: float) -> None:
+    made = cluster()
+    made.at(3 * 3600)
+    made.reports = {"w1": {"job": report}}
+    made.at(3 * 3600 + limit)
+    assert made.results() == []
+    made.at(3 * 3600 + limit + 1)
+    assert made.results() == ["failed"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "began", "limit"),
+    [({}, 20, 20 + 3600), ({"timeout": 90}, 20, 20 + 90), ({"timeout": 90}, -DAY, 90), ({"timeout": 90}, DAY, 1800 + 90)],
+)
+def test_a_run_is_lost_if_its_worker_agent_stops_reporting(keys: dict[str, int], began: float, limit: float) -> None:
+    """The host stays alive in Consul. `began` is on the worker's clock, which may be wrong."""
+    made = Cluster({"job": spec("job", schedule("0 3 * * *") | keys) | {"stop_timeout": 10}})
+    made.settle()
+    made.at(3 * 3600)
+    made.end("job", None, ended=False, began=made.now + began)
+    made.at(3 * 3600 + limit + 10 + LOST_AFTER)
+    assert made.results() == []
+    made.at(3 * 3600 + limit + 10 + LOST_AFTER + 1)
+    assert (made.results(), made.orders) == (["lost"], {"w1": {}})
+
+
 def test_by_hand_it_runs_at_once_and_never_beside_itself() -> None:
     """A wish is answered once, also where it is refused."""
     made = cluster()
