@@ -11,11 +11,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from ..model.service import Service
-from ..model.volume import Volume
+from ..model.volume import VOLUMES_DIRECTORY, Volume
 from .root_access import exposed_by
 
 HINT = "root resolves mount paths at every start; see Volumes in docs/SERVICES.md"
-_VOLUMES = "/var/lib/nexus-volumes"
 _OWN_DIRECTORY = re.compile(r"(?:/var/lib(?:/private)?|(?:/var)?/run)/nexus-svc-([^/.]+)[^/]*(?=/)")
 # A command's /tmp is empty at each start and a mount point cannot be renamed, so only deeper paths can be redirected.
 _IN_PRIVATE_TMP = re.compile(r"(?:/var)?/tmp/[^/]+(?=/)")
@@ -83,7 +82,7 @@ def _around_target(target: str, service: Service, writable: Mapping[str, str]) -
 
 
 def _host_path(volume: Volume) -> str:
-    return f"{_VOLUMES}/{volume.source}" if volume.named else volume.source
+    return f"{VOLUMES_DIRECTORY}/{volume.source}" if volume.named else volume.source
 
 
 def _is_inside(path: str, directory: str) -> bool:

@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from ..errors import Refused
+from ..model.volume import VOLUMES_DIRECTORY
 from ..text import visible
-
-_FOLDER = "/var/lib/nexus-volumes"
 
 
 class Change(Enum):
@@ -56,7 +55,7 @@ def check_layout(name: str, host: str, findings: Iterable[Finding], change: Chan
 
 
 def _obstacle(name: str, finding: Finding, change: Change) -> tuple[str, str] | None:
-    volume, path = f"{_FOLDER}/{name}", finding.path
+    volume, path = f"{VOLUMES_DIRECTORY}/{name}", finding.path
     match finding.feature, change:
         case Feature.MOUNT, _:
             return f"it contains the mount point {path}", f"unmount {path} (and mount it again afterwards if you need it)"
@@ -76,7 +75,8 @@ def _obstacle(name: str, finding: Finding, change: Change) -> tuple[str, str] | 
         case Feature.DISK, Change.REMOVE:
             return "it is a mount point", f"unmount {volume} and remove it from /etc/fstab (the disk retains its data)"
         case Feature.DISK_MISSING, Change.REPLACE | Change.MOVE:
-            return "its disk is not mounted", f"mount the disk at {volume}, or delete {_FOLDER}/.disk-{name} if it is gone"
+            marker = f"{VOLUMES_DIRECTORY}/.disk-{name}"
+            return "its disk is not mounted", f"mount the disk at {volume}, or delete {marker} if it is gone"
         case Feature.RESERVED, Change.REPLACE:
             return f"{path} is not a directory", f"delete {path}"
     return None
