@@ -63,7 +63,7 @@ def imported(files: Mapping[str, str], beside: Beside, environment: Mapping[str,
     wide_domains.settle(drafts.services)
     passwords.put_away(drafts, look)
     for draft in drafts.services:
-        _check_build_context(draft, beside)
+        _check_build_context(draft, beside, refused)
     for name, reason in refused.items():
         drafts.note("decide", shown(name), reason)
     tell_once(drafts)
@@ -88,12 +88,14 @@ def _recording(beside: Beside, refused: dict[str, str]) -> Beside:
     return replace(beside, read=read)
 
 
-def _check_build_context(draft: Draft, beside: Beside) -> None:
+def _check_build_context(draft: Draft, beside: Beside, refused: dict[str, str]) -> None:
     if not (build := draft.keys.get("build")):
         return
     context = build if isinstance(build, str) else str(as_mapping(build).get("context", "."))
-    with suppress(OSError):  # `_recording` reports a refusal; every other error is expected for a directory
-        beside.read(context)
+    try:
+        beside.check(context)
+    except PathRefused as error:
+        refused[context] = str(error.strerror)
 
 
 def _drafts(files: Mapping[str, str], beside: Beside, look: Variables) -> Drafts:

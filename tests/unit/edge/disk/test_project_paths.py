@@ -105,6 +105,14 @@ def test_import_reports_unsafe_paths(project: Project, monkeypatch: pytest.Monke
     assert not [line for line in made.text.splitlines() if "dist" in line.partition("#")[0]]
 
 
+@pytest.mark.parametrize("attack", ["state", "outside"])
+def test_import_reports_an_unsafe_build_context(project: Project, monkeypatch: pytest.MonkeyPatch, attack: str) -> None:
+    monkeypatch.setenv("NEXUS_STATE", str(project.path / "var"))
+    project.attack(attack)
+    made = import_files(str(project.write("compose.yml", b"services: {web: {build: dist}}")))
+    assert any(note.key == "dist" and ATTACKS[attack] in note.text for note in made.notes)
+
+
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_import_suggests_no_unsafe_file_as_a_secret(project: Project, monkeypatch: pytest.MonkeyPatch, attack: str) -> None:
     monkeypatch.setenv("NEXUS_STATE", str(project.path / "var"))
