@@ -16,7 +16,7 @@ from .beside import Beside
 from .builds import read_build
 from .caddyfile import take_own
 from .compose_check import read_check
-from .compose_tables import LOST
+from .compose_tables import LOST, UNCONFINED
 from .draft import Draft, Drafts, Opening, as_mapping
 from .env_file import take_env_file
 from .mounts import mount
@@ -187,7 +187,7 @@ def _shm_size(draft: Draft, value: Any, _: Source) -> None:
 
 def _security_opt(draft: Draft, value: Any, _: Source) -> None:
     if any(not str(option).startswith("no-new-privileges") for option in listed(value)):
-        draft.lost("security_opt", "Docker's own profiles hold")
+        draft.lost("security_opt", UNCONFINED)
     else:
         draft.needless("security_opt")
 

@@ -23,6 +23,7 @@ ALWAYS = frozenset({
 TOP = frozenset({"version", "name", "networks"})
 
 _RESOLVERS, _DOCKERS, _CORES = "the host's own hold, beside dns", "it is Docker's own", "the limit is cpu, in cores"
+UNCONFINED = "Docker's default profiles apply; disabling them can be equivalent to root on the host"
 # Not to be said in services.yml, and the way out where there is one
 LOST: Mapping[str, str] = {
     "privileged": "it is equivalent to root on the host; name what it needs under cap_add and devices",
@@ -31,7 +32,8 @@ LOST: Mapping[str, str] = {
     "runtime": "Docker's own runtime is used",
     "ipc": "a container has a memory of its own, of shm_size",
     "pid": "a container has its own PID namespace; sharing the host's is equivalent to root on the host",
-    "userns_mode": _DOCKERS, "cgroup_parent": _DOCKERS, "cgroup": _DOCKERS, "mac_address": _DOCKERS, "storage_opt": _DOCKERS,
+    "cgroup": "Docker's default cgroup namespace applies; sharing the host's can be equivalent to root on the host",
+    "userns_mode": _DOCKERS, "cgroup_parent": _DOCKERS, "mac_address": _DOCKERS, "storage_opt": _DOCKERS,
     "cpuset": _CORES, "cpu_quota": _CORES, "cpu_period": _CORES, "oom_kill_disable": "over its memory it is killed",
     "volumes_from": "name the same volumes in both services",
     "profiles": "it is part of every deploy; a service that is not to run has replicas: 0",

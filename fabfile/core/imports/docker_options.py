@@ -7,7 +7,7 @@ from typing import Any
 
 from ..config.filled_in import Look
 from .beside import Beside
-from .compose_tables import LOST
+from .compose_tables import LOST, UNCONFINED
 from .draft import Draft
 from .mounts import mount
 from .port_texts import openings
@@ -20,7 +20,7 @@ _SAME = {
 }  # fmt: skip
 _SIZES = {"memory": "memory", "shm-size": "shm_size"}
 _LISTS = ("cap_add", "cap_drop", "devices", "tmpfs", "entrypoint", "dns", "group_add")
-_OF_COMPOSE = {"device-cgroup-rule": "device_cgroup_rules", "cpuset-cpus": "cpuset"}
+_OF_COMPOSE = {"device-cgroup-rule": "device_cgroup_rules", "cpuset-cpus": "cpuset", "cgroupns": "cgroup"}
 _NEEDLESS = ("restart", "name", "hostname", "network", "log-opt", "log-driver", "health-retries", "memory-swap", "label")
 
 
@@ -53,6 +53,8 @@ def read_options(draft: Draft, options: Mapping[str, Any], beside: Beside, look:
             draft.put(key, listed(value) if key in _LISTS else value, of)
         elif name == "network-alias":
             draft.decide(of, f"{', '.join(map(str, listed(value)))}: here others find it as {draft.name} alone")
+        elif name == "security-opt":
+            draft.lost(of, UNCONFINED)
         elif name in _NEEDLESS:
             draft.needless(of)
         elif not name.startswith("health-"):

@@ -140,7 +140,7 @@ def test_commands_have_no_options_of_containers() -> None:
         ({"cap_add": ["SYS_ADMIN"]}, "SYS_ADMIN lets the container act on its whole host"),
         ({"cap_add": ["NET_ADMIN"], "user": 1000}, "has no effect for the user 1000"),
         ({"devices": ["/dev/net/tun", "/dev/dri"]}, None),
-        ({"devices": ["/dev/nvme0n1p2"]}, "/dev/nvme0n1p2 gives raw access to the host's disks"),
+        ({"devices": ["/dev/nvme0n1p2"]}, "/dev/nvme0n1p2 can give raw access to the host's disks"),
         ({"devices": ["/dev/ttyUSB0"]}, "/dev/ttyUSB0 has to be on each of the 2 workers that may run it"),
         ({"devices": ["/dev/ttyUSB0"], "replicas": "all"}, None),
         ({"shm_size": "1G", "memory": "512M"}, "1024M, but all of its memory is 512M"),

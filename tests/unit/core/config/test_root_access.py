@@ -61,6 +61,47 @@ def test_container_settings(settings: dict[str, Any], keys: list[str]) -> None:
     assert flagged_by_import("compose.yml", json.dumps({"services": {"web": entry}})) == keys
 
 
+@pytest.mark.parametrize(
+    ("key", "form", "unsafe", "safe"),
+    [
+        (
+            "devices",
+            "/dev/{}",
+            "vg0/root ubuntu-vg/ubuntu-lv video-vg/lv nvidia-vg/lv dasda ttyS0 vcs1 watchdog input bus/usb unknown",
+            "dri dri/renderD128 nvidia0 nvidia-uvm fuse snd video0 ttyACM0 serial/by-id/usb-a net/tun zero",
+        ),
+        ("group_add", "{}", "0 6 006 42 999 root adm systemd-journal", "44 20 1000 65534 render dialout www-data"),
+        ("cap_add", "{}", "CHECKPOINT_RESTORE AUDIT_CONTROL SYSLOG SYS_PACCT", "CHOWN SETUID IPC_LOCK SYS_NICE NET_RAW"),
+        (
+            "volumes",
+            "{0}:{0}:ro",
+            "/dev/vg0/root /run/udev /run/user/1000/bus /run/systemd/notify /run/supervisor.sock /srv/a/docker.sock /tmp "
+            "/swapfile /root/.aws /proc/kmsg /sys /var/lib/cloud /etc/gshadow /var/lib/nexus-displaced",
+            "/dev/shm /dev/dri /run/udev/data /run/postgresql /run/systemd/journal /proc/meminfo /sys/fs/cgroup /sys/class "
+            "/etc/ssl/certs /etc/timezone /lib/modules /usr/share/zoneinfo /root/app /var/lib/nexus-volumes",
+        ),
+        (
+            "volumes",
+            "{0}:{0}",
+            "/usr/local/share /usr/share/zsh /usr/local/go /lib32 /snap /opt /var/lib/systemd /home/a/.config /home/a/bin "
+            "/home/a/.config/systemd/user /home/a/.local/bin /home/a/.vimrc /var/lib/nexus-volumes/.exchange-a",
+            "/data /mnt/a /opt/app /var/www /var/lib/mysql /var/lib/nexus-data /var/cache/nginx /tmp/app /var/backups/db "
+            "/home/a/.config/app /home/a/.cache /home/a/Music /usr/share/nginx/html /var/lib/nexus-volumes/a",
+        ),
+    ],
+    ids=["devices", "groups", "capabilities", "read-only mounts", "writable mounts"],
+)
+def test_only_ordinary_values_are_not_flagged(key: str, form: str, unsafe: str, safe: str) -> None:
+    for names, flagged in ((unsafe.split(), True), (safe.split(), False)):
+        entry = {"image": "app:1", key: [form.format(name) for name in names]}
+        assert planned(entry) == [key] * len(names) * flagged
+
+
+@pytest.mark.parametrize(("user", "keys"), [("1000:6", ["user"]), ("999:999", []), ("1001:0", [])])
+def test_the_numeric_group_of_a_container(user: str, keys: list[str]) -> None:
+    assert planned({"image": "app:1", "user": user}) == keys
+
+
 @pytest.mark.parametrize(("user", "keys"), [("root", ["user"]), ("app:docker", ["user"]), ("app:app", [])])
 def test_the_user_of_a_command(user: str, keys: list[str]) -> None:
     assert planned({"command": ["/bin/app"], "user": user}) == keys
@@ -73,7 +114,16 @@ def test_net_admin_in_the_host_network() -> None:
     assert planned({"image": "app:1", "cap_add": ["NET_ADMIN"], "network": "host"}) == ["cap_add"]
 
 
-@pytest.mark.parametrize("setting", ["privileged: true", "pid: host", "device_cgroup_rules: ['b *:* rwm']"])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "privileged: true",
+        "pid: host",
+        "cgroup: host",
+        "device_cgroup_rules: ['b *:* rwm']",
+        "security_opt: [systempaths=unconfined]",
+    ],
+)
 def test_the_importer_flags_the_settings_that_it_drops(setting: str) -> None:
     text = f"services: {{web: {{image: app, {setting}}}}}"
     assert flagged_by_import("compose.yml", text) == [setting.partition(":")[0]]
