@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterable
 
 # A header alone is not a key: TLS libraries and their documentation contain it. The body can follow after escaped line
@@ -33,6 +34,9 @@ _SECRET_CONTENT = (
     re.compile(rb"gh[pousr]_[A-Za-z0-9]{36}"),
     re.compile(rb"sk_live_[A-Za-z0-9]{20}"),
 )
+_ARCHIVE_SIGNATURES = (b"PK\x03\x04", b"BZh", b"\xfd7zXZ\x00")
+_PACKAGE_SUFFIXES = (".jar", ".whl")  # dependencies in the zip format; a project can have hundreds
+_COMPRESSED_SUFFIX = re.compile(r"\.(?:gz|bz2|xz|zst|br)$")
 SAMPLE_BYTES = 16 << 10  # how much of a file `looks_secret` examines
 
 
@@ -53,6 +57,20 @@ def has_private_key(chunks: Iterable[bytes]) -> bool:
 
 def looks_secret(path: str, content: bytes) -> bool:
     """Return whether the name or the start of a file suggests credentials. A heuristic, so it only causes warnings."""
+    path = _COMPRESSED_SUFFIX.sub("", path)
     if path.endswith(_TEMPLATE_SUFFIXES):
         return False
     return bool(_SECRET_NAME.search(path)) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in _SECRET_CONTENT)
+
+
+def is_archive(path: str, start: bytes) -> bool:
+    """Return whether a file that begins with `start` can be a tar or zip file, other than a package of a dependency."""
+    if start.startswith(b"\x1f\x8b"):
+        # Sites have many precompressed assets. One block shows whether the content is a tar.
+        try:
+            start = zlib.decompressobj(wbits=31).decompress(start[:SAMPLE_BYTES], 512)
+        except zlib.error:
+            return False
+    elif start.startswith(_ARCHIVE_SIGNATURES):
+        return not path.endswith(_PACKAGE_SUFFIXES)
+    return start.startswith(b"ustar", 257)

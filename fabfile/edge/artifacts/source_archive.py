@@ -87,7 +87,7 @@ def _scan_and_hash(source: Path, entries: tuple[Entry, ...], openers: Openers) -
         hashed(entry.header())
         if entry.kind == "file":
             with closing(_file_chunks(entry, openers)) as chunks:
-                if scan_chunks(entry.path, source / entry.path, map(hashed, chunks)):
+                if scan_chunks(entry.path, source / entry.path, map(hashed, chunks), openers[entry]):
                     likely_secrets.append(entry.path)
                 for unscanned in chunks:  # the scan skips the rest of an executable
                     hashed(unscanned)

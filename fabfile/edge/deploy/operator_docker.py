@@ -68,9 +68,8 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
                     pending.append(path)
                 elif path.is_file():
                     paths.check_hard_link(name, path)
-                    with path.open("rb") as file:
-                        if scan_file(str(name), path, file):
-                            yield str(name)
+                    if scan_file(str(name), path):
+                        yield str(name)
             except PathRefused as error:
                 raise NexusError(
                     f"cannot build the image {tag}: in its build context, {visible(str(error))}",

@@ -7,15 +7,16 @@ and symbolic links that leave the project.
 from __future__ import annotations
 
 import errno
+import io
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from itertools import chain
 from pathlib import Path
 from typing import IO
 
 from ...core.config.beside import PathRefused
-from ...core.config.secret_detection import has_private_key, looks_secret
+from ...core.config.secret_detection import has_private_key, is_archive, looks_secret
 from ...core.config.yaml_tree import MAX_BYTES
 from .paths import display_path
 
@@ -75,8 +76,7 @@ class ProjectPaths:
             raise OSError(errno.EINVAL, "is no regular file", name)
         with path.open("rb") as file:
             content = file.read(MAX_BYTES + 1)
-        if has_private_key([content]):
-            raise PathRefused(name, _PRIVATE_KEY)
+        scan_chunks(name, path, iter([content]), lambda: io.BytesIO(content))
         return content
 
     def check_hard_link(self, name: str | Path, path: Path) -> None:
@@ -99,19 +99,30 @@ class ProjectPaths:
         return frozenset((status.st_dev, status.st_ino) for root in self.state_directories for status in _statuses(root))
 
 
-def scan_file(name: str, path: Path, file: IO[bytes]) -> bool:
-    """Return whether a file that is about to be uploaded looks like a secret. Raises PathRefused for a private key.
+def scan_file(name: str, path: Path) -> bool:
+    """Return whether a file that is about to be uploaded looks like a secret.
 
-    `name` is the file's name in messages, and `path` is its resolved location.
+    `name` is the file's name in messages, and `path` is its resolved location. Raises PathRefused for a private key or an
+    archive of a state directory.
     """
-    return scan_chunks(name, path, iter(lambda: file.read(_CHUNK), b""))
+    with path.open("rb") as file:
+        return scan_chunks(name, path, iter(lambda: file.read(_CHUNK), b""), lambda: path.open("rb"))
 
 
-def scan_chunks(name: str, path: Path, chunks: Iterator[bytes]) -> bool:
-    """Like `scan_file`, for a file given as consecutive chunks. It can return before `chunks` is exhausted."""
+def scan_chunks(name: str, path: Path, chunks: Iterator[bytes], reopen: Callable[[], IO[bytes]]) -> bool:
+    """Like `scan_file`, for a file given as consecutive chunks. It can return before `chunks` is exhausted.
+
+    `reopen` is called only for an archive.
+    """
     start = next(chunks, b"")
     if has_private_key(chain([start], chunks)):
         raise PathRefused(name, _PRIVATE_KEY)
+    if is_archive(name, start):
+        from .archive_scan import scan_archive  # every command imports this module, and few projects have an archive
+
+        with reopen() as file:
+            if scan_archive(name, file):
+                return True
     return looks_secret(path.as_posix(), start)
 
 

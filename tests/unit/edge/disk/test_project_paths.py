@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import io
 import os
 import shutil
 import tarfile
@@ -17,6 +19,7 @@ from fabfile.core.config.service_warnings import warnings
 from fabfile.core.errors import NexusError
 from fabfile.edge.deploy import operator_docker
 from fabfile.edge.deploy.sources import make_sources
+from fabfile.edge.disk.archive_scan import MAX_UNPACKED_BYTES, scan_archive
 from fabfile.edge.disk.foreign_files import import_files
 from fabfile.edge.disk.project_paths import ProjectPaths
 from fabfile.edge.disk.services import load
@@ -132,6 +135,67 @@ def test_a_copy_of_the_cluster_secrets_is_refused_also_in_a_tar(project: Project
     for path in ("dist", "site.tgz"):
         with pytest.raises(NexusError, match=r"secrets\.json contains a private key"):
             project.plan(f"static: {path}, domain: a.test")
+
+
+def archive(project: Project, directory: Path, form: str = "gztar") -> None:
+    """Pack the content of a directory as dist/data, a name that reveals nothing."""
+    project.dist.mkdir(exist_ok=True)
+    Path(shutil.make_archive(str(project.path.parent / "packed"), form, directory)).rename(project.dist / "data")
+
+
+@pytest.mark.parametrize(
+    ("entry", "form"),
+    [
+        *((entry, "gztar") for entry in (*DIRECTORY_KEYS, FILE_KEYS[0])),
+        *((DIRECTORY_KEYS[0], form) for form in ("zip", "bztar", "xztar")),
+    ],
+)
+def test_an_archive_of_the_state_directory_is_refused(project: Project, entry: str, form: str) -> None:
+    Vault(project.cluster.state).ensure(project.cluster)
+    archive(project, project.cluster.state, form)
+    with pytest.raises(NexusError, match="data is an archive of a state directory"):
+        project.plan(entry)
+
+
+@pytest.mark.parametrize("form", ["gztar", "zip"])
+@pytest.mark.parametrize(
+    ("member", "content", "listed"),
+    [
+        ("app/.env", b"", True),
+        (".nexus/prod/report", b"", True),
+        ("state.bin", b"", True),
+        ("tls.pem", PEM, True),
+        ("ca.pem", b"a certificate", False),
+    ],
+    ids=["env file", "state", "snapshot", "key", "certificate"],
+)
+def test_the_plan_lists_an_archive_with_a_secret(
+    project: Project, form: str, member: str, content: bytes, listed: bool
+) -> None:
+    project.write(f"content/{member}", content)
+    archive(project, project.path / "content", form)
+    assert len(project.plan(DIRECTORY_KEYS[0])) == listed
+
+
+def test_compressed_and_damaged_files_are_checked_by_name(project: Project) -> None:
+    for name in ("app.js.gz", "secrets.json.gz"):
+        project.write(f"dist/{name}", gzip.compress(b"{}"))
+    for n, start in enumerate((b"PK\x03\x04", b"\x1f\x8b", b"BZh", b"\xfd7zXZ\x00", bytes(257) + b"ustar")):
+        project.write(f"dist/{n}", start + b"damaged" * 100)
+    [warning] = project.plan(DIRECTORY_KEYS[0])
+    assert "secrets.json.gz" in warning
+
+
+@pytest.mark.parametrize(("size", "listed"), [(1 << 20, True), (MAX_UNPACKED_BYTES, False)])
+def test_the_scan_of_an_archive_is_bounded(tmp_path: Path, size: int, listed: bool) -> None:
+    large = tarfile.TarInfo("large")
+    large.size = size
+    with (tmp_path / "sparse.tar").open("w+b") as file:
+        file.write(large.tobuf())
+        file.seek(size, io.SEEK_CUR)
+        file.write(tarfile.TarInfo(".env").tobuf() + bytes(1024))
+        file.seek(0)
+        assert scan_archive("sparse.tar", file) == listed
 
 
 @pytest.mark.parametrize("target", [".git", ".git/objects", ".hg", ".svn"])
