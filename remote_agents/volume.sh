@@ -3,7 +3,8 @@
 #
 # usage: volume.sh ROOT list [NAME...]   `free BYTES`, and `folder BYTES CHANGED mount|- NAME` of each; CHANGED: unix s
 #                                        A mount point has the free bytes of its disk as a further field
-#        volume.sh ROOT layout NAME      `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`, `linked PATH`
+#        volume.sh ROOT layout NAME      `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`, `linked PATH`,
+#                                        `overlap PATH`
 #        volume.sh ROOT users NAME       what may still write there: `orders JSON`, `unit NAME STATE`, `process PID NAME`
 #        volume.sh ROOT pack NAME        its content as tar.gz on stdout. Exit code 1: a file changed meanwhile
 #        volume.sh ROOT unpack NAME ID   the same from stdin, beside the volume
@@ -39,12 +40,41 @@ room() {
   printf 'free %s\n' "$(df --output=avail --block-size=1 "$1" | tail -n 1 | tr -d ' ')"
 }
 
+# Print the resolved path of a directory with a trailing slash, escaped as in mountinfo.
+escaped() {
+  readlink -fz "$1" | sed -z 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g; s/\n/\\012/g' | tr '\0' /
+}
+
 # Print the mount points below a directory, escaped as in mountinfo. Device numbers would miss a bind mount from the same
 # file system, and so does `rm --one-file-system`.
 mounts_in() {
   [ -d "$1" ] || return 0
-  below=$(readlink -fz "$1" | sed -z 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g; s/\n/\\012/g' | tr '\0' /) \
-    awk -F '[ ]' 'index($5, ENVIRON["below"]) == 1 { print $5 }' /proc/self/mountinfo
+  below=$(escaped "$1") awk -F '[ ]' 'index($5, ENVIRON["below"]) == 1 { print $5 }' /proc/self/mountinfo
+}
+
+# Print the mounts at other paths that a rename or a delete of the directory would affect: bind mounts from it, and mounts
+# inside it that only another view of its file system shows. Docker's mount of a volume and other volumes are left out.
+overlapping_mounts() {
+  is_directory "$1" || return 0
+  directory=$(escaped "$1") parent=$(escaped "$volumes") awk -F '[ ]' '
+    function slashed(path) { return path == "/" ? path : path "/" }
+    # The device and the path within its file system, for a path that is reached through the given mount.
+    function location(mount, path) { return source[mount] substr(path, length(target[mount]) + 1) }
+    function is_below(path, directory) { return path != directory && index(path, directory) == 1 }
+    BEGIN { directory = ENVIRON["directory"]; volumes = ENVIRON["parent"] }
+    { parent[$1] = $2; source[$1] = $3 " " slashed($4); target[$1] = slashed($5); name[$1] = $5 }
+    index(directory, target[$1]) == 1 && length(target[$1]) >= longest { own = $1; longest = length(target[$1]) }
+    END {
+      if (!longest) exit
+      here = location(own, directory)
+      for (mount in name) {
+        if (index(target[mount], directory) == 1 || name[mount] ~ /\/volumes\/nexus-[^\/]+\/_data$/) continue
+        if (is_below(target[mount], volumes) && !index(substr(name[mount], length(volumes) + 1), "/")) continue
+        # A restore to a mount point keeps the directory itself, so other mounts of the whole disk stay valid.
+        bound = is_below(source[mount], here) || (source[mount] == here && target[own] != directory)
+        if (bound || (parent[mount] in name && is_below(location(parent[mount], target[mount]), here))) print name[mount]
+      }
+    }' /proc/self/mountinfo
 }
 
 is_directory() { [ -d "$1" ] && [ ! -L "$1" ]; }
@@ -124,6 +154,7 @@ layout() {
     if exists "$1/$STORE" && ! is_directory "$1/$STORE"; then printf 'reserved %s\n' "$volumes/$1/$STORE"; fi
   fi
   mounts_in "$1" | sed 's/^/mount /'
+  overlapping_mounts "$1" | sed 's/^/overlap /'
 }
 
 # The worker leaves a mark where a disk was mounted. Without that disk the empty folder is no volume: saved or moved, it would

@@ -86,6 +86,32 @@ def test_the_source_of_another_volumes_bind_mount_is_refused(tmp_path: Path, sou
         check_layout("data", "w1", [finding], Change.REMOVE)
 
 
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "mkdir data/sub other/m; mount --bind data/sub other/m",
+        'mount --bind data "$root/new/sub"',
+        'mount -t tmpfs disk data; mkdir data/sub; mount --bind data/sub "$root/new/sub"',
+        'mount --bind "$root/share" "$root/new/sub"; mount --bind "$root/new" data',
+        'mkdir -p "$root/new/data/m"; mount --bind "$root/share" "$root/new/data/m"; mount --bind "$root/new" .',
+    ],
+    ids=["into another volume", "exported", "exported from a disk", "in its source", "in the source of all volumes"],
+)
+def test_a_mount_that_reaches_the_volume_by_another_path_is_refused(tmp_path: Path, setup: str) -> None:
+    [finding] = read_layout(run(tmp_path, f"mkdir other; {setup}; volume layout data | grep -vx disk"))
+    for change in Change:
+        with pytest.raises(Refused, match=r"the mount at .*/(m|sub) is a bind mount from it"):
+            check_layout("data", "w1", [finding], change)
+
+
+def test_dockers_mount_and_the_source_of_a_disk_are_not_reported(tmp_path: Path) -> None:
+    steps = """
+    mkdir -p ../docker/volumes/nexus-data/_data data2 disk
+    mount --bind data ../docker/volumes/nexus-data/_data; mount --bind data2 "$root/new/sub"; volume layout data
+    mount -t tmpfs disk "$root/new"; mount --bind "$root/new" disk; volume layout disk"""
+    assert run(tmp_path, steps) == ["disk"]
+
+
 def test_the_host_cleanup_spares_a_mount_in_the_state_directory(tmp_path: Path) -> None:
     steps = """
     state=$root/var/lib/nexus; mkdir -p "$state/share" "$state/store" "$root/proc/self"; touch "$state/.lock"

@@ -28,6 +28,7 @@ class Feature(Enum):
     DISK_MISSING = "disk-missing"
     RESERVED = "reserved"  # the name of the store for old copies is taken
     MOUNT = "mount"
+    OVERLAP = "overlap"  # a mount elsewhere has its source or its mount point in this volume
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +60,9 @@ def _obstacle(name: str, finding: Finding, change: Change) -> tuple[str, str] | 
     match finding.feature, change:
         case Feature.MOUNT, _:
             return f"it contains the mount point {path}", f"unmount {path} (and mount it again afterwards if you need it)"
+        case Feature.OVERLAP, _:
+            problem = f"the mount at {path} is a bind mount from it, or is inside it under another path"
+            return problem, f"unmount {path} (and mount it again afterwards if you need it)"
         case Feature.LINKED, _:
             problem = f"the volume {path} is a symlink into it or a bind mount from it"
             return problem, f"replace {path} with the directory that it points to"
