@@ -86,6 +86,10 @@ remove_folder() {
 }
 
 remove_if_empty() {
+  if is_mounted "$1"; then
+    say "left $1: something is mounted there"
+    return
+  fi
   find "$root$1" -depth -type d -empty -delete
   if is_there "$1"; then say "left $1: there are files in it that no deploy has put there"; fi
 }

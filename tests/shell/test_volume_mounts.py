@@ -112,6 +112,15 @@ def test_dockers_mount_and_the_source_of_a_disk_are_not_reported(tmp_path: Path)
     assert run(tmp_path, steps) == ["disk"]
 
 
+def test_the_host_cleanup_spares_empty_directories_in_a_mount(tmp_path: Path) -> None:
+    steps = """
+    mkdir -p "$root/etc/caddy/sites" "$root/proc/self"; mount --bind "$root/new" "$root/etc/caddy/sites"
+    cat /proc/self/mountinfo >"$root/proc/self/mountinfo"
+    . "$scripts/clean/head.sh"; . "$scripts/clean/files.sh"
+    remove_if_empty /etc/caddy; [ -d "$root/new/sub" ]"""
+    assert run(tmp_path, steps) == ["left /etc/caddy: something is mounted there"]
+
+
 def test_the_host_cleanup_spares_a_mount_in_the_state_directory(tmp_path: Path) -> None:
     steps = """
     state=$root/var/lib/nexus; mkdir -p "$state/share" "$state/store" "$root/proc/self"; touch "$state/.lock"
