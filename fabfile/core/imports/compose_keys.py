@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -229,7 +230,9 @@ def read_secret_files(top: Mapping[str, Any], drafts: Drafts, beside: Beside) ->
             except PathRefused as error:
                 drafts.note("decide", "secrets", f"{shown(str(file))} {error.strerror}")
             else:
-                drafts.secrets[_name_of_secret(name)] = f"--file {file}"
+                # Quoted, so that the shell opens the file that was checked.
+                home = "~/" if str(file).startswith("~/") else ""
+                drafts.secrets[_name_of_secret(name)] = f"--file {home}{shlex.quote(str(file).removeprefix(home))}"
 
 
 def _secrets(draft: Draft, value: Any, _: Source) -> None:

@@ -35,4 +35,7 @@ def beside(folder: Path) -> Beside:
         every = (path for path in sorted(directory.rglob("*")) if path.is_file())
         return [path.relative_to(directory).as_posix() for path in islice(every, 100)]
 
-    return Beside(paths.read, files_in, paths.resolve)
+    def check(name: str) -> None:
+        paths.resolve(os.path.expanduser(name))  # as a build and the operator's shell will
+
+    return Beside(paths.read, files_in, check)

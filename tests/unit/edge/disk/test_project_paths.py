@@ -127,6 +127,25 @@ def test_import_suggests_no_unsafe_file_as_a_secret(project: Project, monkeypatc
     assert any(ATTACKS[attack] in note.text for note in made.notes) != allowed
 
 
+@pytest.mark.parametrize(
+    ("file", "suggested"),
+    [
+        ("~/var/prod/secrets.json", None),
+        ("~/password", "~/password"),
+        ("va?/prod/secrets.json", "'va?/prod/secrets.json'"),
+        ("a; id", "'a; id'"),
+    ],
+)
+def test_the_shell_cannot_redirect_a_suggested_secret_file(
+    project: Project, monkeypatch: pytest.MonkeyPatch, file: str, suggested: str | None
+) -> None:
+    monkeypatch.setenv("HOME", str(project.path))
+    monkeypatch.setenv("NEXUS_STATE", str(project.path / "var"))
+    compose = f"{{services: {{web: {{image: a, secrets: [S]}}}}, secrets: {{S: {{file: '{file}'}}}}}}"
+    made = import_files(str(project.write("compose.yml", compose.encode())))
+    assert made.to_do == ("inv secrets.set S" + (f"   (--file {suggested})" if suggested else ""),)
+
+
 def test_a_copy_of_the_cluster_secrets_is_refused_also_in_a_tar(project: Project) -> None:
     Vault(project.cluster.state).ensure(project.cluster)
     shutil.copytree(project.cluster.state, project.dist)
