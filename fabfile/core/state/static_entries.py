@@ -13,7 +13,6 @@ import posixpath
 from .source_entries import Entry, link_fault
 
 _SHOWN = ".well-known"  # the one name with a dot that is meant for everyone (RFC 8615)
-_REPOSITORIES = frozenset((".git", ".hg", ".svn"))
 # Seconds, from 1978 to 2012. All have one length in Caddy's notation (base 36), which puts the size right behind it.
 _FIRST, _SPAN = 1 << 28, 1 << 30
 
@@ -42,8 +41,5 @@ def served_link_fault(entry: Entry) -> str:
 
 def folder_fault(folder: str, services_file: str) -> str:
     """Why a folder cannot be shown to everyone; both are whole paths without links."""
-    common = posixpath.commonpath((folder, services_file))
-    if found := _REPOSITORIES.intersection(folder.removeprefix(common).split("/")):
-        return f"resolves into {min(found)}, a version control directory; name the site's directory"
-    around = common == folder
+    around = posixpath.commonpath((folder, services_file)) == folder
     return "holds services.yml itself; name a folder of what everyone may read, and nothing else" if around else ""

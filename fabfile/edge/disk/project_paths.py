@@ -1,7 +1,7 @@
 """The gate for every local path that services.yml or an imported file names.
 
-Code that reads, packs or builds from such a path goes through `ProjectPaths`. It refuses state directories, private keys
-and symbolic links that leave the project.
+Code that reads, packs or builds from such a path goes through `ProjectPaths`. It refuses state directories, version
+control directories, private keys and symbolic links that leave the project.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import io
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from itertools import chain
@@ -21,6 +22,8 @@ from ...core.config.yaml_tree import MAX_BYTES
 from .paths import display_path
 
 _STATE_NAME = ".nexus"
+_REPOSITORIES = frozenset((".git", ".hg", ".svn"))  # their configuration can contain credentials
+_GIT_REFERENCE = re.compile(r"/\.git/(HEAD|packed-refs|refs/.+)$")  # ${GIT_COMMIT} is read from these
 _CHUNK = 1 << 20
 _PRIVATE_KEY = "contains a private key; store the key with `inv secrets.set` and use secret_files"
 
@@ -50,8 +53,7 @@ class ProjectPaths:
 
     def is_state(self, path: Path) -> bool:
         """Return whether a resolved path is a state directory or is inside one."""
-        below = path.relative_to(os.path.commonpath((path, self.directory)))
-        return _STATE_NAME in below.parts or any(map(path.is_relative_to, self.state_directories))
+        return _STATE_NAME in self._own_parts(path) or any(map(path.is_relative_to, self.state_directories))
 
     def resolve(self, name: str | Path) -> Path:
         """Return the path with all links resolved. It need not exist. Raises PathRefused.
@@ -63,6 +65,9 @@ class ProjectPaths:
         path = _real(self.directory / name)
         if self.is_state(path):
             raise PathRefused(name, f"resolves to {display_path(path)}: a state directory contains the cluster's secrets")
+        found = _REPOSITORIES.intersection(self._own_parts(path))
+        if found and not _GIT_REFERENCE.search(path.as_posix()):
+            raise PathRefused(name, f"resolves into {min(found)}, a version control directory; use a path outside it")
         if path != Path(os.path.normpath(self.directory / name)) and not path.is_relative_to(self._project):
             reason = f"follows a symbolic link out of the project, to {display_path(path)}; copy the target into the project"
             raise PathRefused(name, reason)
@@ -86,6 +91,10 @@ class ProjectPaths:
         status = path.stat()
         if status.st_nlink > 1 and (status.st_dev, status.st_ino) in self._state_inodes:
             raise PathRefused(name, "is a hard link to a file in the state directory; remove the link")
+
+    def _own_parts(self, path: Path) -> tuple[str, ...]:
+        """Return the components of a resolved path that it does not share with `directory`."""
+        return path.relative_to(os.path.commonpath((path, self.directory))).parts
 
     @cached_property
     def _project(self) -> Path:

@@ -225,6 +225,14 @@ def test_a_repository_cannot_be_published(project: Project, target: str) -> None
         project.plan(DIRECTORY_KEYS[0])
 
 
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS[1:] + FILE_KEYS)
+def test_no_key_can_name_a_repositorys_files(project: Project, entry: str) -> None:
+    project.write(".git/data")
+    project.dist.symlink_to(".git")
+    with pytest.raises(NexusError, match="version control directory"):
+        project.plan(entry)
+
+
 def test_a_chain_of_links_cannot_leave_a_source(project: Project) -> None:
     project.write("dist/data")
     (project.dist / "here").symlink_to(".")
