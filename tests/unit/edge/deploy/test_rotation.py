@@ -50,6 +50,8 @@ class Server:
             answer = {"AccessorID": self.management}
         elif end == "tokens":
             answer = [{"AccessorID": a, "Description": d} for a, d in self.tokens.items()]
+        elif end == "auth-methods":
+            answer = []
         return HttpResponse(200, {}, json.dumps(self.odd.get(end, answer)).encode())
 
     def take(self, vault: Vault, cluster: Cluster) -> None:
@@ -93,7 +95,7 @@ ODD = [None, 3, "x", [3], {"a": 1}]
 
 
 @pytest.mark.parametrize("odd", ODD)
-@pytest.mark.parametrize("end", ["self", "tokens"])
+@pytest.mark.parametrize("end", ["self", "tokens", "auth-methods"])
 def test_an_odd_answer_stops_a_rotation_that_goes_on_later(server: Server, vault: Vault, end: str, odd: Any) -> None:
     """It is our own error, and run again the same rotation ends."""
     server.odd[end] = odd
