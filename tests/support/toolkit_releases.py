@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # Full hashes instead of tags, which can move and are not always fetched.
 RELEASE_COMMITS = {
     "0.1.0": "01e982d3e4ae89ddd967c8f99b8ca68d50e909e8",
-    "0.2.0": "7cc368f37fc034651e12c97ded19a42ffb98090d",
+    "0.2.0": "66191d78253b87c09abd1988ee72cd11e771217b",
 }
 
 
