@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..common.errors import InputError, NexusError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..console.command import self_argv
 from ..console.output import print_message
@@ -66,6 +67,7 @@ def _require_power_switch(plan: DrillPlan, cluster: Cluster) -> PowerSwitch | No
     power = find_power_switch([(name, cluster.host(name).ssh) for name in plan.target.hosts])
     if power is None:
         raise RefusedError(
+            Refusal.NOT_CONFIGURED,
             f"cannot power off {', '.join(plan.target.hosts)}: there is no way to restore the power",
             f"on a server: {plan.fault.no_power_switch_hint}",
         )

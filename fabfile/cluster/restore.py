@@ -18,6 +18,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..consul_client import acl_sync, snapshots
@@ -80,6 +81,7 @@ def require_live_managers_reachable(fleet: Fleet, servers: Sequence[Remote]) -> 
         h.name for h in fleet.cluster.hosts_with_role("manager") if liveness.get(h.name) and h.name not in reached
     ]:
         raise RefusedError(
+            Refusal.HOST_UNREACHABLE,
             f"{', '.join(unreachable)}: alive in Consul but unreachable over SSH, so its orchestrator cannot be stopped",
             "fix SSH access, or power the host off",
         )

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ..common.errors import MultipleErrors, NexusError, RefusedError, parsing_host_data
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..consul_client import acl_policies
@@ -155,7 +156,7 @@ def _with_new_certificates(current: Secrets) -> Secrets:
 def _load_secrets(vault: Vault) -> Secrets:
     secrets = vault.load()
     if secrets is None or secrets.management is None:
-        raise RefusedError("this cluster has no secrets yet", "inv deploy creates them")
+        raise RefusedError(Refusal.SECRETS_MISSING, "this cluster has no secrets yet", "inv deploy creates them")
     return secrets
 
 
@@ -179,6 +180,7 @@ def _require_all_alive(fleet: Fleet, consul: Consul) -> None:
             time.sleep(1)
             continue
         raise RefusedError(
+            Refusal.CLUSTER_UNHEALTHY,
             f"{', '.join(absent)} would be locked out: not alive in Consul",
             "bring them back up (inv status), or remove them from hosts.yml",
         )

@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from .formatting import quote_value, sanitize_line
+from .refusals import Refusal
 
 
 class NexusError(Exception):
@@ -87,7 +88,11 @@ class LockBusyError(NexusError):
 
 
 class RefusedError(NexusError):
-    """Continuing would be unsafe. Nothing was changed."""
+    """Continuing would be unsafe. Nothing was changed. `reason` identifies the kind of refusal."""
+
+    def __init__(self, reason: Refusal, message: str, hint: str = "") -> None:
+        super().__init__(message, hint)
+        self.reason = reason
 
 
 class ArtifactError(NexusError):

@@ -21,6 +21,7 @@ from invoke.tasks import task
 
 from ..common.errors import NexusError, RefusedError
 from ..common.paths import display_path
+from ..common.refusals import Refusal
 from .audit_hooks import audited_command, record_failure
 from .options import Command, convert_options
 from .output import print_error_json, print_errors, print_json, print_message
@@ -103,7 +104,11 @@ def _run_task(task_body: Callable[[], Any], options: Mapping[str, Any], json_lin
 def _reject_host_flag(args: Sequence[Any]) -> None:
     """Reject `fab -H x deploy`, which would run the whole deploy once per host."""
     if args and hasattr(args[0], "transport"):
-        raise RefusedError("fab's -H option is not supported", "select hosts from hosts.yml: fab deploy --hosts w1,w2")
+        raise RefusedError(
+            Refusal.OPTION_UNSUPPORTED,
+            "fab's -H option is not supported",
+            "select hosts from hosts.yml: fab deploy --hosts w1,w2",
+        )
 
 
 def _system_error(error: OSError | UnicodeError | RuntimeError) -> NexusError:

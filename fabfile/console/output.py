@@ -11,6 +11,7 @@ from itertools import zip_longest
 
 from ..common.errors import ApplyError, MultipleErrors, NexusError, RefusedError
 from ..common.formatting import sanitize
+from ..common.refusals import Refusal
 from .audit_hooks import record_change_start
 from .prompts import TYPE_NAME, YES_NO
 from .terminal import create_console
@@ -77,10 +78,12 @@ def _prompt_yes_no(question: str, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise RefusedError("cannot prompt for confirmation without a terminal", "add --yes to skip the prompt")
+        raise RefusedError(
+            Refusal.TERMINAL_REQUIRED, "cannot prompt for confirmation without a terminal", "add --yes to skip the prompt"
+        )
     print(f"{question} {YES_NO}", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise RefusedError("not confirmed; nothing was changed")
+        raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
 
 
 def confirm_by_name(question: str, name: str, yes: bool) -> None:
@@ -93,10 +96,12 @@ def _prompt_for_name(question: str, name: str, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise RefusedError("cannot prompt for confirmation without a terminal", "add --yes to skip the prompt")
+        raise RefusedError(
+            Refusal.TERMINAL_REQUIRED, "cannot prompt for confirmation without a terminal", "add --yes to skip the prompt"
+        )
     print(f"{question} {TYPE_NAME.format(name=name)}", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip() != name:
-        raise RefusedError("not confirmed; nothing was changed")
+        raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

@@ -19,6 +19,7 @@ from nexus_agents.protocol.keys import OPERATOR_STATE
 
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_local_time
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..facts.identity import check_secrets_current, read_identities
 from ..ssh.fleet import Fleet
@@ -53,7 +54,9 @@ def check_vault_current(servers: Iterable[Remote], cluster: Cluster) -> None:
     else:
         hint = "on that machine: inv secrets.export FILE; here: inv secrets.import FILE --replace"
     message = f"{cluster.name} was deployed with newer secrets than those in {cluster.state}, by {deployed_by}"
-    raise RefusedError(message, f"{hint}. If the newer secrets are lost, inv deploy --adopt continues with these")
+    raise RefusedError(
+        Refusal.SECRETS_OUTDATED, message, f"{hint}. If the newer secrets are lost, inv deploy --adopt continues with these"
+    )
 
 
 def check_vault_present(fleet: Fleet) -> None:

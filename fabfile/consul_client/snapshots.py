@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from ..common.atomic_write import write_atomically
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
+from ..common.refusals import Refusal
 from ..common.scripts import load_shell_script
 from ..config.model.secrets import Secrets
 from ..ssh.errors import command_error
@@ -75,7 +76,9 @@ def encrypt_snapshot(secrets: Secrets, archive: bytes) -> bytes:
     if archive.startswith(_AGE_HEADER):
         return archive
     if secrets.snapshots is None:
-        raise RefusedError("this cluster's secrets have no snapshot key yet", "run inv plan to create it")
+        raise RefusedError(
+            Refusal.SNAPSHOT_KEY_MISSING, "this cluster's secrets have no snapshot key yet", "run inv plan to create it"
+        )
     encrypted: bytes = encrypt(archive, [x25519.Recipient.from_str(snapshot_public_key(secrets))])
     return encrypted
 
@@ -196,7 +199,9 @@ def take_safety_snapshot(fleet: Fleet, reason: str) -> str:
     """
     secrets = Vault(fleet.cluster.state).load()
     if secrets is None:
-        raise RefusedError("this cluster's secrets were not found on this machine", "inv secrets.import FILE")
+        raise RefusedError(
+            Refusal.SECRETS_MISSING, "this cluster's secrets were not found on this machine", "inv secrets.import FILE"
+        )
     servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
     return store_snapshot(servers, secrets, reason, take_snapshot(servers))[0]
 

@@ -19,6 +19,7 @@ from typing import IO, Any
 
 from ..common.errors import RefusedError
 from ..common.formatting import sanitize
+from ..common.refusals import Refusal
 from ..console.prompts import expected_answer
 from ..ssh import sudo
 
@@ -74,7 +75,9 @@ class CommandRunner:
         """Start a command. Raises RefusedError if another one is still running."""
         with self._lock:
             if self.last and self.last.code is None:
-                raise RefusedError(f"{self.last.command} is still running", "wait for it to finish, or stop it")
+                raise RefusedError(
+                    Refusal.ALREADY_RUNNING, f"{self.last.command} is still running", "wait for it to finish, or stop it"
+                )
             self.last = CommandRun(self.last.number + 1 if self.last else 1, " ".join((self._name, *arguments)))
             parent_fd, child_fd = os.openpty()  # commands prompt only if stdin is a terminal
             _disable_echo(child_fd)

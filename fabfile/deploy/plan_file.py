@@ -15,6 +15,7 @@ from ..common.atomic_write import write_atomically
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_local_time, quote_value
 from ..common.paths import display_path, explain_read_error, file_sha256, validate_output_path
+from ..common.refusals import Refusal
 from ..common.strict_json import JsonError
 from ..common.version import VERSION
 from ..config.model.cluster import Cluster
@@ -40,7 +41,7 @@ def plan_output_path(file: str) -> Path:
             saved.parse_plan(path.read_bytes())
         except JsonError:
             raise RefusedError(
-                f"--out {quote_value(file)}: already exists and is not a plan", "choose another file"
+                Refusal.FILE_EXISTS, f"--out {quote_value(file)}: already exists and is not a plan", "choose another file"
             ) from None
     return path
 
@@ -73,14 +74,17 @@ def read_plan(file: str) -> saved.SavedPlan:
         raise InputError([f"{display_path(path)}: {json_error}"], "create a plan with inv plan --out FILE") from None
     if plan.product != VERSION:
         message = f"{display_path(path)} was created by Nexus Ops {plan.product}, but this is version {VERSION}"
-        raise RefusedError(message, _REPLAN_HINT.format(display_path(path)))
+        raise RefusedError(Refusal.PLAN_VERSION_MISMATCH, message, _REPLAN_HINT.format(display_path(path)))
     return plan
 
 
 def check_cluster(plan: saved.SavedPlan, cluster: Cluster) -> None:
     """Raise RefusedError if the plan is for a different cluster."""
     if plan.cluster != cluster.name:
-        raise RefusedError(f"the plan is for cluster {plan.cluster}, but {cluster.source.name} defines {cluster.name}")
+        raise RefusedError(
+            Refusal.CLUSTER_NAME_MISMATCH,
+            f"the plan is for cluster {plan.cluster}, but {cluster.source.name} defines {cluster.name}",
+        )
 
 
 def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: DeployPlan) -> None:
@@ -94,7 +98,9 @@ def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: Dep
             f". {built}: each machine builds a different image; to deploy from another machine, push it to a registry"
         )
         raise RefusedError(
-            "\n".join((headline, *(f"  {line}" for line in lines))), _REPLAN_HINT.format(file) + push_hint * bool(built)
+            Refusal.PLAN_OUTDATED,
+            "\n".join((headline, *(f"  {line}" for line in lines))),
+            _REPLAN_HINT.format(file) + push_hint * bool(built),
         )
 
 

@@ -12,6 +12,7 @@ from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import InputError, RefusedError, parsing_host_data
+from ..common.refusals import Refusal
 from ..config.model.service import Services, desired_services_digest
 from ..config.model.versions import build_rollback_spec, changed_version_keys, find_rollback_blocker, without_rollback_marker
 from ..consul_client.api import Consul, ConsulApiError, query_first_server
@@ -81,10 +82,14 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             )
         current, previous = services[name], _read_key(consul, keys.previous_version_key(name), ServiceSpec)[0]
         if not previous or previous.revision == current.revision:
-            raise RefusedError(f"{name} has no previous healthy version", "a version is saved when a deploy replaces it")
+            raise RefusedError(
+                Refusal.NO_PREVIOUS_VERSION,
+                f"{name} has no previous healthy version",
+                "a version is saved when a deploy replaces it",
+            )
         if reason := find_rollback_blocker(current, previous):
             hint = "restore the old version in services.yml and its files, then run inv service.deploy"
-            raise RefusedError(f"{name} cannot be rolled back automatically: {reason}", hint)
+            raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, f"{name} cannot be rolled back automatically: {reason}", hint)
         services = {**services, name: build_rollback_spec(current, previous)}
         table = _read_key(consul, keys.ROUTES, RouteTable)[0] or RouteTable(routes=())
         value = DesiredServices(services=services, digest=desired_services_digest(services, table))
@@ -107,7 +112,9 @@ def apply_service_rollback(consul: Consul, rollback: ServiceRollback) -> None:
         if error.code != _HTTP_CONFLICT:
             raise
         hint = "run the same command again"
-        raise RefusedError("the services changed in the meantime; nothing was rolled back", hint) from error
+        raise RefusedError(
+            Refusal.CONCURRENT_CHANGE, "the services changed in the meantime; nothing was rolled back", hint
+        ) from error
 
 
 def _read_key(consul: Consul, key: str, message_type: type[Message]) -> tuple[Message | None, int]:

@@ -11,6 +11,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_errors, print_json, print_message, print_table, substitute_program_name
@@ -137,7 +138,7 @@ def _bundle_path(name: str) -> Path | None:
         return None
     path = validate_output_path("--bundle", name)
     if path.exists():
-        raise RefusedError(f"{name} already exists", "choose another file name")
+        raise RefusedError(Refusal.FILE_EXISTS, f"{name} already exists", "choose another file name")
     return path
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from ..common.errors import HostError, RefusedError
+from ..common.refusals import Refusal
 from ..consul_client.lock import cluster_lock
 from ..ssh.fleet import Fleet
 from ..ssh.queries import UNIT_START_TIMEOUT
@@ -28,7 +29,7 @@ def hold_cluster_lock(fleet: Fleet, hosts: Iterable[str]) -> Iterator[None]:
     """
     remotes = [fleet[name] for name in hosts]
     if not remotes:
-        raise RefusedError("all hosts are unreachable, so nothing can be fixed", "inv detect")
+        raise RefusedError(Refusal.HOST_UNREACHABLE, "all hosts are unreachable, so nothing can be fixed", "inv detect")
     with cluster_lock(remotes, "doctor --fix"):
         yield
 

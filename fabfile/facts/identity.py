@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..common.errors import RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host, Role
 from .manifest import Manifest
 from .model import Facts
@@ -104,12 +105,14 @@ def resolve_cluster_id(
         if adopt:
             return identity.id
         raise RefusedError(
+            Refusal.UNKNOWN_CLUSTER,
             f"{name} belongs to a running cluster {identity.cluster} (id {identity.id}), "
             "which this state directory has no record of",
             f"restore {cluster.state} from a backup, or run inv secrets.import FILE; "
             "if you have its secrets.json: inv deploy --adopt",
         )
     raise RefusedError(
+        Refusal.OTHER_CLUSTER,
         f"{name} belongs to another cluster: {identity.cluster} (id {identity.id}), "
         f"not to {cluster.name} (id {local_id or 'new'})",
         f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}",
@@ -133,7 +136,9 @@ def check_host_names(cluster: Cluster, identities: Mapping[str, HostIdentity]) -
                 f"then inv host.add {ssh} --name {name}"
             )
         raise RefusedError(
-            f"{file} lists {ssh} as {name}, but it was deployed as {deployed_name}: hosts cannot be renamed", hint
+            Refusal.HOST_RENAMED,
+            f"{file} lists {ssh} as {name}, but it was deployed as {deployed_name}: hosts cannot be renamed",
+            hint,
         )
 
 
@@ -153,16 +158,19 @@ def check_rollback(host: str, previous: Manifest, current: HostIdentity | None) 
         level, serial, roles = 0, 0, []
     if current and level == current.security_level and serial < current.secrets_serial:
         raise RefusedError(
+            Refusal.ROLLBACK_RESTORES_OLD_SECRETS,
             f"{host}: the previous generation uses secrets that have since been rotated",
             "change hosts.yml and deploy instead",
         )
     if current and level < current.security_level:
         raise RefusedError(
+            Refusal.ROLLBACK_LOWERS_SECURITY,
             f"{host}: the previous generation is less secure (level {level}, now {current.security_level})",
             "change hosts.yml and deploy instead",
         )
     if current and current.roles and roles and roles != sorted(current.roles):
         raise RefusedError(
+            Refusal.ROLLBACK_CHANGES_ROLES,
             f"{host}: the previous generation has different roles ({', '.join(roles)})",
             "change hosts.yml and deploy instead",
         )
@@ -178,11 +186,13 @@ def check_secrets_current(cluster: Cluster, identities: Mapping[str, HostIdentit
     newer = [name for name, identity in identities.items() if serial is not None and identity.secrets_serial > serial]
     if newer:
         raise RefusedError(
+            Refusal.SECRETS_ROTATED,
             f"{', '.join(newer)} have newer secrets than {cluster.state}: they were rotated from another machine",
             "with a shared repository, run inv secrets.sync on both machines; otherwise: inv secrets.import FILE --replace",
         )
     if secured and serial is None:
         raise RefusedError(
+            Refusal.SECRETS_MISSING,
             f"{', '.join(secured)} run with secrets that {cluster.state} does not have",
             "restore secrets.json from a backup, or run inv secrets.import FILE",
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from ..common.errors import RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from .identity import hosts_losing_role, read_identities
 from .model import Facts
@@ -74,6 +75,7 @@ def check_quorum_preserved(cluster: Cluster, facts: Mapping[str, Facts], selecte
     remaining = len(running_managers(cluster, facts))
     if remaining < servers // 2 + 1:
         raise RefusedError(
+            Refusal.QUORUM_AT_RISK,
             f"demoting {', '.join(leaving)} would leave {remaining} of {servers} managers running, which is not a majority",
             "demote fewer managers at a time, and continue when inv status shows that all managers are voters",
         )

@@ -11,6 +11,7 @@ from nexus_agents.protocol.keys import PRIMARY_LOCK
 from nexus_agents.protocol.leadership import EventKind, PromotionRequest
 
 from ..common.errors import HostError, RefusedError, parsing_host_data
+from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
@@ -58,8 +59,9 @@ def promote_manager(fleet: Fleet, host: str) -> tuple[int, float]:
     recent = (logged.event for logged in fetch_events(fleet, False) if logged.event.epoch >= before.epoch)
     reasons = [event.text for event in recent if event.kind is EventKind.PROMOTION_DECLINED]
     reason = reasons[-1] if reasons else f"{host} did not take over within {HANDOVER_TIMEOUT:.0f} s"
+    refusal = Refusal.REQUEST_DECLINED if reasons else Refusal.TIMED_OUT
     hint = f"last lines of its orchestrator log: {_last_log_lines(fleet[host])}"
-    raise RefusedError(f"{reason}; current primary: {health.primary or 'none'}", hint)
+    raise RefusedError(refusal, f"{reason}; current primary: {health.primary or 'none'}", hint)
 
 
 def _last_log_lines(remote: Remote) -> str:

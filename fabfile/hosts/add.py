@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from ..common.errors import HostError, InputError, InvalidFile, RefusedError, ValidationError
 from ..common.formatting import quote_value
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..console.inputs import load_with_services
 from ..console.output import print_message
@@ -162,6 +163,7 @@ def _pending_removal_check(name: str) -> Callable[[Fleet, DeployPlan], None]:
             drained = drain.drain_state(fetch_services_health(fleet.select(plan.running_managers())), name)
         if drained:
             raise RefusedError(
+                Refusal.UNFINISHED_OPERATION,
                 f"the removal of the previous {name} was interrupted",
                 f"finish it with inv host.remove {name}, or choose another name with --name",
             )

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from nexus_agents.protocol.hosts import DrainPurpose
 
 from ..common.errors import InputError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..consul_client.quorum import Quorum
 from ..deploy.plan.waves import Wave
@@ -76,6 +77,7 @@ def check_removal(removal: Removal) -> None:
     name = removal.host.name
     if removal.host.has_role("manager") and not removal.remaining_managers:
         raise RefusedError(
+            Refusal.LAST_MANAGER,
             f"{name} is the only manager of {removal.cluster.name}, and a cluster needs at least one",
             "add another manager first, or remove the whole cluster: inv destroy",
         )
@@ -83,12 +85,15 @@ def check_removal(removal: Removal) -> None:
         _check_dead(removal)
     elif removal.ssh_error:
         raise RefusedError(
+            Refusal.HOST_UNREACHABLE,
             f"{name} is unreachable: {removal.ssh_error}",
             f"fix the connection; if the host is permanently lost: {removal.command_line} --dead",
         )
     if removal.quorum is None:
         raise RefusedError(
-            "the cluster has no Raft leader, so no host can be removed", "inv status; docs/RUNBOOK.md, lost quorum"
+            Refusal.NO_LEADER,
+            "the cluster has no Raft leader, so no host can be removed",
+            "inv status; docs/RUNBOOK.md, lost quorum",
         )
     if name in removal.quorum.healthy or name in removal.quorum.unhealthy:
         _check_quorum(removal, removal.quorum)
@@ -99,13 +104,18 @@ def check_removal(removal: Removal) -> None:
             if removal.dead
             else f"inv volume.move {min(removal.volumes)} HOST"
         )
-        raise RefusedError(f"{name} has the data of {volumes}", f"{hint}; to leave the data behind: --leave-volumes")
+        raise RefusedError(
+            Refusal.HOST_HAS_VOLUMES,
+            f"{name} has the data of {volumes}",
+            f"{hint}; to leave the data behind: --leave-volumes",
+        )
 
 
 def check_last_balancer(removal: Removal, public_services: Collection[str]) -> None:
     """Raise RefusedError if the host is the last load balancer and `public_services` (those with a domain) need it."""
     if public_services and not removal.dead and tuple(removal.cluster.hosts_with_role("loadbalancer")) == (removal.host,):
         raise RefusedError(
+            Refusal.OUTAGE_RISK,
             f"{removal.host.name} is the only load balancer: {', '.join(public_services)} would be unreachable",
             f"first run inv host.add ADDRESS --roles loadbalancer, or use {removal.command_line} --allow-downtime",
         )
@@ -115,6 +125,7 @@ def check_unlisted_removal(cluster: Cluster, name: str, alive: bool | None, drai
     """Raise RefusedError for a live member whose entry was deleted by hand: removal would isolate its running services."""
     if alive and drained_for is not DrainPurpose.REMOVE:
         raise RefusedError(
+            Refusal.UNLISTED_MEMBER,
             f"{name} is not in {cluster.source.name}, but is alive in the cluster and was not drained for removal",
             f"restore its entry, then run inv host.remove {name}",
         )
@@ -124,11 +135,13 @@ def _check_dead(removal: Removal) -> None:
     name = removal.host.name
     if not removal.ssh_error:
         raise RefusedError(
+            Refusal.HOST_REACHABLE,
             f"{name} is reachable, so it is not dead",
             f"run {removal.command_line} without --dead to move its services first",
         )
     if removal.alive:
         raise RefusedError(
+            Refusal.HOST_ALIVE,
             f"{name} is unreachable from here, but the other hosts can reach it and its services are running",
             f"fix the connection, or power off the host: {removal.ssh_error}",
         )
@@ -141,6 +154,7 @@ def _check_quorum(removal: Removal, quorum: Quorum) -> None:
     if len(quorum.healthy) < quorum.majority or len(healthy) < (voters - 1) // 2 + 1:
         unhealthy = "; ".join(f"{other} {reason}" for other, reason in sorted(quorum.unhealthy.items()) if other != name)
         raise RefusedError(
+            Refusal.QUORUM_AT_RISK,
             f"without {name}, {len(healthy)} of {voters - 1} managers are healthy: no majority ({unhealthy})",
             "recover the other managers first: inv status",
         )
@@ -222,11 +236,17 @@ def removal_for_replacement(old: Removal, address: str) -> Removal | None:
         return replace(old, dead=True, ssh_error="another machine is at its address")
     hint = f"give the new machine's address: inv host.replace {name} ADDRESS"
     if old.ssh_error:
-        raise RefusedError(f"{name} is unreachable: {old.ssh_error}", f"if it was reinstalled, start it; otherwise {hint}")
+        raise RefusedError(
+            Refusal.HOST_UNREACHABLE,
+            f"{name} is unreachable: {old.ssh_error}",
+            f"if it was reinstalled, start it; otherwise {hint}",
+        )
     if old.replacement_address == address:
         return None
     raise RefusedError(
-        f"{address} is already {name} and is reachable: there is nothing to replace", f"{hint}; or reinstall it first"
+        Refusal.NOTHING_TO_REPLACE,
+        f"{address} is already {name} and is reachable: there is nothing to replace",
+        f"{hint}; or reinstall it first",
     )
 
 
@@ -241,9 +261,12 @@ def check_new_machine(new: Host, facts: Facts, identity: HostIdentity | None, cl
         name = identity.host or "a host"
         moved_hint = f"only its address changed: update hosts.yml, then run inv trust --hosts {name}, inv deploy --hosts all"
         in_use_hint = f"to reuse the machine, first run inv host.remove {name}"
-        raise RefusedError(f"{new.ssh} is {name} of this cluster", moved_hint if name == new.name else in_use_hint)
+        raise RefusedError(
+            Refusal.ALREADY_MEMBER, f"{new.ssh} is {name} of this cluster", moved_hint if name == new.name else in_use_hint
+        )
     if identity:
         raise RefusedError(
+            Refusal.OTHER_CLUSTER,
             f"{new.ssh} belongs to another cluster: {identity.cluster} (id {identity.id})",
             "run inv destroy with that cluster's hosts.yml, or reinstall the machine",
         )
@@ -299,6 +322,7 @@ def check_destroy_quorum(cluster: Cluster, facts: Mapping[str, Facts], selected:
     running = sum(h in remaining for h in running_managers(cluster, facts))
     if running < servers // 2 + 1:
         raise RefusedError(
+            Refusal.QUORUM_AT_RISK,
             f"without {', '.join(leaving)}, {running} of {servers} managers would be running: no majority, so the rest of "
             f"{cluster.name} could not make any changes",
             f"to remove one manager: inv host.remove {leaving[0]}; to remove the whole cluster: inv destroy",

@@ -16,6 +16,7 @@ from nexus_agents.protocol.codec import to_data, try_decode
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus, Pause
 
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.yaml.schema import did_you_mean
 from ..console.output import print_message
@@ -104,19 +105,27 @@ def wait_until_empty(fleet: Fleet, host: str, report: Callable[[str], None]) -> 
         health = next(polls)
         state = drain_state(health, host)
         if state is None:
-            raise RefusedError(f"{host} is no longer drained: another command cancelled the drain", f"inv host.drain {host}")
+            raise RefusedError(
+                Refusal.CONCURRENT_CHANGE,
+                f"{host} is no longer drained: another command cancelled the drain",
+                f"inv host.drain {host}",
+            )
         if paused := health.paused.get("all") or health.paused.get(host):
             message = f"{host} will be drained when placement resumes: {paused}"
             raise RefusedError(
-                message, f"inv resume{'' if 'all' in health.paused else f' --host {host}'}; then run the command again"
+                Refusal.PLACEMENT_PAUSED,
+                message,
+                f"inv resume{'' if 'all' in health.paused else f' --host {host}'}; then run the command again",
             )
         if not state.acknowledged and time.monotonic() - started_at > ACKNOWLEDGE_TIMEOUT:
             if health.primary is None:
                 message = f"{host} is marked for draining, but there is no primary"
-                raise RefusedError(message, "inv status; the drain starts automatically once there is a primary")
+                raise RefusedError(
+                    Refusal.NO_PRIMARY, message, "inv status; the drain starts automatically once there is a primary"
+                )
             undrain_host(fleet, host)  # otherwise the drain would start as soon as the agents are upgraded
             message = f"the primary, {health.primary}, does not support drains: its agent is older than this command"
-            raise RefusedError(message, "inv deploy --hosts all; then run the command again")
+            raise RefusedError(Refusal.AGENTS_OUTDATED, message, "inv deploy --hosts all; then run the command again")
         text = ", ".join(f"{service.name} ({service.reason})" for service in state.remaining) if state.acknowledged else ""
         if text != reported:
             reported, changed_at = text, time.monotonic()
@@ -184,7 +193,9 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
         if time.monotonic() > deadline:
             resume_placement(fleet, target)
             cause = f"the primary, {health.primary}, does not support pauses" if health.primary else "there is no primary"
-            raise RefusedError(f"nothing was paused: {cause}", "inv status; inv deploy --hosts all upgrades the agents")
+            raise RefusedError(
+                Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status; inv deploy --hosts all upgrades the agents"
+            )
         time.sleep(0.3)
     return description
 

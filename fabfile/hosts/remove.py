@@ -16,6 +16,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 
 from ..common.errors import HostError, HostKeyError, RefusedError
 from ..common.formatting import Reporter
+from ..common.refusals import Refusal
 from ..config.model.cluster import Host
 from ..config.model.service import Published
 from ..console.output import print_message
@@ -130,7 +131,7 @@ def remove_from_cluster(
             [*(f"{service.name}: {service.reason}" for service in state.remaining), *([primary] if primary else [])]
         )
         hint = f"--allow-downtime stops services that cannot move; to keep the host: inv host.undrain {name}"
-        raise RefusedError(f"{name} is drained but not empty: {remaining}", hint)
+        raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{name} is drained but not empty: {remaining}", hint)
     remote = fleet[name]
     with lock.cluster_lock([*_reachable(others), remote], command):
         # another manager may have died during the drain

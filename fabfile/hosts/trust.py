@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ..common.errors import RefusedError
 from ..common.paths import display_path
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..console.output import confirm, print_message
 from ..ssh.host_keys.known_hosts import fingerprint as fingerprint_of
@@ -27,6 +28,7 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
     pinned = pinned_fingerprints(file, name)
     if fingerprint and fingerprint != offered:
         raise RefusedError(
+            Refusal.FINGERPRINT_MISMATCH,
             f"{host.name}: {name} offers {offered}, not {fingerprint}",
             "check that this is the right host; nothing was pinned",
         )
@@ -35,14 +37,21 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
         return
     if pinned and not replace:
         raise RefusedError(
+            Refusal.HOST_KEY_CHANGED,
             f"{host.name}: {name} offers {offered}, but {' and '.join(pinned)} is pinned",
             f"if it was reinstalled: inv trust --hosts {host.name} --replace",
         )
     print_message(f"{host.name}: {name} offers {key.get_name()} {offered}")
     if yes and hop:
-        raise RefusedError(f"the jump host {name} is unknown", f"pin it first, without --yes: inv trust --hosts {host.name}")
+        raise RefusedError(
+            Refusal.JUMP_HOST_UNKNOWN,
+            f"the jump host {name} is unknown",
+            f"pin it first, without --yes: inv trust --hosts {host.name}",
+        )
     if yes and not fingerprint:
-        raise RefusedError("--yes cannot confirm a host key", f"specify the expected key: --fingerprint {offered}")
+        raise RefusedError(
+            Refusal.OPTION_REQUIRED, "--yes cannot confirm a host key", f"specify the expected key: --fingerprint {offered}"
+        )
     confirm(f"Does this match the fingerprint on the console of {host.name}?", yes, recorded=False)
     pin_key(file, name, key, replace)
     print_message(f"{host.name}: pinned in {display_path(file)}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from invoke.context import Context
 
 from ..common.errors import RefusedError
+from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import print_message
 
@@ -26,7 +27,9 @@ def import_(c: Context, file: str, output: str = "", yes: bool = False, debug: b
 
     path = validate_output_path("--output", output) if output else None
     if path and path.exists() and not yes:
-        raise RefusedError(f"{output} already exists", "choose another file, or add --yes to overwrite it")
+        raise RefusedError(
+            Refusal.FILE_EXISTS, f"{output} already exists", "choose another file, or add --yes to overwrite it"
+        )
     result = import_files(file)
     if path is None:
         print(result.text, end="")

@@ -10,6 +10,7 @@ import sys
 from invoke.context import Context
 
 from ..common.errors import NexusError, RefusedError
+from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import confirm, print_errors, print_json, print_table, substitute_program_name
 
@@ -41,6 +42,7 @@ def up(
     desired = os_releases.select_os_releases(debian, spare_debian, current, local_version)
     if current and current.nodes != desired.nodes:
         raise RefusedError(
+            Refusal.OS_MISMATCH,
             f"the lab's nodes run {os_releases.describe_os_release(current.nodes)} and may hold a cluster",
             f"remove them with inv lab.down, then run inv lab.up --debian {debian}",
         )

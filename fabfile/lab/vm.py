@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..common.errors import NexusError, RefusedError
+from ..common.refusals import Refusal
 from . import apt, keys, nodes, vm_image
 from .apt import Log
 from .nodes import NodeStatus
@@ -65,12 +66,22 @@ def check_supported() -> str:
     release = apt.read_os_release()
     hint = "the container nodes work without it: inv lab.up"
     if platform.machine() != "x86_64":
-        raise RefusedError(f"the virtual machine requires an amd64 computer; this one is {platform.machine()}", hint)
+        raise RefusedError(
+            Refusal.ARCHITECTURE_MISMATCH,
+            f"the virtual machine requires an amd64 computer; this one is {platform.machine()}",
+            hint,
+        )
     if release.get("ID") != "debian" or not (suite := release.get("VERSION_CODENAME")):
         system = release.get("PRETTY_NAME") or platform.system()
-        raise RefusedError(f"the virtual machine can only be built on a Debian release; this is {system}", hint)
+        raise RefusedError(
+            Refusal.OS_MISMATCH, f"the virtual machine can only be built on a Debian release; this is {system}", hint
+        )
     if os.geteuid() != 0:
-        raise RefusedError(f"the virtual machine requires root to build its disk and to listen on port {HTTPS_PORT}", hint)
+        raise RefusedError(
+            Refusal.ROOT_REQUIRED,
+            f"the virtual machine requires root to build its disk and to listen on port {HTTPS_PORT}",
+            hint,
+        )
     return suite
 
 

@@ -12,6 +12,7 @@ from nexus_agents.protocol import alerts, keys
 from nexus_agents.protocol.codec import to_data
 
 from ..common.errors import RefusedError
+from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.stored_state import parse_json_or_none
 from ..health.queries import fetch_services_health, manager_remotes
@@ -109,5 +110,5 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
         if waited > _PICKUP_TIMEOUT and not (sent and (sent.sent or sent.failed)):
             query_first_server(servers, lambda consul: [consul.request("DELETE", f"/v1/kv/{key}")])
             subject = f"the alert agent on {host} did not pick up" if host else "no alert agent picked up"
-            raise RefusedError(f"{subject} the notification", "inv status; inv deploy --hosts all")
+            raise RefusedError(Refusal.TIMED_OUT, f"{subject} the notification", "inv status; inv deploy --hosts all")
         time.sleep(_POLL_INTERVAL)

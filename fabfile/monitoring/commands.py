@@ -11,6 +11,7 @@ from invoke.exceptions import Exit
 
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import format_local_time, quote_value
+from ..common.refusals import Refusal
 from ..config.inventory.alerts import RULE_NAMES
 from ..config.model.cluster import Cluster
 from ..config.yaml.schema import did_you_mean
@@ -163,7 +164,11 @@ def silence(
 
 def _require_alerts(cluster: Cluster) -> Cluster:
     if cluster.alerts is None:
-        raise RefusedError(f"{cluster.source.name} has no alerts", "docs/SETUP_GUIDE.md, Be told when something is wrong")
+        raise RefusedError(
+            Refusal.NOT_CONFIGURED,
+            f"{cluster.source.name} has no alerts",
+            "docs/SETUP_GUIDE.md, Be told when something is wrong",
+        )
     return cluster
 
 
@@ -303,6 +308,7 @@ def _write_scrape_files(cluster: Cluster, directory: Path) -> None:
 
     if not cluster.metrics_from:
         raise RefusedError(
+            Refusal.NOT_CONFIGURED,
             f"{cluster.source.name} does not allow any address to scrape the hosts",
             "set metrics_from: [address of your Prometheus], then run inv deploy",
         )
@@ -310,7 +316,9 @@ def _write_scrape_files(cluster: Cluster, directory: Path) -> None:
     addresses = {name: address.advertise for name, address in StateDirectory(cluster.state).addresses().items()}
     if secrets is None or (unknown := [host.name for host in cluster.hosts if host.name not in addresses]):
         raise RefusedError(
-            f"the address of {', '.join(unknown)} is not known yet" if secrets else "there are no secrets yet", "inv deploy"
+            Refusal.NOT_DEPLOYED if secrets else Refusal.SECRETS_MISSING,
+            f"the address of {', '.join(unknown)} is not known yet" if secrets else "there are no secrets yet",
+            "inv deploy",
         )
     directory.mkdir(parents=True, exist_ok=True)
     for name, text in render_scrape_files(cluster, secrets, addresses, str(directory.resolve())).items():

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from nexus_agents.protocol import keys
 
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
 from ..health.primary import fetch_events
 from ..health.queries import fetch_service_health, manager_remotes
@@ -31,7 +32,9 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
     """
     before = _read_job(fleet, name)
     if before.running_on:
-        raise RefusedError(f"{name} is already running on {before.running_on}", f"inv service.logs {name}")
+        raise RefusedError(
+            Refusal.ALREADY_RUNNING, f"{name} is already running on {before.running_on}", f"inv service.logs {name}"
+        )
     started = time.monotonic()
     _access_start_request(fleet, "PUT", name)
     while time.monotonic() - started < RESPONSE_TIMEOUT:
@@ -43,7 +46,7 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
             return str(job.recent_runs[0].host), job.recent_runs[0].due
         if is_answered:
             events = [logged.event.text for logged in fetch_events(fleet, False) if logged.event.service == name]
-            raise RefusedError(events[-1] if events else f"{name} was not run", "inv service.list")
+            raise RefusedError(Refusal.REQUEST_DECLINED, events[-1] if events else f"{name} was not run", "inv service.list")
         time.sleep(POLL_INTERVAL)
     _access_start_request(fleet, "DELETE", name)
     raise HostError("cluster", f"no primary responded within {RESPONSE_TIMEOUT:.0f} s", "inv status")
@@ -69,7 +72,9 @@ def stop_run(fleet: Fleet, name: str) -> JobRun:
     """
     due = _read_job(fleet, name).since
     if due is None:
-        raise RefusedError(f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy")
+        raise RefusedError(
+            Refusal.NOT_RUNNING, f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy"
+        )
     query_first_server(
         manager_remotes(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{keys.job_stop_request_key(name)}", due)
     )

@@ -19,6 +19,7 @@ from ..common.atomic_write import atomic_writer
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
 from ..common.paths import explain_read_error, validate_output_path
+from ..common.refusals import Refusal
 from ..ssh.remote import Remote
 from .transfer import TransferProgress, pack_volume, run_backup_command
 
@@ -69,10 +70,12 @@ def check_backup_target(name: str) -> None:
     if name == STDIO:
         if sys.stdout.isatty():
             raise RefusedError(
-                "cannot write a backup to a terminal", "specify a file, or use a pipe: … - | ssh HOST 'cat >FILE'"
+                Refusal.INVALID_ARGUMENT,
+                "cannot write a backup to a terminal",
+                "specify a file, or use a pipe: … - | ssh HOST 'cat >FILE'",
             )
     elif validate_output_path("FILE", name).exists():
-        raise RefusedError(f"{name} already exists", "specify another file")
+        raise RefusedError(Refusal.FILE_EXISTS, f"{name} already exists", "specify another file")
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from nexus_agents.protocol.volumes import VOLUME_NAME
 
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, sanitize_line
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import VOLUMES_DIRECTORY, Service, Services
 from .model import Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, named_volumes
@@ -93,7 +94,9 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
         return [placement, *others]
     recovery_hint = f"recover {placement.host}, or restore a backup elsewhere: inv volume.restore {name} FILE --host {host}"
     raise RefusedError(
-        "\n".join(dict.fromkeys(errors)), recovery_hint if placement.host in survey.unavailable else _LIST_HINT
+        Refusal.VOLUME_TRANSFER_BLOCKED,
+        "\n".join(dict.fromkeys(errors)),
+        recovery_hint if placement.host in survey.unavailable else _LIST_HINT,
     )
 
 
@@ -101,15 +104,21 @@ def plan_backup(survey: VolumeSurvey, name: str) -> Placement:
     """Return the placement to back up from. Raises RefusedError if the data is unavailable or incomplete."""
     placement = require_placement(survey, name)
     if not placement.host:
-        raise RefusedError(f"the host of {name} is unknown: its entry in Consul is corrupt", f"inv volume.move {name} HOST")
+        raise RefusedError(
+            Refusal.VOLUME_NOT_PLACED,
+            f"the host of {name} is unknown: its entry in Consul is corrupt",
+            f"inv volume.move {name} HOST",
+        )
     if placement.incomplete_restore_hint:
-        raise RefusedError(f"{name} is incomplete", placement.incomplete_restore_hint)
+        raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{name} is incomplete", placement.incomplete_restore_hint)
     if placement.host in survey.unreachable:
         raise RefusedError(
-            f"{placement.host}, the host of {name}, is unreachable: {survey.unreachable[placement.host]}", "inv status"
+            Refusal.HOST_UNREACHABLE,
+            f"{placement.host}, the host of {name}, is unreachable: {survey.unreachable[placement.host]}",
+            "inv status",
         )
     if survey.directory(name, placement.host) is None:
-        raise RefusedError(f"{placement.host} has no data for {name}", _LIST_HINT)
+        raise RefusedError(Refusal.VOLUME_DATA_MISSING, f"{placement.host} has no data for {name}", _LIST_HINT)
     return placement
 
 
@@ -118,7 +127,9 @@ def find_only_copy(survey: VolumeSurvey, name: str) -> VolumeDirectory:
     copies = [directory for directory in survey.directories if directory.name == name]
     if len(copies) != 1:
         hosts = _join_names([directory.host for directory in copies]) if copies else "no reachable host"
-        raise RefusedError(f"no manager reports the placement of {name}, and it is on {hosts}", "inv status")
+        raise RefusedError(
+            Refusal.VOLUME_AMBIGUOUS, f"no manager reports the placement of {name}, and it is on {hosts}", "inv status"
+        )
     return copies[0]
 
 
@@ -132,7 +143,11 @@ def plan_restore(survey: VolumeSurvey, cluster: Cluster, name: str, host: str, s
     _require_single_host(survey, name)
     placement = survey.placement(name)
     if not host and not (placement and placement.host):
-        raise RefusedError(f"{name} is not placed on a host yet", f"specify one: inv volume.restore {name} FILE --host HOST")
+        raise RefusedError(
+            Refusal.VOLUME_NOT_PLACED,
+            f"{name} is not placed on a host yet",
+            f"specify one: inv volume.restore {name} FILE --host HOST",
+        )
     target = _require_host(cluster, host or (placement.host if placement else ""))
     placement = placement or Placement(name, target.name)
     placement = placement if placement.host else replace(placement, host=target.name)  # a corrupt entry has no host
@@ -140,13 +155,15 @@ def plan_restore(survey: VolumeSurvey, cluster: Cluster, name: str, host: str, s
         placement.host != target.name and placement.host not in survey.dead
     ):  # a host that is merely unreachable may still be writing
         raise RefusedError(
-            f"{name} is placed on {placement.host}, which is alive", f"move it: inv volume.move {name} {host}"
+            Refusal.HOST_ALIVE,
+            f"{name} is placed on {placement.host}, which is alive",
+            f"move it: inv volume.move {name} {host}",
         )
     errors = target_host_errors(survey, name, target) + free_space_errors(
         survey.free_space(name, target.name), target.name, size
     )
     if errors:
-        raise RefusedError("\n".join(errors), _LIST_HINT)
+        raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(errors), _LIST_HINT)
     return placement, target
 
 
@@ -162,12 +179,17 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
     target = host or (placement.host if placement else "")
     if users and (not placement or target == placement.host):
         hint = f"remove {_join_names(users)} from services.yml, then run inv deploy --hosts all"
-        raise RefusedError(f"{_join_names(users)} use{'s' * (len(users) == 1)} {name}", hint)
+        raise RefusedError(Refusal.VOLUME_IN_USE, f"{_join_names(users)} use{'s' * (len(users) == 1)} {name}", hint)
     if target in survey.unreachable:
-        raise RefusedError(f"{target}, which has {name}, is unreachable: {survey.unreachable[target]}", "inv status")
+        raise RefusedError(
+            Refusal.HOST_UNREACHABLE,
+            f"{target}, which has {name}, is unreachable: {survey.unreachable[target]}",
+            "inv status",
+        )
     copies = [copy for copy in survey.directories if copy.name == name and target in ("", copy.host)]
     if len(copies) > 1:
         raise RefusedError(
+            Refusal.VOLUME_AMBIGUOUS,
             f"{name} is on {_join_names([copy.host for copy in copies])}",
             f"specify one: inv volume.remove {name} --host HOST",
         )
@@ -190,11 +212,13 @@ def require_placement(survey: VolumeSurvey, name: str) -> Placement:
 def _require_single_host(survey: VolumeSurvey, name: str) -> None:
     if users := survey.services(name, "shared"):
         raise RefusedError(
-            f"{name} is shared by all workers ({_join_names(users)}): Nexus Ops does not move or copy shared volumes"
+            Refusal.VOLUME_SHARED,
+            f"{name} is shared by all workers ({_join_names(users)}): Nexus Ops does not move or copy shared volumes",
         )
     if users := survey.services(name, "each"):
         raise RefusedError(
-            f"{name} is not on a single host: with `replicas: all`, every worker of {_join_names(users)} has its own data"
+            Refusal.VOLUME_PER_HOST,
+            f"{name} is not on a single host: with `replicas: all`, every worker of {_join_names(users)} has its own data",
         )
 
 
@@ -258,6 +282,7 @@ def check_layout(name: str, host: str, findings: Iterable[LayoutFinding], change
         if obstacle := _layout_obstacle(name, finding, change):
             problem, steps = obstacle
             raise RefusedError(
+                Refusal.VOLUME_LAYOUT_UNSAFE,
                 f"cannot {change.value} {name} on {host}: {problem}; nothing was changed",
                 f"stop the services that use it (inv service.stop NAME); on {host}, {steps}; then run the command again",
             )

@@ -12,6 +12,7 @@ from invoke.exceptions import Exit
 
 from ..common.errors import RefusedError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
+from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.inputs import load_with_services
 from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table
@@ -225,6 +226,7 @@ def restore(
         service = service_with_backup_command(context.services, name) if kind == "output" else None
         if kind == "output" and (service is None or placement.host != target.name or not placement.index):
             raise RefusedError(
+                Refusal.NOT_CONFIGURED,
                 f"this backup was made by a service's backup command, but no such service uses {name} on {target.name}",
                 "deploy the service first, with its `backup` and `restore` commands: inv deploy --hosts all",
             )

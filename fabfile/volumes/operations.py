@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 
 from ..common.errors import HostError, InputError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
+from ..common.refusals import Refusal
 from ..config.model.service import Service, Services
 from ..consul_client import lock
 from ..ssh.fleet import Fleet, for_each_host
@@ -131,7 +132,9 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
         for other in others:
             if usage := find_volume_users(context.fleet[other], placement.name, context.survey.services(placement.name)):
                 raise RefusedError(
-                    f"{placement.name} is in use on {other}: {usage}", f"inv volume.move {placement.name} {other}"
+                    Refusal.VOLUME_IN_USE,
+                    f"{placement.name} is in use on {other}: {usage}",
+                    f"inv volume.move {placement.name} {other}",
                 )
         return context.placements.write(placement, host, None)
 
@@ -226,7 +229,9 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
     remote = context.fleet[directory.host]
     require_safe_layout(context, directory.name, directory.host, VolumeChange.REMOVE)
     if usage := find_volume_users(remote, directory.name, ()):
-        raise RefusedError(f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list")
+        raise RefusedError(
+            Refusal.VOLUME_IN_USE, f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list"
+        )
     if placement is None:
         with lock.renewing_cluster_lock(context.servers, context.command):
             run_volume_script(remote, "drop", directory.name)

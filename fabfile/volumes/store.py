@@ -15,6 +15,7 @@ from nexus_agents.protocol.codec import to_data
 
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import sanitize_line
+from ..common.refusals import Refusal
 from ..config.model.service import Published, Services
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.published_services import read_published_services
@@ -54,7 +55,9 @@ class PlacementStore:
             consul.request("PUT", f"/v1/kv/{keys.volume_key(before.name)}?cas={before.index}", to_data(after.value()))
             stored = _fetch_placements(consul).get(before.name)  # the write may have succeeded even if a response was lost
             if stored is None or stored.value() != after.value():
-                raise RefusedError(f"{before.name}: another process has changed its placement", "inv volume.list")
+                raise RefusedError(
+                    Refusal.CONCURRENT_CHANGE, f"{before.name}: another process has changed its placement", "inv volume.list"
+                )
             return stored
 
         return query_first_server(self._servers, put)

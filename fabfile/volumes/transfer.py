@@ -16,6 +16,7 @@ from threading import Event, Thread
 
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.formatting import format_bytes, format_seconds
+from ..common.refusals import Refusal
 from ..common.scripts import load_shell_script
 from ..config.inventory.registries import docker_auth_key, image_registry
 from ..config.model.image import LOCAL_IMAGE_REGISTRY
@@ -188,7 +189,9 @@ def check_matching_uids(survey: VolumeSurvey, name: str, source: Remote, target:
             mismatch = f"{account} has UID {source_uid} on {source.host.name}, but {target_uid} on {target.host.name}"
             message = mismatch if target_uid else f"{target.host.name} has no account {account}"
             raise RefusedError(
-                message, f"files are copied with numeric owners: give it UID {source_uid} on {target.host.name}"
+                Refusal.UID_MISMATCH,
+                message,
+                f"files are copied with numeric owners: give it UID {source_uid} on {target.host.name}",
             )
 
 

@@ -26,6 +26,7 @@ from ..common.errors import NexusError, RefusedError
 from ..common.file_lock import lock_file
 from ..common.formatting import quote_value
 from ..common.paths import display_path
+from ..common.refusals import Refusal
 from ..common.strict_json import JsonError, parse_json_object
 from ..facts.addresses import HostAddress
 
@@ -235,7 +236,9 @@ def restrict_permissions(directory: Path) -> tuple[str, ...]:
     for candidate in (directory.parent, directory):
         if os.path.exists(candidate) and not os.path.isdir(candidate):
             raise RefusedError(
-                f"{display_path(candidate)} must be a directory: it stores the cluster's state", "NEXUS_STATE=DIR"
+                Refusal.NOT_A_DIRECTORY,
+                f"{display_path(candidate)} must be a directory: it stores the cluster's state",
+                "NEXUS_STATE=DIR",
             )
     warnings = [*_restrict_state_root(directory.parent), *_restrict_path(directory, 0o700, "")]
     for path in (directory / SECRETS_FILE, *sorted(directory.glob(f"before-*/{SECRETS_FILE}"))):
@@ -252,7 +255,9 @@ def _restrict_state_root(root: Path) -> Iterator[str]:
         message = (
             f"{display_path(root)} is world-writable ({_file_mode(root):04o}), so any user could replace the state directory"
         )
-        raise RefusedError(message, f"chmod o-w {display_path(root)}, or use another directory: NEXUS_STATE=DIR")
+        raise RefusedError(
+            Refusal.WORLD_WRITABLE, message, f"chmod o-w {display_path(root)}, or use another directory: NEXUS_STATE=DIR"
+        )
 
 
 def _restrict_path(path: Path, mode: int, advice: str) -> Iterator[str]:
@@ -264,7 +269,9 @@ def _restrict_path(path: Path, mode: int, advice: str) -> Iterator[str]:
     if _file_mode(path) & 0o077:
         message = f"{display_path(path)} is accessible to other users ({old_mode:04o}), and its mode cannot be changed"
         raise RefusedError(
-            message, f"run chmod {mode:o} as its owner; if the file system has no permissions, use another: NEXUS_STATE=DIR"
+            Refusal.CHMOD_FAILED,
+            message,
+            f"run chmod {mode:o} as its owner; if the file system has no permissions, use another: NEXUS_STATE=DIR",
         )
     yield f"{display_path(path)} was accessible to other users ({old_mode:04o}); changed its mode to {mode:04o}{advice}"
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ...common.errors import NexusError, RefusedError
 from ...common.formatting import pluralize, sanitize
+from ...common.refusals import Refusal
 from ...consul_client import snapshots
 from ...ssh import sudo
 from ...ssh.fleet import Fleet
@@ -42,7 +43,7 @@ class OperatorCommands:
         """Run the commands that precede the fault. Raises RefusedError if one fails."""
         for command in self.run.plan.fault.commands_before:
             if failure := self._run(command):
-                raise RefusedError(f"{failure}; nothing was injected")
+                raise RefusedError(Refusal.PREPARATION_FAILED, f"{failure}; nothing was injected")
 
     def run_after_fault(self) -> None:
         """Run the fault's commands in order. Stop at the first failure and record it as a problem of the run."""
@@ -118,10 +119,11 @@ class OperatorCommands:
         candidates = [*remote, *snapshots.list_local_snapshots(cluster.state)]
         if not candidates:
             details = "".join(f"; {error.message}" for error in errors)
-            raise RefusedError(f"no snapshot found outside {', '.join(targets)}{details}")
+            raise RefusedError(Refusal.SNAPSHOT_MISSING, f"no snapshot found outside {', '.join(targets)}{details}")
         newest = max(candidates, key=lambda snapshot: snapshot.modified_at)
         if (intervals := (time.time() - newest.modified_at) / cluster.snapshots.every) > _MAX_MISSED_SNAPSHOTS:
             raise RefusedError(
-                f"the newest snapshot elsewhere, {newest.name}, is {pluralize(int(intervals), 'snapshot interval')} old"
+                Refusal.SNAPSHOT_TOO_OLD,
+                f"the newest snapshot elsewhere, {newest.name}, is {pluralize(int(intervals), 'snapshot interval')} old",
             )
         return newest.name

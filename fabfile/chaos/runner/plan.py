@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from nexus_agents.protocol.drills import DrillGuarantee
 
 from ...common.errors import InputError, RefusedError
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.service import Services
 from ...facts.addresses import HostAddress
@@ -146,13 +147,18 @@ def plan_drill(
     target = targets.resolve_target(fault, spec, cluster, health, state.raft_leader, state.alive, role, stateful)
     if fault.stateful_only and target.service not in stateful:
         raise RefusedError(
-            f"{target.service} stores no data on its host, so it would not wait for it", "nothing was injected"
+            Refusal.STATEFUL_SERVICE_REQUIRED,
+            f"{target.service} stores no data on its host, so it would not wait for it",
+            "nothing was injected",
         )
     if target.service in ineligible:
-        raise RefusedError(f"{target.service} {ineligible[target.service]}", "nothing was injected")
+        raise RefusedError(
+            Refusal.SERVICE_INELIGIBLE, f"{target.service} {ineligible[target.service]}", "nothing was injected"
+        )
     stopped = blast_radius.stopped_stateful_services(fault, target, state.services, health)
     if stopped and fault.injected_by == "wipe":
         raise RefusedError(
+            Refusal.HOST_HAS_VOLUMES,
             f"{', '.join(stopped)}: the data is on {', '.join(target.hosts)} and would be lost to the cluster",
             "choose another target; nothing was injected",
         )
@@ -160,6 +166,7 @@ def plan_drill(
     reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped)
     if reasons and not request.force:
         raise RefusedError(
+            Refusal.OUTAGE_RISK,
             f"{fault.name} on {target.text} would cause an outage: {' '.join(reasons)}",
             "choose another target, or use --force 'REASON' to run it anyway; nothing was injected",
         )
@@ -211,19 +218,23 @@ def _default_target(fault: Fault, state: ClusterState, ineligible: Mapping[str, 
         if not eligible:
             reasons = "; ".join(f"{name} {reason}" for name, reason in ineligible.items())
             raise RefusedError(
-                f"no service is eligible for this drill{f': {reasons}' if reasons else ''}", "nothing was injected"
+                Refusal.SERVICE_INELIGIBLE,
+                f"no service is eligible for this drill{f': {reasons}' if reasons else ''}",
+                "nothing was injected",
             )
         return f"service:{max(eligible, key=lambda s: (s.domain is not None, passing[s.name])).name}"
     if fault.stateful_only:
         stateful = [s.name for s in state.services if blast_radius.is_stateful(s) and s.name in passing]
         if not stateful:
-            raise RefusedError("no passing service stores data in a volume", "nothing was injected")
+            raise RefusedError(
+                Refusal.STATEFUL_SERVICE_REQUIRED, "no passing service stores data in a volume", "nothing was injected"
+            )
         return f"service:{stateful[0]}"
     if not fault.containers_only:
         return fault.default_target
     containerized = [s.name for s in state.services if s.image and s.name in passing]
     if not containerized:
-        raise RefusedError("no service runs in a container", "nothing was injected")
+        raise RefusedError(Refusal.CONTAINER_REQUIRED, "no service runs in a container", "nothing was injected")
     return f"service:{max(containerized, key=lambda name: passing[name])}"
 
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from nexus_agents.protocol.keys import INSTANCE_PREFIX
 
 from ...common.errors import HostError, RefusedError
+from ...common.refusals import Refusal
 from ...consul_client.api import Consul
 from ...facts.addresses import resolve_addresses
 from ...health.queries import fetch_consul_status, manager_remotes
@@ -36,11 +37,14 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
     status = fetch_consul_status(manager_remotes(fleet))
     if status.server is None or status.leader is None:
         problem = "no manager is reachable" if status.server is None else "there is no Raft leader"
-        raise RefusedError(f"{problem}: a drill requires a healthy cluster", "inv status")
+        reason = Refusal.HOST_UNREACHABLE if status.server is None else Refusal.NO_LEADER
+        raise RefusedError(reason, f"{problem}: a drill requires a healthy cluster", "inv status")
     if paused := status.services_health.paused:
-        raise RefusedError(f"{next(iter(paused.values()))}: a drill requires automatic recovery", "inv resume")
+        raise RefusedError(
+            Refusal.PLACEMENT_PAUSED, f"{next(iter(paused.values()))}: a drill requires automatic recovery", "inv resume"
+        )
     if hold := status.services_health.drill_hold:
-        raise RefusedError(f"{hold}; nothing was injected", "inv chaos.unhold")
+        raise RefusedError(Refusal.DRILLS_ON_HOLD, f"{hold}; nothing was injected", "inv chaos.unhold")
     facts, _ = fleet.probe()
     return ClusterState(
         cluster,

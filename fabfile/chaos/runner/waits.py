@@ -13,6 +13,7 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ..faults import targets
 from ..verdict.record import nearest_rank
 from .load import LoadGenerator
@@ -65,13 +66,13 @@ def await_steady_state(run: DrillRun, interrupts: DeferredSignals) -> None:
         if command and last and len(last.watch_output) < len(run.plan.target.hosts):
             problems = (*problems, f"`{' '.join(command)}` failed on a target host")
         if interrupts.cause:
-            raise RefusedError(f"{interrupts.cause}; nothing was injected")
+            raise RefusedError(Refusal.INTERRUPTED, f"{interrupts.cause}; nothing was injected")
         require_not_held(run)
         if not problems:
             return
         if elapsed_seconds(run) > STEADY_TIMEOUT:
             hint = "nothing was injected; run inv status for details"
-            raise RefusedError(f"the cluster is not steady: {'; '.join(problems)}", hint)
+            raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"the cluster is not steady: {'; '.join(problems)}", hint)
         time.sleep(POLL_INTERVAL)
 
 
@@ -79,7 +80,9 @@ def require_not_held(run: DrillRun) -> None:
     """Raise RefusedError if drills are on hold. The hold may have been set after this drill was planned."""
     latest = next((o for o in reversed(run.observations) if o.complete), None)
     if latest and latest.services_health.drill_hold:
-        raise RefusedError(f"{latest.services_health.drill_hold}; nothing was injected", "inv chaos.unhold")
+        raise RefusedError(
+            Refusal.DRILLS_ON_HOLD, f"{latest.services_health.drill_hold}; nothing was injected", "inv chaos.unhold"
+        )
 
 
 def check_load(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsCallback) -> None:
@@ -92,12 +95,14 @@ def check_load(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsC
     samples, target = list(load.samples), load.target
     if failed := [s for s in samples if not s.ok]:
         raise RefusedError(
+            Refusal.REQUESTS_FAILING,
             f"{len(failed)} of {len(samples)} requests to {target.domain} at {target.address} failed "
             f"before the fault: {failed[-1].error}",
             "nothing was injected; fix the service, or run without requests: --no-load",
         )
     if not samples:
         raise RefusedError(
+            Refusal.TIMED_OUT,
             f"{target.address} did not respond within {LOAD_WARMUP:.0f} s",
             "nothing was injected; to run without requests: --no-load",
         )

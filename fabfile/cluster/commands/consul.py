@@ -10,6 +10,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ...common.errors import InputError, RefusedError
+from ...common.refusals import Refusal
 from ...console.command import command
 from ...console.inputs import load_inventory
 from ...console.output import print_message
@@ -36,7 +37,7 @@ def ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: b
         except KeyboardInterrupt:
             print_message("closed")
             return
-    raise RefusedError("the connection was lost", "run inv ui again")
+    raise RefusedError(Refusal.HOST_UNREACHABLE, "the connection was lost", "run inv ui again")
 
 
 def _find_free_port(requested: int) -> int:

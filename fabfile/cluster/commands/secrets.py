@@ -17,6 +17,7 @@ from invoke.context import Context
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.paths import display_path, explain_read_error, validate_output_path
+from ...common.refusals import Refusal
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, load_with_services
@@ -80,7 +81,7 @@ def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "
     cluster = load_inventory(inventory_)
     path = validate_output_path("FILE", file)
     if path.exists():
-        raise RefusedError(f"{file} already exists", "choose another file name")
+        raise RefusedError(Refusal.FILE_EXISTS, f"{file} already exists", "choose another file name")
     passphrase = _read_passphrase(passphrase_file, twice=True)
     record_change_start("export all secrets")
     write_atomically(path, export_state(cluster.state, passphrase))
@@ -157,11 +158,13 @@ def _read_passphrase(file: str, twice: bool = False, min_length: int = 8) -> str
     elif sys.stdin.isatty():
         passphrase = getpass.getpass("Passphrase: ")
         if twice and passphrase != getpass.getpass("Repeat to confirm: "):
-            raise RefusedError("the passphrases do not match; nothing was changed")
+            raise RefusedError(Refusal.INPUT_MISMATCH, "the passphrases do not match; nothing was changed")
     else:
-        raise RefusedError("cannot prompt for the passphrase without a terminal", "--passphrase-file FILE")
+        raise RefusedError(
+            Refusal.TERMINAL_REQUIRED, "cannot prompt for the passphrase without a terminal", "--passphrase-file FILE"
+        )
     if len(passphrase) < min_length:
-        raise RefusedError(f"the passphrase must have at least {min_length} characters")
+        raise RefusedError(Refusal.INVALID_ARGUMENT, f"the passphrase must have at least {min_length} characters")
     return passphrase
 
 
@@ -218,7 +221,7 @@ def unset(c: Context, name: str, inventory_: str = "", debug: bool = False) -> N
     cluster, services = load_with_services(inventory_)
     if users := (*services_by_secret(services).get(name, ()), *inventory_uses_of_secret(cluster, name)):
         file = "services.yml" if name in services_by_secret(services) else cluster.source.name
-        raise RefusedError(f"{name} is used by {', '.join(users)}", f"remove it from {file} first")
+        raise RefusedError(Refusal.SECRET_IN_USE, f"{name} is used by {', '.join(users)}", f"remove it from {file} first")
     record_change_start(f"remove the secret {name}")
     if not unset_secret(cluster, name):
         problem = f"{quote_value(name)} is not set"
@@ -256,7 +259,7 @@ def _read_secret_value(name: str, file: str) -> str:
             return decode_secret(_read_limited(sys.stdin.buffer))
         value_entered = getpass.getpass(f"{name}: ")
         if value_entered != getpass.getpass("Repeat to confirm: "):
-            raise RefusedError("the values do not match; nothing was changed")
+            raise RefusedError(Refusal.INPUT_MISMATCH, "the values do not match; nothing was changed")
         return decode_secret(value_entered.encode())
     except OSError as error:
         reason, hint = explain_read_error(Path(file), error)

@@ -14,6 +14,7 @@ from invoke.exceptions import Exit
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
 from ...console.command import command
@@ -42,7 +43,9 @@ def _connect_managers(cluster: Cluster) -> Iterator[tuple[Fleet, list[Remote], S
     secrets = Vault(cluster.state).load()
     if secrets is None:
         raise RefusedError(
-            "no secrets for this cluster on this machine", "inv secrets.import FILE; for a new cluster: inv deploy"
+            Refusal.SECRETS_MISSING,
+            "no secrets for this cluster on this machine",
+            "inv secrets.import FILE; for a new cluster: inv deploy",
         )
     with Fleet(cluster) as fleet:
         reachable, errors = for_each_host(fleet.select(cluster.hosts_with_role("manager")), lambda remote: remote.open())
@@ -54,7 +57,7 @@ def _connect_managers(cluster: Cluster) -> Iterator[tuple[Fleet, list[Remote], S
 def _new_output_path(name: str) -> Path:
     path = validate_output_path("FILE", name)
     if path.exists():
-        raise RefusedError(f"{name} already exists", "choose another file name")
+        raise RefusedError(Refusal.FILE_EXISTS, f"{name} already exists", "choose another file name")
     return path
 
 
@@ -189,7 +192,9 @@ def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot |
     else:
         summary = summarize_snapshot(old)
         if summary.cluster and StateDirectory(cluster.state).cluster_id not in summary.cluster:
-            raise RefusedError(f"{name} belongs to another cluster, not {cluster.name}", "inv snapshot.list")
+            raise RefusedError(
+                Refusal.OTHER_CLUSTER, f"{name} belongs to another cluster, not {cluster.name}", "inv snapshot.list"
+            )
         taken = (
             f"{format_local_time(summary.at, '%Y-%m-%d %H:%M')} ({_format_age(time.time() - summary.at)} ago)"
             if summary.at

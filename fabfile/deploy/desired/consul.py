@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from ...artifacts.model import Artifact
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -157,6 +158,7 @@ def levels_to_apply(deployed: Mapping[str, int], selected: Collection[str]) -> t
     unselected = sorted(name for name, level in deployed.items() if level < FULL_SECURITY_LEVEL and name not in selected)
     if unselected:
         raise RefusedError(
+            Refusal.PARTIAL_SECURITY_UPGRADE,
             f"the cluster is not secured yet ({', '.join(unselected)}), and all hosts must be secured together",
             "inv deploy --hosts all",
         )

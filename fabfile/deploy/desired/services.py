@@ -23,6 +23,7 @@ from typing import Any
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...config.inventory.registries import docker_auth_key, used_registries
 from ...config.model.cluster import Cluster, Host, RegistryLogin
 from ...config.model.secrets import Secrets, ServiceSecrets
@@ -169,6 +170,7 @@ def check_secrets_current(cluster: Cluster, facts: Mapping[str, Facts], secrets:
     newer = [name for name, fact in facts.items() if _deployed_secrets_serial(fact) > local_serial]
     if newer:
         raise RefusedError(
+            Refusal.SERVICE_SECRETS_OUTDATED,
             f"{', '.join(newer)} {'has' if len(newer) == 1 else 'have'} newer service secrets than {cluster.state}: "
             "they were set from another machine",
             "with a shared repository, run inv secrets.sync on both machines; otherwise get an export and run "

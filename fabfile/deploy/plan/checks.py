@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 
 from ...common.errors import HostError, InputError, MultipleErrors, RefusedError, ValidationError
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Services
 from ...facts.addresses import HostAddress
@@ -102,6 +103,7 @@ def check_admin_access(cluster: Cluster, facts: Mapping[str, Facts], addresses: 
         client = ipaddress.ip_address(fact.ssh_client.partition("%")[0])
         if str(client) not in cluster_addresses and not any(client in n for n in networks):
             raise RefusedError(
+                Refusal.OPERATOR_LOCKOUT,
                 f"{name} sees your address as {client}, which admin_from does not allow ({', '.join(cluster.admin_from)})",
                 f"add {client} to admin_from in {cluster.source.name}; nothing was changed",
             )
@@ -125,7 +127,9 @@ def check_peer_firewalls(
             blocked_by_rules[rules.content] = [n for n in selected if addresses[n].advertise not in allowed]
         if missing := blocked_by_rules[rules.content]:
             raise RefusedError(
-                f"the firewall of {name} does not allow {', '.join(missing)} yet", "deploy all hosts: inv deploy --hosts all"
+                Refusal.FIREWALL_BLOCKS_PEER,
+                f"the firewall of {name} does not allow {', '.join(missing)} yet",
+                "deploy all hosts: inv deploy --hosts all",
             )
 
 
@@ -145,6 +149,7 @@ def check_rollback_peer_firewalls(
         allowed = set(_IPV4_PATTERN.findall(rules.decode("utf-8", "replace")))
         if blocked := sorted(n for n in deployed if n != name and addresses[n].advertise not in allowed):
             raise RefusedError(
+                Refusal.FIREWALL_BLOCKS_PEER,
                 f"{name}: the firewall of the previous generation would block {', '.join(blocked)}",
                 "change hosts.yml and deploy instead",
             )
@@ -164,6 +169,7 @@ def check_firewall_coexistence(
                 "firewall-cmd --permanent --add-service=http --add-service=https; " if host.has_role("loadbalancer") else ""
             )
             raise RefusedError(
+                Refusal.FIREWALLD_UNSUPPORTED,
                 f"{host.name}: firewall_coexist does not support firewalld, which drops foreign rules when it reloads",
                 f"on the host: firewall-cmd --permanent --zone=trusted {' '.join(f'--add-source={a}' for a in sources)}; "
                 f"{web_commands}firewall-cmd --reload; "
@@ -178,10 +184,12 @@ def check_primary(cluster: Cluster, primary: str | None, running: Sequence[str] 
     if any(host.name == primary for host in cluster.hosts):
         other = next(iter(running), "MANAGER")
         raise RefusedError(
+            Refusal.PRIMARY_DEMOTED,
             f"{primary} is the primary, but {cluster.source.name} removes its manager role",
             f"run inv promote {other}, then run this command again",
         )
     raise RefusedError(
+        Refusal.UNLISTED_PRIMARY,
         f"the cluster's primary is {primary}, which {cluster.source.name} does not list as a manager",
         f"add {primary} to {cluster.source.name} as a manager",
     )
@@ -195,6 +203,7 @@ def check_former_workers(former: Collection[Host], services_by_host: Mapping[str
     for host in former:
         if names := sorted(services_by_host.get(host.name, ())):
             raise RefusedError(
+                Refusal.HOST_HAS_SERVICES,
                 f"{host.name} would lose the worker role, but still runs {', '.join(names)}",
                 f"run inv host.drain {host.name}, then this command again, then inv host.undrain {host.name}",
             )
@@ -205,6 +214,7 @@ def check_former_worker_volumes(former: Collection[Host], placements: Mapping[st
     for host in former:
         if names := sorted(name for name, placement in placements.items() if placement == host.name):
             raise RefusedError(
+                Refusal.HOST_HAS_VOLUMES,
                 f"{host.name} would lose the worker role, but still stores the data of {', '.join(names)}",
                 f"restore the role in hosts.yml, and first run inv volume.move {names[0]} HOST",
             )
@@ -216,6 +226,7 @@ def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts
         host_addresses = {ip for _, ip in facts[host.name].addresses} | {host.advertise}
         if (address := alive.get(host.name)) and address not in host_addresses:
             raise RefusedError(
+                Refusal.DUPLICATE_HOST_NAME,
                 f"{host.name} is alive at {address}, but {host.ssh} is a different machine: both would have the same name",
                 f"restore the old address in hosts.yml, then run inv host.replace {host.name} {host.ssh}",
             )
@@ -240,6 +251,7 @@ def check_members_listed(cluster: Cluster, live_members: Mapping[str, bool], rem
     )
     if servers := [name for name in unlisted if live_members[name]]:
         raise RefusedError(
+            Refusal.UNLISTED_MEMBER,
             f"{file} does not list {', '.join(servers)}: a deploy would lock out a live manager and could break the quorum",
             f"restore the missing entries; to remove a host permanently, then run inv host.remove {servers[0]}",
         )
@@ -261,6 +273,7 @@ def check_datacenter(cluster: Cluster, deployed: Collection[Facts]) -> None:
     for name, count in names.most_common(1):
         if names[cluster.datacenter] < count:
             raise RefusedError(
+                Refusal.DATACENTER_CHANGED,
                 f"the cluster runs as datacenter {name}, not {cluster.datacenter}: Consul cannot rename it",
                 f"set `datacenter: {name}` in {cluster.source.name}; nothing was changed",
             )
@@ -279,6 +292,7 @@ def check_rollback_ports(host: str, previous: Manifest, needed: Collection[OpenP
             if ports:
                 first, more = min(ports), f" and {len(ports) - 1} more" if len(ports) > 1 else ""
                 raise RefusedError(
+                    Refusal.ROLLBACK_CHANGES_PORTS,
                     f"{host}: the firewall of the previous generation {effect} port {first.number}/{first.protocol}{more}",
                     "services are not rolled back: change services.yml or hosts.yml and deploy instead",
                 )
@@ -289,6 +303,7 @@ def check_rollback_tokens(host: str, previous: Manifest, current: Manifest) -> N
     for path in sorted({file.path for file in previous.files} - {file.path for file in current.files}):
         if fnmatchcase(path, "/etc/nexus/secret-*-token"):
             raise RefusedError(
+                Refusal.ROLLBACK_RESTORES_DELETED_TOKEN,
                 f"{host}: the previous generation contains {path}, whose token has since been deleted",
                 "change hosts.yml and deploy instead",
             )
@@ -309,6 +324,7 @@ def check_rollback_consul_version(manager: str, previous: Manifest, running: Col
     if previous_version and previous_version < running_version:
         old, new = (".".join(map(str, version)) for version in (previous_version, running_version))
         raise RefusedError(
+            Refusal.CONSUL_DOWNGRADE,
             f"{manager}: cannot downgrade Consul servers from {new}: {old} may be unable to read their data",
             "to downgrade, restore an earlier snapshot: docs/SETUP_GUIDE.md, Back to an older Consul",
         )

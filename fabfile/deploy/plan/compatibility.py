@@ -18,6 +18,7 @@ from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...artifacts.model import parse_version
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...config.model.routes import restrictions
 from ...config.model.versions import YAML_KEYS
 
@@ -92,7 +93,9 @@ def _refuse_older(features_by_service: Mapping[str, Features], formats: Mapping[
         if (ignored := [feature for feature, since in features.items() if since > oldest])
     ]
     subject = f"{', '.join(sorted(older))} {'has' if len(older) == 1 else 'have'}"
-    raise RefusedError(f"{subject} agents from an older release, which would ignore {'; '.join(needed[:4])}", hint)
+    raise RefusedError(
+        Refusal.AGENTS_OUTDATED, f"{subject} agents from an older release, which would ignore {'; '.join(needed[:4])}", hint
+    )
 
 
 def _spec_features(spec: ServiceSpec) -> Features:
@@ -151,7 +154,9 @@ def check_upgrade_path(running: Collection[str], desired: str, released: Collect
         if newest == oldest:
             hint = "to downgrade, restore an earlier snapshot: docs/SETUP_GUIDE.md, Back to an older Consul"
         raise RefusedError(
-            f"cannot downgrade Consul servers from {newest}: {desired} may be unable to read their data", hint
+            Refusal.CONSUL_DOWNGRADE,
+            f"cannot downgrade Consul servers from {newest}: {desired} may be unable to read their data",
+            hint,
         )
     if _minor_index(desired) - _minor_index(oldest) > _MAX_MINOR_STEP:
         steps = upgrade_steps(oldest, desired, released)
@@ -160,7 +165,9 @@ def check_upgrade_path(running: Collection[str], desired: str, released: Collect
         if first not in released:  # only the minor version is known
             step_hint = f"{first} has no pinned checksum: download a release of it, then run inv upgrade consul ./FILE"
         raise RefusedError(
-            f"Consul can be upgraded by at most two minor versions at a time: {' → '.join([oldest, *steps])}", step_hint
+            Refusal.CONSUL_UPGRADE_TOO_LARGE,
+            f"Consul can be upgraded by at most two minor versions at a time: {' → '.join([oldest, *steps])}",
+            step_hint,
         )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
 
 from ...common.errors import RefusedError, ValidationError
+from ...common.refusals import Refusal
 from ...config.model.cluster import Host
 from ...config.model.service import Published, Services
 from ...facts.model import Facts
@@ -54,6 +55,7 @@ def check_ports_vacated(services: Services, published: Published) -> None:
             if (name := taken[port]) != old.name:
                 text = f"{old.name} still runs on port {port} and would answer requests for {name}"
                 raise RefusedError(
+                    Refusal.PORT_IN_USE,
                     ValidationError(("services", name), text, services.service(name).line).render(source),
                     f"use two deploys: first move {old.name} to an unused port; "
                     f"once all its instances are replaced (inv service.list), assign {port} to {name}",

@@ -12,6 +12,7 @@ from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.routes import RouteTable
 
 from ...common.errors import MultipleErrors, RefusedError
+from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.stored_state import HostDiskState, find_orphaned_workers, initial_epoch
@@ -72,6 +73,7 @@ def require_no_orphaned_workers(servers: Sequence[Remote], workers: Iterable[Rem
     values = read_service_keys(servers)
     if keys.DESIRED_SERVICES not in values and (names := find_orphaned_workers(values, read_disk_states(workers))):
         raise RefusedError(
+            Refusal.ORPHANED_SERVICES,
             f"{SERVICES_UNKNOWN} on {', '.join(names)}: they keep running, and nothing was published",
             "inv snapshot.restore FILE; if there is no snapshot at all: inv snapshot.restore none",
         )

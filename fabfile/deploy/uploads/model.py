@@ -17,6 +17,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...artifacts.source_entries import source_archive_name
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...config.inventory.registries import has_local_image
 from ...config.model.cluster import Host
 from ...config.model.image import LOCAL_IMAGE_REGISTRY, LocalImage
@@ -207,6 +208,7 @@ def check_image_arch(image: LocalImage, service: Service, names: Iterable[str], 
     if mismatched := [name for name in names if _docker_arch(facts[name]) not in (image.arch, None)]:
         arch = _docker_arch(facts[mismatched[0]])
         raise RefusedError(
+            Refusal.ARCHITECTURE_MISMATCH,
             f"the image {image.local_name} of {service.name} is for {image.arch}, but {', '.join(mismatched)} is {arch}",
             f"rebuild it with docker build --platform linux/{arch}, or select matching workers with labels",
         )

@@ -8,6 +8,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
@@ -96,10 +97,13 @@ def _check_cluster_name(cluster: Cluster, given_name: str, *, yes: bool) -> None
     """Raise RefusedError if --cluster names another cluster, or is missing with --yes. Runs before any connection."""
     if given_name and given_name != cluster.name:
         raise RefusedError(
-            f"--cluster {given_name}: {cluster.source.name} defines the cluster {cluster.name}; nothing was changed"
+            Refusal.CLUSTER_NAME_MISMATCH,
+            f"--cluster {given_name}: {cluster.source.name} defines the cluster {cluster.name}; nothing was changed",
         )
     if yes and not given_name:
-        raise RefusedError("--cluster is required with --yes", f"inv destroy --yes --cluster {cluster.name}")
+        raise RefusedError(
+            Refusal.OPTION_REQUIRED, "--cluster is required with --yes", f"inv destroy --yes --cluster {cluster.name}"
+        )
 
 
 def _confirmation_prompt(cluster: Cluster, to_clean: list[str], plan: DestroyPlan, *, volumes: bool) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from ...common.errors import RefusedError
+from ...common.refusals import Refusal
 from ...config.model.cluster import Host
 from ...consul_client.quorum import Quorum
 from ...facts.paths import MANAGED_UNITS
@@ -96,7 +97,9 @@ def refuse_instance_unit(unit: str) -> None:
     """Raise RefusedError for a service instance, which must be taken out of the load balancers before a restart."""
     if unit.startswith(_INSTANCE_UNIT_PREFIX):
         service = unit.removeprefix(_INSTANCE_UNIT_PREFIX).removesuffix(".service")
-        raise RefusedError(f"{unit} is an instance of the service {service}", f"inv service.restart {service}")
+        raise RefusedError(
+            Refusal.INVALID_ARGUMENT, f"{unit} is an instance of the service {service}", f"inv service.restart {service}"
+        )
 
 
 def refuse_multiple_engine_restarts(unit: str, hosts: Collection[Host]) -> None:
@@ -108,6 +111,7 @@ def refuse_multiple_engine_restarts(unit: str, hosts: Collection[Host]) -> None:
     if unit in _CONTAINER_ENGINE_UNITS and len(workers) > 1:
         name = unit.removesuffix(".service")
         raise RefusedError(
+            Refusal.OUTAGE_RISK,
             f"restarting {unit} stops its containers; on {len(workers)} workers in a row, all replicas could be down",
             f"inv host.restart {workers[0]} --unit {name}; do the next host when inv service.list shows all instances",
         )
@@ -130,6 +134,7 @@ def check_restart_quorum(quorum: Quorum | None, name: str) -> None:
     if quorum and quorum.unhealthy and not quorum.survives_without(name):
         unhealthy = ", ".join(f"{other} {problem}" for other, problem in sorted(quorum.unhealthy.items()))
         raise RefusedError(
+            Refusal.QUORUM_AT_RISK,
             f"the quorum needs Consul on {name}: {unhealthy}",
             f"fix that first; to restart anyway: inv host.exec {name} -- systemctl restart consul",
         )

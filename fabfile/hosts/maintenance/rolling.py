@@ -19,6 +19,7 @@ from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 from ...common.deadline import ProgressDeadline
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import Reporter, format_local_time
+from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...console.output import print_message
@@ -144,7 +145,7 @@ def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[s
 def _check_can_go_down(health: ClusterHealth, fleet: Fleet, first: str) -> None:
     if blockers := maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), first):
         hint = "inv doctor suggests fixes; inv host.undrain returns a drained host to service"
-        raise RefusedError(f"{first} cannot go down now: {'; '.join(blockers)}", hint)
+        raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{first} cannot go down now: {'; '.join(blockers)}", hint)
 
 
 def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
@@ -223,7 +224,7 @@ def _require_evacuated(fleet: Fleet, host: Host, drained_by_operator: bool) -> N
         )
         option = f"inv host.drain {host.name} --allow-downtime, which" if drained_by_operator else "--allow-downtime"
         hint = f"{option} temporarily stops services that cannot move"
-        raise RefusedError(f"{host.name} cannot be drained: {remaining}", hint)
+        raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{host.name} cannot be drained: {remaining}", hint)
 
 
 def _reachable(remotes: Sequence[Remote]) -> list[Remote]:
@@ -297,7 +298,9 @@ def wait_for_spare_capacity(fleet: Fleet, name: str, report: Reporter) -> None:
         text = "; ".join(blockers)
         if deadline.has_expired((text, states), time.monotonic()):
             summary = f"{name} cannot go down now" if name else "the cluster has not recovered"
-            raise RefusedError(f"{summary}: {text}", "inv doctor suggests fixes; then run the command again to resume")
+            raise RefusedError(
+                Refusal.TIMED_OUT, f"{summary}: {text}", "inv doctor suggests fixes; then run the command again to resume"
+            )
         if text != reported:
             report(f"waiting: {text}")
             reported = text

@@ -16,6 +16,7 @@ from pathlib import Path
 from ...common.atomic_write import write_atomically
 from ...common.errors import InputError, NexusError, RefusedError
 from ...common.paths import display_path, explain_read_error
+from ...common.refusals import Refusal
 from ...common.strict_json import JsonError, parse_json_object
 from ..state import SECRETS_FILE, StateDirectory
 from . import store
@@ -42,7 +43,9 @@ def export_state(directory: Path, passphrase: str) -> bytes:
         NexusError: A file is corrupt.
     """
     if not os.path.lexists(directory / SECRETS_FILE):
-        raise RefusedError(f"{display_path(directory)} has no secrets to share", "run inv deploy to create them")
+        raise RefusedError(
+            Refusal.SECRETS_MISSING, f"{display_path(directory)} has no secrets to share", "run inv deploy to create them"
+        )
     state = StateDirectory(directory)
     with state.locked():
         files = {name: (directory / name).read_bytes() for name in _EXPORTED_FILES if os.path.lexists(directory / name)}
@@ -81,8 +84,9 @@ def import_state(file: Path, directory: Path, passphrase: str, replace: bool) ->
         conflicting = {name: content for name, content in before.items() if name in files and files[name] != content}
         if not replace and (conflict := next((n for n in conflicting if n != "versions.json"), None)):
             difference = "different secrets" if conflict == SECRETS_FILE else "a different cluster ID"
+            reason = Refusal.SECRETS_CONFLICT if conflict == SECRETS_FILE else Refusal.OTHER_CLUSTER
             hint = "if the local file is outdated, use --replace (a backup is kept)"
-            raise RefusedError(f"{display_path(directory / conflict)} already has {difference}", hint)
+            raise RefusedError(reason, f"{display_path(directory / conflict)} already has {difference}", hint)
         backup = back_up_files(directory, before) if conflicting else None
         if SECRETS_FILE in conflicting:
             (directory / "lineage.json").unlink(missing_ok=True)  # it describes the replaced secrets; the export has its own
@@ -112,7 +116,9 @@ def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
         hint = busy_hint if _WORK_FACTOR_MESSAGE in str(error) else "check the file and the passphrase"
         raise NexusError(f"{display_path(file)} cannot be decrypted", hint) from error
     if exported_cluster != cluster:
-        raise RefusedError(f"{file} belongs to the cluster {exported_cluster}, not to {cluster}")
+        raise RefusedError(
+            Refusal.CLUSTER_NAME_MISMATCH, f"{file} belongs to the cluster {exported_cluster}, not to {cluster}"
+        )
     return files
 
 

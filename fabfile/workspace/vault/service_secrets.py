@@ -9,6 +9,7 @@ from secrets import token_hex
 
 from ...common.errors import InputError, RefusedError
 from ...common.paths import display_path
+from ...common.refusals import Refusal
 from ...config.inventory.alerts import alert_secret_names, check_alert_secrets
 from ...config.inventory.registries import check_registry_passwords, used_registries
 from ...config.model.cluster import Cluster
@@ -98,6 +99,8 @@ def _ensure_vault(cluster: Cluster) -> None:
     state = StateDirectory(cluster.state)
     if state.cluster_id is not None:
         hint = "restore secrets.json from a backup, or run inv secrets.import FILE; for a new cluster, inv plan creates them"
-        raise RefusedError(f"the cluster's secrets are missing from {display_path(cluster.state)}", hint)
+        raise RefusedError(
+            Refusal.SECRETS_MISSING, f"the cluster's secrets are missing from {display_path(cluster.state)}", hint
+        )
     state.ensure_cluster_id()
     Vault(cluster.state).ensure(cluster)

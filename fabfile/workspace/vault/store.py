@@ -19,6 +19,7 @@ from typing import TypeVar
 from ...common.atomic_write import write_atomically
 from ...common.errors import NexusError, RefusedError
 from ...common.paths import display_path
+from ...common.refusals import Refusal
 from ...common.strict_json import JsonError
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import SCRAPE_CERT, SCRAPE_NAME, KeyPair, Secrets, Token, certificate_dns_names
@@ -72,7 +73,9 @@ class Vault:
         with self._state.locked():
             current = self.load()
             if current is None:
-                raise RefusedError("this cluster has no secrets yet", "run inv deploy to create them")
+                raise RefusedError(
+                    Refusal.SECRETS_MISSING, "this cluster has no secrets yet", "run inv deploy to create them"
+                )
             changed = change(current)
             if changed != current:
                 self._write(changed)

@@ -14,6 +14,7 @@ from ...artifacts.model import parse_version
 from ...common.atomic_write import write_atomically
 from ...common.errors import RefusedError
 from ...common.paths import display_path
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
 from ..state import SECRETS_FILE, StateDirectory
@@ -60,7 +61,9 @@ def sync_secrets(cluster: Cluster, passphrase: str, prefer: Side | None = None) 
     theirs = _read_shared_file(file, state, passphrase)
     before = vault.load()
     if theirs is None and before is None:
-        raise RefusedError(f"{cluster.name} has no secrets to share", "run inv deploy to create them")
+        raise RefusedError(
+            Refusal.SECRETS_MISSING, f"{cluster.name} has no secrets to share", "run inv deploy to create them"
+        )
     backup = _pull_changes(theirs, state, vault, prefer) if theirs else None
     current = vault.load()
     assert current is not None  # noqa: S101  at least one side had secrets
@@ -94,7 +97,9 @@ def _read_shared_file(file: Path, state: StateDirectory, passphrase: str) -> _Sh
         message = (
             f"{display_path(file)} belongs to another cluster of the same name (id {cluster_id}, not {state.cluster_id})"
         )
-        raise RefusedError(message, "if the cluster was recreated, delete that file and run the command again")
+        raise RefusedError(
+            Refusal.OTHER_CLUSTER, message, "if the cluster was recreated, delete that file and run the command again"
+        )
     lineage = parsed.get("lineage.json", {}).get("ids", ())
     return _SharedFile(
         cluster_id,
@@ -111,7 +116,9 @@ def _pull_changes(theirs: _SharedFile, state: StateDirectory, vault: store.Vault
         merged = merge_secrets(VaultCopy(current, state.lineage()), theirs.copy, state.synced_digests(), prefer)
         if merged.conflicts:
             message = f"conflicting changes here and in the shared file: {', '.join(merged.conflicts)}; nothing was changed"
-            raise RefusedError(message, "choose which side wins: inv secrets.sync --prefer mine, or --prefer file")
+            raise RefusedError(
+                Refusal.SECRETS_CONFLICT, message, "choose which side wins: inv secrets.sync --prefer mine, or --prefer file"
+            )
         # Local snapshots still need the old key.
         replaces_snapshot_key = current.snapshots not in (None, merged.secrets.snapshots)
         if replaces_snapshot_key or (prefer == "file" and merged.secrets != current):

@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 
 from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 
 Entry = Mapping[str, str]  # path, mode, owner and group; a file also has `source`, its local name
@@ -61,11 +62,14 @@ def lab_targets(cluster: Cluster, files: Path) -> tuple[Target, ...]:
 def _target(cluster: Cluster, host: Host, files: Path) -> Target:
     if not is_loopback(host.ssh):
         raise RefusedError(
+            Refusal.NOT_A_LAB,
             f"{host.name} ({host.ssh}) is not a lab host, and benchmarks wipe their hosts",
             "benchmarks run only on loopback addresses; use the shipped hosts.yml",
         )
     if host.user is None or host.key is None or cluster.ssh.known_hosts is None:
-        raise RefusedError(f"{host.name}: user, key and known_hosts are required in a benchmark's inventory")
+        raise RefusedError(
+            Refusal.NOT_CONFIGURED, f"{host.name}: user, key and known_hosts are required in a benchmark's inventory"
+        )
     return Target(host.name, host.ssh, host.port or 22, host.user, host.key, cluster.ssh.known_hosts, files)
 
 

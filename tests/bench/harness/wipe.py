@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fabfile.common.errors import NexusError, RefusedError
+from fabfile.common.refusals import Refusal
 from tests.bench.harness.targets import Target, is_loopback, ssh_argv
 
 _SCRIPT = Path(__file__).parent / "peers" / "wipe.sh"
@@ -21,7 +22,7 @@ def wipe(targets: Iterable[Target]) -> None:
 
 def _wipe_one(target: Target) -> None:
     if not is_loopback(target.ssh):
-        raise RefusedError(f"refusing to wipe {target.name} ({target.ssh}): it is not a lab host")
+        raise RefusedError(Refusal.NOT_A_LAB, f"refusing to wipe {target.name} ({target.ssh}): it is not a lab host")
     argv = [*ssh_argv(target), *(["sudo", "-n"] if target.sudo else []), "sh", "-s"]
     result = subprocess.run(argv, input=_SCRIPT.read_bytes(), capture_output=True, check=False, timeout=120)
     if result.returncode != 0:

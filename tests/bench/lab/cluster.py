@@ -9,6 +9,7 @@ import time
 from collections.abc import Mapping, Sequence
 
 from fabfile.common.errors import HostError, NexusError, RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.consul_client.api import Consul, ConsulApiError
 from fabfile.health.history import ELECTED, PrimaryAction, check_history, from_first_election, parse_actions
@@ -40,7 +41,9 @@ def require_lab(cluster: Cluster) -> None:
     foreign = [h.name for h in cluster.hosts if nodes.get(h.name) != h.ssh]
     if foreign or len(cluster.hosts_with_role("manager")) < 3:
         problem = f"{', '.join(foreign)}: not in the lab" if foreign else "there are fewer than three managers"
-        raise RefusedError(f"{problem}; this benchmark needs the complete lab", "use the shipped hosts.yml")
+        raise RefusedError(
+            Refusal.NOT_A_LAB, f"{problem}; this benchmark needs the complete lab", "use the shipped hosts.yml"
+        )
 
 
 class LabCluster:

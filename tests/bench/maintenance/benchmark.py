@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from fabfile.common.errors import NexusError, RefusedError
 from fabfile.common.formatting import pluralize
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.lab.compose import SPARE
 from tests.bench.harness import machine
@@ -32,7 +33,9 @@ from tests.bench.maintenance.report import (
 def require_spare(cluster: Cluster) -> None:
     """Raise RefusedError if the spare node is already part of the cluster."""
     if taken := next((h.name for h in cluster.hosts if h.ssh == ADDRESSES[SPARE]), ""):
-        raise RefusedError(f"the lab's spare node is {taken} of {cluster.name}", f"inv host.remove {taken}")
+        raise RefusedError(
+            Refusal.ALREADY_MEMBER, f"the lab's spare node is {taken} of {cluster.name}", f"inv host.remove {taken}"
+        )
 
 
 def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:

@@ -24,6 +24,7 @@ from fabfile.audit.model import (
 )
 from fabfile.audit.store import PendingRecords
 from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.console import audit_hooks, audit_recorder
 from fabfile.console.command import command
 from fabfile.console.output import confirm
@@ -110,7 +111,7 @@ def test_change_is_recorded_before_it_starts(m1: LocalManager, monkeypatch: pyte
 @pytest.mark.parametrize(
     ("error", "code", "outcome", "reason"),
     [
-        (RefusedError("w1 has data"), 1, "failed", "w1 has data"),
+        (RefusedError(Refusal.HOST_HAS_VOLUMES, "w1 has data"), 1, "failed", "w1 has data"),
         (Exit(code=3), 3, "exit code 3", ""),
         (KeyboardInterrupt(), 130, "interrupted", ""),
     ],

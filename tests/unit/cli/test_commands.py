@@ -17,6 +17,7 @@ from fabfile.cli.namespace import namespace
 from fabfile.cluster.commands import secrets
 from fabfile.common.errors import ApplyError, HostError, InputError, MultipleErrors, RefusedError
 from fabfile.common.paths import display_path
+from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import Host
 from fabfile.console.command import command
@@ -388,7 +389,7 @@ def test_trust_continues_after_a_host_fails(
         if host.name == "m1":
             raise HostError("m1", "closed", "up?")
         if host.name == "w1":
-            raise RefusedError("not confirmed; nothing was changed")
+            raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
 
     monkeypatch.setattr("fabfile.hosts.trust.trust_host", pin)
     assert run_failing(membership.trust) == 1

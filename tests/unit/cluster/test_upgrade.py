@@ -9,6 +9,7 @@ import pytest
 
 from fabfile.cluster import upgrade as cluster_upgrade
 from fabfile.common.errors import HostError, RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.config.model.service import Services
 from fabfile.workspace.hosts_file import load_hosts_file
@@ -42,7 +43,7 @@ def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, error: Exception 
 
 def test_declined_upgrade_leaves_hosts_file_unchanged(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(RefusedError):
-        upgrade(cluster, monkeypatch, RefusedError("not confirmed"), confirmed=False)
+        upgrade(cluster, monkeypatch, RefusedError(Refusal.NOT_CONFIRMED, "not confirmed"), confirmed=False)
     assert cluster.source.read_text() == HOSTS
 
 

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from fabfile.common.errors import HostError, RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy import operations as deploy_operations
 from fabfile.health import queries
@@ -111,7 +112,7 @@ def test_add_refuses_name_of_host_being_removed(run_cli: RunCli, fake_cluster: F
 def test_declined_add_always_restores_hosts_yml(run_cli: RunCli, fake_cluster: FakeCluster) -> None:
     """Nothing has started yet. Membership is irrelevant, and is unknown for a cluster that was never deployed."""
     fake_cluster.error, fake_cluster.confirmed, fake_cluster.joined = (
-        RefusedError("not confirmed; nothing was changed"),
+        RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed"),
         False,
         True,
     )

@@ -13,6 +13,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError, RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.diagnostics import HostDiagnostics
@@ -147,7 +148,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
 
     def check_capacity(_: object, name: str, __: object) -> None:
         if fake.blocker:
-            raise RefusedError(f"{name} cannot go down now: {fake.blocker}")
+            raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{name} cannot go down now: {fake.blocker}")
 
     def locks(remotes: Iterable[FakeRemote]) -> LockFact | None:
         fake.locked.append([remote.host.name for remote in remotes])

@@ -1,0 +1,126 @@
+"""The reasons for which a command refuses to continue."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+
+class Refusal(Enum):
+    """The kind of a RefusedError. The values are never stored or printed.
+
+    Reuse a member wherever the reason is the same. Different reasons within one command need different members, so that
+    a test can distinguish them.
+    """
+
+    # Operator input
+    NOT_CONFIRMED = auto()
+    TERMINAL_REQUIRED = auto()
+    INPUT_MISMATCH = auto()  # a value that must be typed twice
+    INVALID_ARGUMENT = auto()
+    OPTION_REQUIRED = auto()
+    OPTION_UNSUPPORTED = auto()
+    FILE_EXISTS = auto()
+    NOT_CONFIGURED = auto()
+
+    # Progress of an operation
+    ALREADY_RUNNING = auto()
+    NOT_RUNNING = auto()
+    INTERRUPTED = auto()
+    TIMED_OUT = auto()
+    REQUEST_DECLINED = auto()
+    CONCURRENT_CHANGE = auto()
+    UNFINISHED_OPERATION = auto()  # an earlier command was interrupted
+
+    # Cluster health
+    HOST_UNREACHABLE = auto()
+    NO_LEADER = auto()
+    NO_PRIMARY = auto()
+    NOT_DEPLOYED = auto()
+    CLUSTER_UNHEALTHY = auto()
+    PLACEMENT_PAUSED = auto()
+    QUORUM_AT_RISK = auto()
+    OUTAGE_RISK = auto()
+
+    # Identity
+    OTHER_CLUSTER = auto()
+    UNKNOWN_CLUSTER = auto()  # the state directory has no record of the running cluster
+    CLUSTER_NAME_MISMATCH = auto()
+    DATACENTER_CHANGED = auto()
+    HOST_RENAMED = auto()
+    DUPLICATE_HOST_NAME = auto()
+    FINGERPRINT_MISMATCH = auto()
+    HOST_KEY_CHANGED = auto()
+    JUMP_HOST_UNKNOWN = auto()
+
+    # Membership
+    ALREADY_MEMBER = auto()
+    NOTHING_TO_REPLACE = auto()
+    UNLISTED_MEMBER = auto()  # alive in Consul, but missing from hosts.yml
+    UNLISTED_PRIMARY = auto()
+    PRIMARY_DEMOTED = auto()
+    LAST_MANAGER = auto()
+    HOST_REACHABLE = auto()  # declared dead, but reachable over SSH
+    HOST_ALIVE = auto()  # not dead according to Consul
+    HOST_HAS_SERVICES = auto()
+    HOST_HAS_VOLUMES = auto()
+
+    # Secrets and snapshots
+    SECRETS_MISSING = auto()
+    SECRETS_OUTDATED = auto()  # the cluster was deployed with a newer version
+    SECRETS_ROTATED = auto()  # from another machine
+    SERVICE_SECRETS_OUTDATED = auto()
+    SECRETS_CONFLICT = auto()
+    SECRET_IN_USE = auto()
+    SNAPSHOT_KEY_MISSING = auto()
+    SNAPSHOT_MISSING = auto()
+    SNAPSHOT_TOO_OLD = auto()
+
+    # Deploys
+    PLAN_OUTDATED = auto()
+    PLAN_VERSION_MISMATCH = auto()
+    PARTIAL_SECURITY_UPGRADE = auto()
+    OPERATOR_LOCKOUT = auto()
+    FIREWALL_BLOCKS_PEER = auto()
+    FIREWALLD_UNSUPPORTED = auto()
+    AGENTS_OUTDATED = auto()
+    CONSUL_DOWNGRADE = auto()
+    CONSUL_UPGRADE_TOO_LARGE = auto()
+    PORT_IN_USE = auto()
+    ORPHANED_SERVICES = auto()
+    ARCHITECTURE_MISMATCH = auto()
+
+    # Rollbacks
+    NO_PREVIOUS_VERSION = auto()
+    ROLLBACK_UNSUPPORTED = auto()
+    ROLLBACK_CHANGES_PORTS = auto()
+    ROLLBACK_CHANGES_ROLES = auto()
+    ROLLBACK_LOWERS_SECURITY = auto()
+    ROLLBACK_RESTORES_OLD_SECRETS = auto()
+    ROLLBACK_RESTORES_DELETED_TOKEN = auto()
+
+    # Volumes
+    VOLUME_IN_USE = auto()
+    VOLUME_NOT_PLACED = auto()
+    VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
+    VOLUME_DATA_MISSING = auto()
+    VOLUME_SHARED = auto()
+    VOLUME_PER_HOST = auto()
+    VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore
+    VOLUME_LAYOUT_UNSAFE = auto()  # a mount or a symlink
+    UID_MISMATCH = auto()
+
+    # Drills
+    DRILLS_ON_HOLD = auto()
+    SERVICE_INELIGIBLE = auto()
+    STATEFUL_SERVICE_REQUIRED = auto()
+    CONTAINER_REQUIRED = auto()
+    PREPARATION_FAILED = auto()
+    REQUESTS_FAILING = auto()
+
+    # The operator's machine and the lab
+    NOT_A_DIRECTORY = auto()
+    WORLD_WRITABLE = auto()
+    CHMOD_FAILED = auto()
+    OS_MISMATCH = auto()
+    ROOT_REQUIRED = auto()
+    NOT_A_LAB = auto()
