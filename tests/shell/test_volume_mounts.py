@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import RefusedError
-from fabfile.volumes.checks import VolumeChange, check_layout, parse_layout
+from fabfile.common.refusals import Refusal
+from fabfile.volumes.checks import LayoutFeature, VolumeChange, check_layout, parse_layout
 from fabfile.volumes.model import parse_volume_listing
 from tests.support.hosts.fake_programs import script_file
 from tests.support.hosts.script_host import SCRIPTS
 from tests.support.hosts.volume_hosts import can_mount
+from tests.support.refusals import refused
 
 pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
 
@@ -43,15 +44,15 @@ def run(tmp_path: Path, steps: str, script: Path = SCRIPTS / "volume.sh") -> lis
 
 
 @pytest.mark.parametrize(
-    ("setup", "problem"),
+    ("setup", "feature"),
     [
-        ('at="data/a b\nc"; mkdir "$at"; mount --bind "$root/share" "$at"', "contains the mount point"),
-        ('touch data/file; mount --bind "$root/share/file" data/file', "contains the mount point"),
-        ('rmdir data; ln -s "$root/share" data', "is a symlink"),
-        ("rmdir data; ln -s /nowhere data", "is a symlink"),
+        ('at="data/a b\nc"; mkdir "$at"; mount --bind "$root/share" "$at"', LayoutFeature.MOUNT),
+        ('touch data/file; mount --bind "$root/share/file" data/file', LayoutFeature.MOUNT),
+        ('rmdir data; ln -s "$root/share" data', LayoutFeature.SYMLINK),
+        ("rmdir data; ln -s /nowhere data", LayoutFeature.SYMLINK),
     ],
 )
-def test_nested_mount_or_symlink_is_refused(tmp_path: Path, setup: str, problem: str) -> None:
+def test_nested_mount_or_symlink_is_refused(tmp_path: Path, setup: str, feature: LayoutFeature) -> None:
     steps = f"""{setup}
     mkdir .incoming-data-x data.old
     refused drop data; refused aside data k; refused commit data x k; refused unpack data y
@@ -59,8 +60,9 @@ def test_nested_mount_or_symlink_is_refused(tmp_path: Path, setup: str, problem:
     [ "$(echo *)" = "data data.old" ]
     volume layout data"""
     findings = parse_layout(run(tmp_path, steps))
+    assert findings[0].feature is feature
     for change in VolumeChange:
-        with pytest.raises(RefusedError, match=problem):
+        with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming=("data", "w1", findings[0].path)):
             check_layout("data", "w1", findings, change)
 
 
@@ -82,7 +84,8 @@ def test_source_of_another_volumes_bind_mount_is_refused(tmp_path: Path, source:
     steps = f"""mkdir data/sub live other
     mount --bind {source} live; mount --bind "$root/share" other; volume layout data"""
     [finding] = parse_layout(run(tmp_path, steps))
-    with pytest.raises(RefusedError, match=r"/live is a symlink into it or a bind mount"):
+    assert (finding.feature, Path(finding.path).name) == (LayoutFeature.LINKED, "live")
+    with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming=finding.path):
         check_layout("data", "w1", [finding], VolumeChange.REMOVE)
 
 
@@ -99,8 +102,10 @@ def test_source_of_another_volumes_bind_mount_is_refused(tmp_path: Path, source:
 )
 def test_mount_that_reaches_volume_by_another_path_is_refused(tmp_path: Path, setup: str) -> None:
     [finding] = parse_layout(run(tmp_path, f"mkdir other; {setup}; volume layout data | grep -vx disk"))
+    assert finding.feature is LayoutFeature.OVERLAP
+    assert Path(finding.path).name in ("m", "sub")
     for change in VolumeChange:
-        with pytest.raises(RefusedError, match=r"the mount at .*/(m|sub) is a bind mount from it"):
+        with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming=finding.path):
             check_layout("data", "w1", [finding], change)
 
 

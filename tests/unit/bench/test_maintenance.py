@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import Cluster
 from fabfile.workspace.hosts_file import add_host, load_hosts_file, remove_host, set_host_addresses
 from tests.bench.maintenance import benchmark
 from tests.bench.maintenance.lab import ADDRESSES, EXTRA_WORKER, hosts_file
 from tests.bench.maintenance.report import DRAIN, UNDRAIN, OperationRun, results_table
+from tests.support.refusals import refused
 
 
 @pytest.fixture
@@ -61,5 +62,5 @@ def test_generated_hosts_file_supports_add_remove_and_replace(shipped: Cluster, 
 def test_spare_that_is_already_a_host_is_refused(shipped: Cluster) -> None:
     benchmark.require_spare(shipped)
     taken = replace(shipped, hosts=(*shipped.hosts, replace(shipped.host("w1"), name="w3", ssh=ADDRESSES["spare"])))
-    with pytest.raises(RefusedError, match="the lab's spare node is w3 of lab"):
+    with refused(Refusal.ALREADY_MEMBER, naming=("w3", "lab")):
         benchmark.require_spare(taken)

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import BinarySource, Cluster, Host, SshDefaults
 from fabfile.facts.paths import IDENTITY_FILE
@@ -25,6 +26,7 @@ from tests.bench.harness.end_state import source_name
 from tests.bench.harness.stats import Sample
 from tests.bench.lab import endpoints, forwarder, ssh_server
 from tests.support.local_servers import free_ports
+from tests.support.refusals import refused
 from tests.support.samples import cluster as samples_cluster
 
 
@@ -138,7 +140,7 @@ def test_pyinfra_and_ansible_inventories_have_the_same_hosts() -> None:
 @pytest.mark.parametrize("address", ["10.0.0.2", "web.example.com", "localhost", "128.0.0.1"])
 def test_non_loopback_host_is_refused(address: str) -> None:
     """The benchmarks wipe their hosts."""
-    with pytest.raises(RefusedError, match="not a lab host"):
+    with refused(Refusal.NOT_A_LAB):
         targets.lab_targets(cluster(address), Path("/files"))
 
 

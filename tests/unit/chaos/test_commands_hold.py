@@ -14,11 +14,12 @@ from invoke.program import Program
 
 from fabfile.chaos.runner.preflight import read_cluster_state
 from fabfile.cli.namespace import namespace
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.ssh import fleet
 from nexus_agents.protocol import keys
 from tests.support.consul.real_api import Api, real_consul
+from tests.support.refusals import refused
 
 RunCommand = Callable[..., tuple[int, str]]
 
@@ -66,7 +67,7 @@ def test_hold_blocks_drills_until_unhold(run_cli: RunCommand) -> None:
     assert "a launch" in stderr
     assert "\x1b" not in stderr
     assert getpass.getuser() in stderr
-    with pytest.raises(RefusedError, match=r"drills are on hold since .*: a launch.*nothing was injected"):
+    with refused(Refusal.DRILLS_ON_HOLD, naming="a launch"):
         read_cluster_state(run_cli.fleet)  # type: ignore[attr-defined]
     assert "previously: drills are on hold" in run_cli("chaos.unhold")[1]
     with pytest.raises(AttributeError, match="probe"):

@@ -13,7 +13,8 @@ from pyrage import x25519
 
 from fabfile.cluster.restore import restore_snapshot
 from fabfile.cluster.restore_plan import RESTORE_EPOCH_GAP
-from fabfile.common.errors import HostError, NexusError, RefusedError
+from fabfile.common.errors import HostError, NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.consul_client import snapshots
 from fabfile.consul_client.published_services import read_assigned_specs
 from fabfile.consul_client.snapshot_format import parse_snapshot
@@ -25,6 +26,7 @@ from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, volume_hosts
 from tests.support.messages import make_spec
+from tests.support.refusals import refused
 from tests.support.samples.cluster import SECRETS
 
 pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
@@ -106,7 +108,7 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
     assert seed_epoch(servers, remotes) == 41 + NEW_MANAGERS_EPOCH_GAP
     assert (hosts.root / "m1/nexus-orchestrator/epoch").read_text() == f"{41 + NEW_MANAGERS_EPOCH_GAP}\n"
     assert seed_epoch(servers, remotes) is None
-    with pytest.raises(RefusedError, match="have no record of the services on w1") as caught:
+    with refused(Refusal.ORPHANED_SERVICES, naming="w1") as caught:
         require_no_orphaned_workers(servers, remotes)
     assert "snapshot.restore" in caught.value.hint
     consul.call("PUT", "/v1/agent/service/register", {"Name": "web"})
@@ -141,7 +143,7 @@ def test_snapshot_with_only_leadership_keys_is_empty(hosts: VolumeHosts, consul:
 def test_restore_refuses_unreachable_manager_that_is_alive(hosts: VolumeHosts, consul: RealConsul) -> None:
     """Its orchestrator may still be running. Nothing is stopped or changed."""
     hosts.fleet["w1"].http = hosts.fleet["m1"].http
-    with pytest.raises(RefusedError, match="m1: alive in Consul"):
+    with refused(Refusal.HOST_UNREACHABLE, naming="m1"):
         restore_snapshot(hosts.fleet, [hosts.fleet["w1"]], None, SECRETS_WITH_KEY, hosts.messages.append)
     assert hosts.messages == []
 
@@ -166,7 +168,7 @@ def test_open_snapshot_rejects_wrong_key_and_invalid_content(tmp_path: Path) -> 
             snapshots.open_snapshot(secrets, content, "f")
     with pytest.raises(NexusError, match="f is not a Consul snapshot"):
         snapshots.open_snapshot(SECRETS_WITH_KEY, encrypted, "f")
-    with pytest.raises(RefusedError, match="no snapshot key"):
+    with refused(Refusal.SNAPSHOT_KEY_MISSING):
         snapshots.encrypt_snapshot(replace(SECRETS_WITH_KEY, snapshots=None), b"x")
 
 

@@ -14,6 +14,7 @@ from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.config.model.service import Services
 from fabfile.workspace.hosts_file import load_hosts_file
 from tests.support.cli_types import RunCli
+from tests.support.refusals import refused
 
 HOSTS = "cluster: c\nhosts:\n  m1: {ssh: a, roles: [manager]}\n"
 HOSTS_WITH_VERSION = HOSTS.replace("hosts:", 'consul: {version: "1.22.7"}\nhosts:')
@@ -42,7 +43,7 @@ def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, error: Exception 
 
 
 def test_declined_upgrade_leaves_hosts_file_unchanged(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(RefusedError):
+    with refused(Refusal.NOT_CONFIRMED):
         upgrade(cluster, monkeypatch, RefusedError(Refusal.NOT_CONFIRMED, "not confirmed"), confirmed=False)
     assert cluster.source.read_text() == HOSTS
 

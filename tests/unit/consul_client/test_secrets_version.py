@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.consul_client import secrets_version
 from fabfile.consul_client.secrets_version import check_vault_current, record_secrets_version
@@ -19,6 +19,7 @@ from fabfile.workspace.vault.store import Vault
 from fabfile.workspace.vault.sync import sync_secrets
 from tests.sim.consul_model.backends import RealConsul, consul_binary
 from tests.support.consul.local_manager import LocalManager
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER
 
 PASSPHRASE = "correct horse battery staple"
@@ -52,17 +53,17 @@ def test_outdated_vault_is_refused_until_synced(consul: RealConsul, tmp_path: Pa
     set_secret(ann, "A", "a2", 2)
     deploy(ann)
     set_secret(bo, "B", "b", 3)
-    with pytest.raises(RefusedError, match="newer secrets than those in") as caught:
+    with refused(Refusal.SECRETS_OUTDATED) as caught:
         deploy(bo)
     assert "commit prod.secrets.age; here: pull, then inv secrets.sync" in caught.value.hint
-    assert "are lost, inv deploy --adopt" in caught.value.hint
+    assert "inv deploy --adopt" in caught.value.hint
     m1.down = True
     check_vault_current(servers, bo)
     m1.down = False
     sync_secrets(ann, PASSPHRASE)
     sync_secrets(bo, PASSPHRASE)
     deploy(bo)
-    with pytest.raises(RefusedError):
+    with refused(Refusal.SECRETS_OUTDATED):
         deploy(ann)
     sync_secrets(ann, PASSPHRASE)
     deploy(ann)
@@ -82,11 +83,11 @@ def test_concurrent_deploy_during_the_prompt_is_detected(
     record_secrets_version(servers, bo)  # as `deploy --adopt` does
     check_vault_current(servers, bo)
     record_secrets_version(servers, ann)
-    with pytest.raises(RefusedError, match="newer secrets") as caught:
+    with refused(Refusal.SECRETS_OUTDATED) as caught:
         record_secrets_version(servers, bo, force=False)
     assert "if this directory is an older copy" in caught.value.hint, "both vaults belong to the same user and machine"
     monkeypatch.setattr(secrets_version, "_operator_name", lambda: "bo@pc")
-    with pytest.raises(RefusedError, match="newer secrets") as caught:
+    with refused(Refusal.SECRETS_OUTDATED) as caught:
         check_vault_current(servers, bo)
     assert "on that machine: inv secrets.export FILE" in caught.value.hint
     check_vault_current(servers, ann)

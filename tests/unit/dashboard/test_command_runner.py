@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.dashboard.command_runner import CommandRun, CommandRunner
 from fabfile.ssh import sudo
 from tests.support.polling import wait_for
+from tests.support.refusals import refused
 
 INV = [sys.executable, "-I", str(RESOURCES_DIR / "tasks.py")]
 PROMPT_PROGRAM = (
@@ -43,7 +44,7 @@ def test_command_prompts_and_declining_changes_nothing(tmp_path: Path) -> None:
     runner = CommandRunner(INV, "inv", ["--inventory", str(tmp_path / "hosts.yml")], lambda: None)
     runner.start(["service.stop", "web"])
     assert "Stop web on all hosts of c? [y/N] " in wait_for_run(runner, lambda run: run.question).output
-    with pytest.raises(RefusedError, match="still running"):
+    with refused(Refusal.ALREADY_RUNNING):
         runner.start(["service.stop", "web"])
     runner.answer(2, "n")  # from a page that shows another run
     assert wait_for_run(runner, lambda run: run.question).number == 1

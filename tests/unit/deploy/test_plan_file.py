@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.image import ImageBuild
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
@@ -29,6 +30,7 @@ from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import Facts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 from tests.support.cli_types import RunCli
+from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, bare_facts, desired_manifest, facts_for
 
 PASSWORD = "hunter2"
@@ -61,8 +63,10 @@ def save_plan(plan: DeployPlan, directory: Path) -> Callable[[DeployPlan], str]:
     def check(later: DeployPlan) -> str:
         try:
             plan_file.check_plan_current("plan.bin", plan_file.read_plan(str(file)), later)
-        except RefusedError as refused:
-            return refused.message
+        except RefusedError as error:
+            if error.reason is not Refusal.PLAN_OUTDATED:
+                raise
+            return error.message
         return ""
 
     return check
@@ -105,9 +109,9 @@ def test_locally_built_image_warns_on_save_and_hints_on_refusal(
     plan_file.write_plan(file, make_plan(services=Services((web,))), "all")
     assert "web: the image is built locally" in capsys.readouterr().err
     other = make_plan(services=Services((replace(web, image="nowhere/web:2"),)))
-    with pytest.raises(RefusedError, match="the spec of web has changed") as refused:
+    with refused(Refusal.PLAN_OUTDATED, naming="spec of web") as caught:
         plan_file.check_plan_current("plan.bin", plan_file.read_plan(str(file)), other)
-    assert "push it to a registry" in refused.value.hint
+    assert "push it to a registry" in caught.value.hint
 
 
 def test_changed_inputs_are_refused_and_named(
@@ -125,7 +129,7 @@ def test_changed_inputs_are_refused_and_named(
     first.cluster.source.write_text("cluster: prod  # \n")
     assert "hosts.yml has changed" in check(make_plan())
     monkeypatch.setattr(plan_file, "VERSION", "9.9.9")
-    with pytest.raises(RefusedError, match=r"this is version 9\.9\.9"):
+    with refused(Refusal.PLAN_VERSION_MISMATCH, naming="9.9.9"):
         plan_file.read_plan(str(tmp_path / "plan.bin"))
 
 

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import InputError, NexusError, RefusedError
+from fabfile.common.errors import InputError, NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
@@ -22,6 +23,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck
 from tests.support.messages import make_instance_report
+from tests.support.refusals import refused
 
 OLD = Service(
     name="web",
@@ -120,7 +122,7 @@ def test_rollback_is_refused_after_concurrent_deploy(store: Any) -> None:
     store.deploy(NEW)
     planned = plan_service_rollback(store, "web")
     store.deploy(replace(NEW, env={"A": "3"}))
-    with pytest.raises(RefusedError, match="changed in the meantime"):
+    with refused(Refusal.CONCURRENT_CHANGE):
         apply_service_rollback(store, planned)
     assert store.desired().services["web"].env == {"A": "3"}
 
@@ -138,7 +140,7 @@ def test_rollback_without_previous_version_is_refused(store: Any) -> None:
     """A change of placement alone does not create a version."""
     store.deploy(OLD)
     store.deploy(replace(OLD, labels={"disk": "ssd"}))
-    with pytest.raises(RefusedError, match="no previous healthy version"):
+    with refused(Refusal.NO_PREVIOUS_VERSION):
         plan_service_rollback(store, "web")
     with pytest.raises(InputError, match="not found; the cluster runs web"):
         plan_service_rollback(store, "wbe")

@@ -6,12 +6,11 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-import pytest
-
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.doctor.fixes import hold_cluster_lock, start_units
 from fabfile.doctor.model import AutoFix, Finding, Severity
 from fabfile.ssh.execute import CommandResult
+from tests.support.refusals import refused
 from tests.support.unit_timeouts import longest_restart
 
 
@@ -44,7 +43,7 @@ def test_start_units_starts_consul_first_and_continues_after_failure() -> None:
 def test_fix_is_refused_if_all_hosts_are_unreachable() -> None:
     """The cluster lock cannot be acquired, so nothing may be changed."""
     fleet: Any = {}
-    with pytest.raises(RefusedError, match="all hosts are unreachable"), hold_cluster_lock(fleet, ()):
+    with refused(Refusal.HOST_UNREACHABLE), hold_cluster_lock(fleet, ()):
         raise AssertionError("the body must not run without the lock")
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.deploy.desired.consul import FULL_SECURITY_LEVEL, SECURITY_LEVELS
 from fabfile.facts.identity import (
     HostIdentity,
@@ -21,6 +21,7 @@ from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.paths import IDENTITY_FILE
 from tests.support.hosts.script_host import sha256_hex
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, CONTEXT, bare_facts, desired_manifest, facts_for
 
 THIS_CLUSTER, OTHER_CLUSTER = HostIdentity("prod", "aaaa"), HostIdentity("prod", "bbbb")
@@ -53,50 +54,50 @@ def test_hosts_with_matching_or_no_identity_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("deployed_names", "message", "hint"),
+    ("deployed_names", "naming", "hint"),
     [
-        ({"w1": "w1", "m1": ""}, "", ""),
+        ({"w1": "w1", "m1": ""}, (), ""),
         (
             {"w1": "old"},
-            "lists 192.0.2.2 as w1, but it was deployed as old",
+            ("192.0.2.2", "w1", "old"),
             "inv host.remove old, then inv host.add 192.0.2.2 --name w1",
         ),
-        ({"w1": "m1"}, "was deployed as m1", "check `ssh:` of w1 and m1"),
-        ({"w1": "m1", "m1": "m1"}, "was deployed as m1", "a clone of m1's disk"),
+        ({"w1": "m1"}, ("w1", "m1"), "check `ssh:` of w1 and m1"),
+        ({"w1": "m1", "m1": "m1"}, ("w1", "m1"), "a clone of m1's disk"),
     ],
 )
-def test_host_deployed_under_another_name_is_refused(deployed_names: dict[str, str], message: str, hint: str) -> None:
+def test_host_deployed_under_another_name_is_refused(
+    deployed_names: dict[str, str], naming: tuple[str, ...], hint: str
+) -> None:
     """A rename in hosts.yml, a wrong address and a cloned disk each get a different hint."""
     identities = {name: replace(THIS_CLUSTER, host=deployed_name) for name, deployed_name in deployed_names.items()}
-    if not message:
+    if not naming:
         check_host_names(CLUSTER, identities)
         return
-    with pytest.raises(RefusedError, match=message) as caught:
+    with refused(Refusal.HOST_RENAMED, naming=naming) as caught:
         check_host_names(CLUSTER, identities)
     assert hint in caught.value.hint
 
 
 def test_host_of_another_cluster_is_refused() -> None:
-    with pytest.raises(RefusedError) as caught:
+    with refused(Refusal.OTHER_CLUSTER, naming=("w1", "prod (id bbbb)", "prod (id aaaa)")) as caught:
         resolve_cluster_id(CLUSTER, "aaaa", {"m1": THIS_CLUSTER, "w1": OTHER_CLUSTER})
-    assert "w1 belongs to another cluster: prod (id bbbb), not to prod (id aaaa)" in caught.value.message
     assert "w1" in caught.value.hint
-    with pytest.raises(RefusedError):
+    with refused(Refusal.OTHER_CLUSTER):
         resolve_cluster_id(CLUSTER, "aaaa", {"w1": OTHER_CLUSTER}, adopt=True)
 
 
 def test_cluster_missing_from_state_directory_requires_adopt() -> None:
-    with pytest.raises(RefusedError) as caught:
+    with refused(Refusal.UNKNOWN_CLUSTER, naming="m1") as caught:
         resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER})
-    assert "m1" in caught.value.message
     assert "--adopt" in caught.value.hint
     assert resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER, "w1": THIS_CLUSTER}, adopt=True) == "aaaa"
 
 
 def test_adopt_refuses_mixed_or_differently_named_clusters() -> None:
-    with pytest.raises(RefusedError):
+    with refused(Refusal.OTHER_CLUSTER):
         resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER, "w1": OTHER_CLUSTER}, adopt=True)
-    with pytest.raises(RefusedError):
+    with refused(Refusal.OTHER_CLUSTER):
         resolve_cluster_id(CLUSTER, None, {"m1": HostIdentity("stage", "cccc")}, adopt=True)
 
 
@@ -113,10 +114,9 @@ def test_secured_cluster_with_current_secrets_is_accepted() -> None:
 def test_missing_secrets_of_secured_cluster_are_refused(level: int) -> None:
     """One secured host is enough, at any security level. Lost secrets must never be regenerated."""
     identities = {"m1": HostIdentity("prod", "a", level), "w1": HostIdentity("prod", "a", 0)}
-    with pytest.raises(RefusedError) as caught:
+    with refused(Refusal.SECRETS_MISSING, naming=str(CLUSTER.state)) as caught:
         check_secrets_current(CLUSTER, identities, serial=None)
-    assert caught.value.message.startswith("m1 run")
-    assert str(CLUSTER.state) in caught.value.message
+    assert caught.value.message.startswith("m1 ")
     assert "secrets.import" in caught.value.hint
 
 
@@ -133,12 +133,12 @@ def test_rollback_to_same_or_higher_security_level_is_allowed(before: int | None
 
 @pytest.mark.parametrize(("before", "now"), [(2, 3), (1, 2), (0, 3), (None, 1)])
 def test_rollback_to_lower_security_level_is_refused(before: int | None, now: int) -> None:
-    with pytest.raises(RefusedError, match=rf"^m1: .*level {before or 0}, now {now}\)"):
+    with refused(Refusal.ROLLBACK_LOWERS_SECURITY, naming=("m1", f"level {before or 0}", f"now {now}")):
         check_rollback("m1", generation(before), HostIdentity("prod", "a", now))
 
 
 def test_generation_without_identity_counts_as_unsecured() -> None:
-    with pytest.raises(RefusedError):
+    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
         check_rollback("m1", Manifest(), HostIdentity("prod", "a", 1))
     check_rollback("m1", Manifest(), HostIdentity("prod", "a", 0))
 
@@ -147,14 +147,14 @@ def test_generation_without_identity_counts_as_unsecured() -> None:
 def test_rollback_check_reads_level_written_by_deploy(level: int) -> None:
     before = desired_manifest("m1", context=replace(CONTEXT, levels={"m1": level}))
     check_rollback("m1", before, HostIdentity("prod", "a", level))
-    with pytest.raises(RefusedError):
+    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
         check_rollback("m1", before, HostIdentity("prod", "a", level + 1))
 
 
 @pytest.mark.parametrize("text", ["{", "[]"])
 def test_corrupt_identity_in_previous_generation_blocks_rollback(text: str) -> None:
     """It counts as unsecured, like a missing identity."""
-    with pytest.raises(RefusedError):
+    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
         check_rollback("m1", Manifest(files=(text_file(IDENTITY_FILE, text),)), HostIdentity("prod", "a", 3))
 
 
@@ -164,7 +164,7 @@ def test_outdated_secrets_are_refused() -> None:
         "m1": HostIdentity("prod", "a", FULL_SECURITY_LEVEL, 3),
         "w1": HostIdentity("prod", "a", FULL_SECURITY_LEVEL, 2),
     }
-    with pytest.raises(RefusedError, match="m1 have newer secrets") as caught:
+    with refused(Refusal.SECRETS_ROTATED, naming="m1") as caught:
         check_secrets_current(CLUSTER, identities, serial=2)
     assert "secrets.import" in caught.value.hint
     check_secrets_current(CLUSTER, identities, serial=3)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Role
 from fabfile.deploy.plan.diff import HostPlan, UnitAction, UnitChange
 from fabfile.deploy.plan.waves import managers_joining_first
@@ -22,6 +22,7 @@ from fabfile.facts.managers import (
 from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.paths import IDENTITY_FILE
+from tests.support.refusals import refused
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager", m4="manager", w1="worker")
@@ -103,7 +104,7 @@ def test_demotion_requires_remaining_majority(allowed: bool, counts: dict[str, i
     if allowed:
         check_quorum_preserved(cluster, facts, cluster.hosts)
     else:
-        with pytest.raises(RefusedError, match=r"demoting w0.* not a majority"):
+        with refused(Refusal.QUORUM_AT_RISK, naming="w0"):
             check_quorum_preserved(cluster, facts, cluster.hosts)
     check_quorum_preserved(cluster, facts, cluster.hosts_with_role("manager"))
 

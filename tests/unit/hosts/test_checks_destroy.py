@@ -6,10 +6,11 @@ import json
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.paths import IDENTITY_FILE
 from fabfile.hosts.checks import check_destroy_quorum, destroy_waves, remaining_hosts
+from tests.support.refusals import refused
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", m2="manager", m3="manager", w1="worker", b1="loadbalancer worker")
@@ -28,7 +29,7 @@ def facts(*unreachable: str, bare: tuple[str, ...] = ()) -> dict[str, Facts]:
 
 
 @pytest.mark.parametrize(
-    ("names", "unreachable", "bare", "refused"),
+    ("names", "unreachable", "bare", "is_refused"),
     [
         ("m1 m2 m3 w1 b1", "", "", False),  # the whole cluster
         ("w1 b1", "", "", False),
@@ -41,13 +42,15 @@ def facts(*unreachable: str, bare: tuple[str, ...] = ()) -> dict[str, Facts]:
         ("w1", "m1 m2", "", False),  # a worker has no vote
     ],
 )
-def test_partial_destroy_is_refused_if_quorum_would_be_lost(names: str, unreachable: str, bare: str, refused: bool) -> None:
+def test_partial_destroy_is_refused_if_quorum_would_be_lost(
+    names: str, unreachable: str, bare: str, is_refused: bool
+) -> None:
     selected = [CLUSTER.host(name) for name in names.split()]
     host_facts = facts(*unreachable.split(), bare=tuple(bare.split()))
-    if not refused:
+    if not is_refused:
         check_destroy_quorum(CLUSTER, host_facts, selected)
         return
-    with pytest.raises(RefusedError, match="no majority") as error:
+    with refused(Refusal.QUORUM_AT_RISK) as error:
         check_destroy_quorum(CLUSTER, host_facts, selected)
     assert f"inv host.remove {names.split()[0]}" in error.value.hint
 

@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host, Role
 from fabfile.consul_client.quorum import Quorum
 from fabfile.hosts.checks import Removal, check_removal, describe_removal
+from tests.support.refusals import refused
 
 
 def cluster(managers: int) -> Cluster:
@@ -30,41 +31,41 @@ def make_removal(name: str, managers: int = 3, unhealthy: str = "", **fields: An
 
 DATA = {"data": ("db",)}
 DEAD = {"dead": True, "ssh_error": "no route", "alive": False}
-# Case -> the removal and the expected error, or "" if the removal is allowed.
-CASES = {
-    "a worker": (make_removal("w1"), ""),
-    "one of three managers": (make_removal("m1"), ""),
-    "one of two": (make_removal("m1", 2), ""),
-    "the only manager": (make_removal("m1", 1), "only manager"),
-    "a manager while another is unhealthy": (make_removal("m1", 3, "m3"), "1 of 2 managers are healthy"),
-    "the unhealthy manager": (make_removal("m3", 3, "m3", **DEAD), ""),
-    "the unhealthy one of two, without a majority": (make_removal("m2", 2, "m2", **DEAD), "no majority"),
-    "one of five, another is unhealthy": (make_removal("m1", 5, "m5"), ""),
-    "a worker while a manager is unhealthy": (make_removal("w1", 3, "m3"), ""),
-    "without a leader": (make_removal("w1", quorum=None), "no Raft leader"),
-    "a manager that never joined": (make_removal("m3", quorum=Quorum(frozenset({"m1", "m2"}), {})), ""),
-    "unreachable": (make_removal("w1", ssh_error="no route"), "is unreachable: no route"),
-    "dead": (make_removal("w1", **DEAD), ""),
-    "declared dead but reachable": (make_removal("w1", dead=True), "is not dead"),
+# Case -> the removal, the refusal (None if it is allowed), and any data that the refusal must name.
+CASES: dict[str, tuple[Any, ...]] = {
+    "a worker": (make_removal("w1"), None),
+    "one of three managers": (make_removal("m1"), None),
+    "one of two": (make_removal("m1", 2), None),
+    "the only manager": (make_removal("m1", 1), Refusal.LAST_MANAGER),
+    "a manager while another is unhealthy": (make_removal("m1", 3, "m3"), Refusal.QUORUM_AT_RISK, "1 of 2"),
+    "the unhealthy manager": (make_removal("m3", 3, "m3", **DEAD), None),
+    "the unhealthy one of two, without a majority": (make_removal("m2", 2, "m2", **DEAD), Refusal.QUORUM_AT_RISK),
+    "one of five, another is unhealthy": (make_removal("m1", 5, "m5"), None),
+    "a worker while a manager is unhealthy": (make_removal("w1", 3, "m3"), None),
+    "without a leader": (make_removal("w1", quorum=None), Refusal.NO_LEADER),
+    "a manager that never joined": (make_removal("m3", quorum=Quorum(frozenset({"m1", "m2"}), {})), None),
+    "unreachable": (make_removal("w1", ssh_error="no route"), Refusal.HOST_UNREACHABLE, "no route"),
+    "dead": (make_removal("w1", **DEAD), None),
+    "declared dead but reachable": (make_removal("w1", dead=True), Refusal.HOST_REACHABLE),
     "unreachable only for the operator": (
         make_removal("w1", dead=True, ssh_error="no route"),
-        "the other hosts can reach it",
+        Refusal.HOST_ALIVE,
     ),
-    "with data": (make_removal("w1", volumes=DATA), "has the data of data"),
-    "with data and --leave-volumes": (make_removal("w1", volumes=DATA, leave_volumes=True), ""),
-    "dead, with data": (make_removal("w1", volumes=DATA, **DEAD), "has the data of data"),
+    "with data": (make_removal("w1", volumes=DATA), Refusal.HOST_HAS_VOLUMES, "of data"),
+    "with data and --leave-volumes": (make_removal("w1", volumes=DATA, leave_volumes=True), None),
+    "dead, with data": (make_removal("w1", volumes=DATA, **DEAD), Refusal.HOST_HAS_VOLUMES, "of data"),
 }
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_removal_preconditions(name: str) -> None:
-    removal, message = CASES[name]
-    if not message:
+    removal, reason, *naming = CASES[name]
+    if reason is None:
         check_removal(removal)
         return
-    with pytest.raises(RefusedError, match=message) as refused:
+    with refused(reason, naming=tuple(naming)) as caught:
         check_removal(removal)
-    assert refused.value.hint
+    assert caught.value.hint
 
 
 @pytest.mark.parametrize(

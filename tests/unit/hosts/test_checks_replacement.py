@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.identity import HostIdentity
 from fabfile.hosts.checks import Removal, check_new_machine, check_removal, describe_replacement, removal_for_replacement
+from tests.support.refusals import refused
 from tests.support.samples.cluster import bare_facts, make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager", w1="worker")
@@ -21,38 +23,38 @@ def old_host(name: str = "w1", **fields: Any) -> Removal:
     return Removal(CLUSTER, CLUSTER.host(name), **{"quorum": Quorum(frozenset({"m1", "m2", "m3"}), {}), **fields})
 
 
-# Case -> the old host's state, the new address, and the expected error, or "" if the replacement is allowed.
-CASES = {
-    "old host is reachable": (old_host(), NEW, ""),
-    "cleaned by an earlier run": (old_host(is_other_machine=True, alive=None), NEW, ""),
-    "unreachable": (old_host(ssh_error="no route", alive=False), NEW, "is unreachable: no route"),
-    "declared dead": (old_host(ssh_error="no route", alive=False, dead=True), NEW, ""),
-    "unreachable only for the operator": (old_host(ssh_error="no route", dead=True), NEW, "the other hosts can reach it"),
-    "reinstalled with a new key": (old_host(ssh_error="has CHANGED", is_other_machine=True, alive=False), OLD, ""),
-    "reinstalled and already trusted": (old_host(is_other_machine=True, alive=False), OLD, ""),
+# Case -> the old host's state, the new address, the refusal (None if it is allowed), and any data that it must name.
+CASES: dict[str, tuple[Any, ...]] = {
+    "old host is reachable": (old_host(), NEW, None),
+    "cleaned by an earlier run": (old_host(is_other_machine=True, alive=None), NEW, None),
+    "unreachable": (old_host(ssh_error="no route", alive=False), NEW, Refusal.HOST_UNREACHABLE, "no route"),
+    "declared dead": (old_host(ssh_error="no route", alive=False, dead=True), NEW, None),
+    "unreachable only for the operator": (old_host(ssh_error="no route", dead=True), NEW, Refusal.HOST_ALIVE),
+    "reinstalled with a new key": (old_host(ssh_error="has CHANGED", is_other_machine=True, alive=False), OLD, None),
+    "reinstalled and already trusted": (old_host(is_other_machine=True, alive=False), OLD, None),
     "address points to a new machine, old one is alive": (
         old_host(is_other_machine=True),
         OLD,
-        "the other hosts can reach it",
+        Refusal.HOST_ALIVE,
     ),
-    "same address, unreachable": (old_host(ssh_error="no route", alive=False), OLD, "is unreachable: no route"),
-    "same address, same machine": (old_host(), OLD, "there is nothing to replace"),
-    "drained for another replacement": (old_host(replacement_address=NEW), OLD, "there is nothing to replace"),
-    "with data": (old_host(volumes={"data": ("db",)}), NEW, "has the data of data"),
+    "same address, unreachable": (old_host(ssh_error="no route", alive=False), OLD, Refusal.HOST_UNREACHABLE, "no route"),
+    "same address, same machine": (old_host(), OLD, Refusal.NOTHING_TO_REPLACE),
+    "drained for another replacement": (old_host(replacement_address=NEW), OLD, Refusal.NOTHING_TO_REPLACE),
+    "with data": (old_host(volumes={"data": ("db",)}), NEW, Refusal.HOST_HAS_VOLUMES, "of data"),
 }
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_replacement_preconditions(name: str) -> None:
-    state, address, message = CASES[name]
-    if not message:
+    state, address, reason, *naming = CASES[name]
+    if reason is None:
         removal = removal_for_replacement(state, address)
         assert removal
         check_removal(removal)
         return
-    with pytest.raises(RefusedError, match=message) as refused:
+    with refused(reason, naming=tuple(naming)) as caught:
         check_removal(removal_for_replacement(state, address) or state)
-    assert refused.value.hint
+    assert caught.value.hint
 
 
 def test_resumed_replacement_does_not_remove_new_machine() -> None:
@@ -71,7 +73,7 @@ def test_dead_manager_is_replaced_only_with_two_healthy_left(unhealthy: str) -> 
     )
     assert removal
     if unhealthy:
-        with pytest.raises(RefusedError, match="no majority"):
+        with refused(Refusal.QUORUM_AT_RISK):
             check_removal(removal)
     else:
         check_removal(removal)
@@ -82,10 +84,10 @@ def test_new_machine_must_not_belong_to_any_cluster() -> None:
     new = replace(CLUSTER.host("w1"), ssh=NEW)
     check_new_machine(new, bare_facts(), None, "aaaa")
     for host, hint in (("w1", "inv trust --hosts w1"), ("m2", "inv host.remove m2")):
-        with pytest.raises(RefusedError, match=f"{NEW} is {host} of this cluster") as refused:
+        with refused(Refusal.ALREADY_MEMBER, naming=(NEW, host)) as caught:
             check_new_machine(new, bare_facts(), HostIdentity("prod", "aaaa", host=host), "aaaa")
-        assert hint in refused.value.hint
-    with pytest.raises(RefusedError, match="another cluster: stage"):
+        assert hint in caught.value.hint
+    with refused(Refusal.OTHER_CLUSTER, naming="stage"):
         check_new_machine(new, bare_facts(), HostIdentity("stage", "bbbb"), "aaaa")
     with pytest.raises(InputError, match=r"sets `address: 10.0.0.4` for w1, but the new machine has 10.0.0.9") as missing:
         check_new_machine(replace(new, address="10.0.0.4"), bare_facts(), None, "aaaa")

@@ -6,11 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.health import wait as health_wait
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.services import ServicesHealth
 from fabfile.hosts import drain
+from tests.support.refusals import refused
 
 MOVING, STUCK = (
     RemainingService("web", "until it is ready on w2"),
@@ -58,9 +59,9 @@ def test_drain_does_not_wait_for_stuck_service(monkeypatch: pytest.MonkeyPatch) 
     assert elapsed < 5
 
 
-@pytest.mark.parametrize(("primary", "message"), [("m1", "does not support drains"), (None, "no primary")])
-def test_unacknowledged_drain_is_refused(primary: str | None, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(RefusedError, match=message):
+@pytest.mark.parametrize(("primary", "reason"), [("m1", Refusal.AGENTS_OUTDATED), (None, Refusal.NO_PRIMARY)])
+def test_unacknowledged_drain_is_refused(primary: str | None, reason: Refusal, monkeypatch: pytest.MonkeyPatch) -> None:
+    with refused(reason):
         wait(monkeypatch, {0: DrainedHost("w1")}, primary)
 
 
@@ -69,11 +70,11 @@ def test_drain_wait_is_refused_while_placement_is_paused(monkeypatch: pytest.Mon
     monkeypatch.setattr(drain, "manager_remotes", lambda _: [])
     health = ServicesHealth(drained=(DrainedHost("w1"),), paused={"all": "placement is paused until 12:00"})
     monkeypatch.setattr(drain, "fetch_services_health", lambda _: health)
-    with pytest.raises(RefusedError, match="paused until") as refused:
+    with refused(Refusal.PLACEMENT_PAUSED, naming="until 12:00") as caught:
         drain.wait_until_empty(Mock(), "w1", print)
-    assert refused.value.hint.startswith("inv resume;")
+    assert caught.value.hint.startswith("inv resume;")
 
 
 def test_cancelled_drain_ends_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(RefusedError, match="cancelled the drain"):
+    with refused(Refusal.CONCURRENT_CHANGE):
         wait(monkeypatch, {0: DrainedHost("w1"), 5: None})

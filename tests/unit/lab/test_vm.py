@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import NexusError, RefusedError
+from fabfile.common.errors import NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.console.inputs import load_inventory
 from fabfile.lab import apt, vm, vm_image
+from tests.support.refusals import refused
 
 DEBIAN = {"ID": "debian", "VERSION_CODENAME": "bookworm"}
 
@@ -29,20 +31,20 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("arch", "release", "reason"),
+    ("arch", "release", "reason", "naming"),
     [
-        ("aarch64", DEBIAN, "requires an amd64 computer"),
-        ("x86_64", {"ID": "fedora", "PRETTY_NAME": "Fedora 40"}, "this is Fedora 40"),
-        ("x86_64", DEBIAN, "requires root"),
+        ("aarch64", DEBIAN, Refusal.ARCHITECTURE_MISMATCH, ("amd64", "aarch64")),
+        ("x86_64", {"ID": "fedora", "PRETTY_NAME": "Fedora 40"}, Refusal.OS_MISMATCH, ("Fedora 40",)),
+        ("x86_64", DEBIAN, Refusal.ROOT_REQUIRED, ()),
     ],
 )
 def test_an_unsuitable_computer_is_refused_before_any_change(
-    root: Path, monkeypatch: pytest.MonkeyPatch, arch: str, release: dict[str, str], reason: str
+    root: Path, monkeypatch: pytest.MonkeyPatch, arch: str, release: dict[str, str], reason: Refusal, naming: tuple[str, ...]
 ) -> None:
     monkeypatch.setattr("platform.machine", lambda: arch)
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.setattr(apt, "read_os_release", lambda: release)
-    with pytest.raises(RefusedError, match=reason):
+    with refused(reason, naming=naming):
         vm.up(quiet, root)
     assert list(root.parent.iterdir()) == []
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.volumes.backup_file import (
     check_backup_target,
     checksum_trailer,
@@ -16,6 +17,7 @@ from fabfile.volumes.backup_file import (
     open_backup_for_writing,
     verify_backup,
 )
+from tests.support.refusals import refused
 
 
 def make_backup(content: bytes) -> bytes:
@@ -43,7 +45,7 @@ def test_backup_file_appears_only_when_complete(tmp_path: Path) -> None:
 
 def test_existing_backup_is_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "data").write_bytes(b"")
-    with pytest.raises(RefusedError, match="already exists"):
+    with refused(Refusal.FILE_EXISTS):
         check_backup_target(str(tmp_path / "data"))
     check_backup_target(str(tmp_path / "new"))
 

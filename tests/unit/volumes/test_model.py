@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import InputError, NexusError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.service import Service, Services
 from fabfile.volumes import checks as volumes_checks
@@ -26,6 +27,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, ServiceSpec, VolumeMount
 from tests.support.messages import make_spec
+from tests.support.refusals import refused
 
 GB = 10**9
 
@@ -116,14 +118,13 @@ def test_volumes_of_one_service_move_together() -> None:
         placements["logs"],
         placements["wal"],
     ]
-    with pytest.raises(RefusedError, match=r"w2 has too little disk space: 1.9 GB free, needs 2.0 GB"):
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("w2", "1.9 GB free", "needs 2.0 GB")):
         volumes_checks.plan_move(full, CLUSTER, "data", "w2")
 
 
 @pytest.mark.parametrize(
     ("surveyed", "host", "message"),
     [
-        (survey(), "w3", "w3: host not found in hosts.yml"),
         (survey(), "m1", "m1 is not a worker"),
         (
             survey(specs=(spec("db", "data", labels={"disk": "ssd"}),)),
@@ -140,21 +141,28 @@ def test_volumes_of_one_service_move_together() -> None:
             "w2",
             "w2 has too little disk space: 0 B free",
         ),
-        (survey(specs=(spec("db", "data", shared=True),)), "w2", "data is shared by all workers"),
-        (
-            survey(specs=(spec("db", "data", replicas=Replicas(all=True)),)),
-            "w2",
-            "data is not on a single host: with `replicas: all`",
-        ),
-        (survey(placements={}, directories=()), "w2", "data: volume not found"),
     ],
 )
 def test_move_is_refused_with_reason(surveyed: VolumeSurvey, host: str, message: str) -> None:
     """Each reason appears once, even if a service is listed twice."""
-    with pytest.raises(NexusError) as caught:
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED) as caught:
         volumes_checks.plan_move(surveyed, CLUSTER, "data", host)
     assert caught.value.message.startswith(message)
     assert len(caught.value.message.splitlines()) == 1
+
+
+def test_shared_or_per_host_volume_cannot_move() -> None:
+    with refused(Refusal.VOLUME_SHARED, naming="data"):
+        volumes_checks.plan_move(survey(specs=(spec("db", "data", shared=True),)), CLUSTER, "data", "w2")
+    with refused(Refusal.VOLUME_PER_HOST, naming="data"):
+        volumes_checks.plan_move(survey(specs=(spec("db", "data", replicas=Replicas(all=True)),)), CLUSTER, "data", "w2")
+
+
+def test_move_rejects_unknown_host_or_volume() -> None:
+    with pytest.raises(InputError, match=r"^w3: "):
+        volumes_checks.plan_move(survey(), CLUSTER, "data", "w3")
+    with pytest.raises(InputError, match=r"^data: volume not found"):
+        volumes_checks.plan_move(survey(placements={}, directories=()), CLUSTER, "data", "w2")
 
 
 def test_placement_is_inferred_from_only_copy() -> None:
@@ -171,14 +179,14 @@ def test_restore_targets_placed_host_unless_dead_or_unplaced() -> None:
     assert volumes_checks.plan_restore(survey(placements={}, directories=()), CLUSTER, "data", "w2", GB)[0] == Placement(
         "data", "w2"
     )
-    for surveyed, host, message in [
-        (survey(), "w2", "data is placed on w1, which is alive"),
-        (survey(unreachable={"w1": "no route"}), "w2", "data is placed on w1, which is alive"),
-        (survey(placements={}, directories=()), "", "data is not placed on a host yet"),
-        (survey(dead=frozenset({"w1"})), "", "w1 is dead"),
-        (survey(free={"w1": GB}), "", "w1 has too little disk space"),
+    for surveyed, host, reason, naming in [
+        (survey(), "w2", Refusal.HOST_ALIVE, ("data", "w1")),
+        (survey(unreachable={"w1": "no route"}), "w2", Refusal.HOST_ALIVE, ("data", "w1")),
+        (survey(placements={}, directories=()), "", Refusal.VOLUME_NOT_PLACED, ("data",)),
+        (survey(dead=frozenset({"w1"})), "", Refusal.VOLUME_TRANSFER_BLOCKED, ("w1", "dead")),
+        (survey(free={"w1": GB}), "", Refusal.VOLUME_TRANSFER_BLOCKED, ("w1", "disk space")),
     ]:
-        with pytest.raises(RefusedError, match=message):
+        with refused(reason, naming=naming):
             volumes_checks.plan_restore(surveyed, CLUSTER, "data", host, GB)
 
 
@@ -186,10 +194,10 @@ def test_remove_refuses_used_or_ambiguous_volume() -> None:
     """A leftover copy of a used volume can be removed. If there are several copies, the host must be named."""
     copies = (DATA_ON_W1, VolumeDirectory("data", "w2"), VolumeDirectory("x", "w1"), VolumeDirectory("x", "w2"))
     surveyed = survey(directories=copies)
-    with pytest.raises(RefusedError, match="db uses data"):
+    with refused(Refusal.VOLUME_IN_USE, naming=("db", "data")):
         volumes_checks.plan_removal(surveyed, "data", "")
     assert volumes_checks.plan_removal(surveyed, "data", "w2") == (copies[1], None)
-    with pytest.raises(RefusedError, match="x is on w1, w2"):
+    with refused(Refusal.VOLUME_AMBIGUOUS, naming=("x", "w1, w2")):
         volumes_checks.plan_removal(surveyed, "x", "")
     assert volumes_checks.plan_removal(survey(specs=()), "data", "") == (DATA_ON_W1, PLACEMENTS["data"])
     with pytest.raises(InputError, match="nothing: volume not found on any host; existing volumes: data"):
@@ -243,12 +251,10 @@ def test_corrupt_placement_is_treated_as_unknown_host(value: Any) -> None:
     assert surveyed.can_adopt(placement, "w1")
     assert volumes_checks.plan_restore(surveyed, CLUSTER, "data", "w2", GB)[0] == Placement("data", "w2", index=7)
     assert volumes_checks.plan_removal(replace(surveyed, specs=()), "data", "") == (DATA_ON_W1, placement)
-    for operation in (
-        lambda: volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2"),
-        lambda: volumes_checks.plan_backup(surveyed, "data"),
-    ):
-        with pytest.raises(RefusedError, match="the host of data is unknown"):
-            operation()
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("data", "unknown")):
+        volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
+    with refused(Refusal.VOLUME_NOT_PLACED, naming="data"):
+        volumes_checks.plan_backup(surveyed, "data")
 
 
 def test_renamed_host_can_adopt_its_volumes() -> None:
@@ -261,7 +267,7 @@ def test_renamed_host_can_adopt_its_volumes() -> None:
     ]
     for other in (replace(surveyed, dead=frozenset()), replace(surveyed, unreachable={"old": "no route"})):
         assert not other.can_adopt(old, "w1")
-    with pytest.raises(RefusedError, match="old, which has the data, is dead"):
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("old", "dead")):
         volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
 
 
@@ -270,12 +276,10 @@ def test_incomplete_restore_blocks_move_and_backup() -> None:
     surveyed = survey(placements={"data": Placement("data", "w1", index=7, restoring="replaced-1")})
     (volume,) = list_volume_states(surveyed)
     assert (volume.ok, "revert to data.replaced-1: inv volume.move data w1" in volume.state) == (False, True)
-    for operation in (
-        lambda: volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2"),
-        lambda: volumes_checks.plan_backup(surveyed, "data"),
-    ):
-        with pytest.raises(RefusedError):
-            operation()
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="data.replaced-1"):
+        volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
+    with refused(Refusal.UNFINISHED_OPERATION, naming="data"):
+        volumes_checks.plan_backup(surveyed, "data")
     assert volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1") == [surveyed.placements["data"]]
 
 

@@ -15,7 +15,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError, InputError, NexusError, RefusedError
+from fabfile.common.errors import HostError, InputError
+from fabfile.common.refusals import Refusal
 from fabfile.volumes import operations as volumes_operations
 from fabfile.volumes.backup_file import TRAILER_SIZE
 from fabfile.volumes.checks import plan_removal, plan_restore
@@ -25,6 +26,7 @@ from tests.support import unusual_files
 from tests.support.hosts.script_host import tree
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, volume_hosts
 from tests.support.polling import wait_for
+from tests.support.refusals import refused
 
 pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
 SPEC = {
@@ -123,8 +125,9 @@ def test_lost_connection_during_move_changes_nothing(hosts: VolumeHosts, lost: s
 
     with monkeypatch.context() as patch:
         patch.setattr(volumes_operations.TransferProgress, "add", add_and_disconnect)
-        with pytest.raises(NexusError, match=f"^{lost}: "):
+        with pytest.raises(HostError) as caught:
             move(hosts, "w2")
+        assert caught.value.host == lost
     assert hosts.placement("data") == {"host": "w1", "hold": None}
     assert "data" not in hosts.names("w2")
     move(hosts, "w2")
@@ -270,7 +273,7 @@ def test_volume_of_dead_host_can_be_restored_elsewhere(hosts: VolumeHosts) -> No
 def test_remove_refuses_volume_of_assigned_service(hosts: VolumeHosts) -> None:
     assign(hosts, {"db": SPEC})
     context = hosts.context("data")
-    with pytest.raises(RefusedError, match="data is in use on w1: db is still assigned"):
+    with refused(Refusal.VOLUME_IN_USE, naming=("data", "w1", "db")):
         volumes_operations.remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
     assert hosts.names("w1") == ["data"]
 
@@ -279,7 +282,7 @@ def test_move_refuses_concurrently_changed_placement(hosts: VolumeHosts) -> None
     """Another operator changed it between the survey and the lock."""
     context = hosts.context("data")
     hosts.consul.put(keys.volume_key("data"), {"host": "w2", "hold": None})
-    with pytest.raises(RefusedError, match="another process has changed its placement"):
+    with refused(Refusal.CONCURRENT_CHANGE):
         volumes_operations.move_volume(context, context.survey.placements["data"], "w2")
     assert hosts.placement("data") == {"host": "w2", "hold": None}
 
@@ -293,7 +296,7 @@ def test_adopt_changes_placement_without_copying(hosts: VolumeHosts) -> None:
     placement = context.survey.placements["data"]
     assert context.survey.can_adopt(placement, "w1")
     assign(hosts, {"db": SPEC})
-    with pytest.raises(RefusedError, match="data is in use on w1"):
+    with refused(Refusal.VOLUME_IN_USE, naming=("data", "w1")):
         volumes_operations.adopt_volume(context, placement, "w2")
     volumes_operations.clean_up_interrupted(context, volumes_operations.adopt_volume(context, placement, "w1"))
     assert hosts.placement("data") == {"host": "w1", "hold": None}
@@ -313,10 +316,10 @@ def test_symlink_is_refused_before_services_stop(hosts: VolumeHosts) -> None:
     hosts.volume_dir("w1", "data").symlink_to("../elsewhere")
     context, writes = hosts.context("data"), len(hosts.consul.written)
     placement = context.survey.placements["data"]
-    with pytest.raises(RefusedError, match="is a symlink to /var/lib/elsewhere"):
+    with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming=("symlink", "/var/lib/elsewhere")):
         volumes_operations.move_volumes(context, [placement], "w2")
-    with pytest.raises(RefusedError, match="is a symlink"):
+    with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
         volumes_operations.restore_volume(context, placement, "w1", [])
-    with pytest.raises(RefusedError, match="is a symlink"):
+    with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
         volumes_operations.remove_volume(context, *plan_removal(context.survey, "data", ""))
     assert len(hosts.consul.written) == writes

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError, RefusedError
+from fabfile.common.errors import HostError
+from fabfile.common.refusals import Refusal
 from fabfile.ssh.remote import Remote
 from fabfile.volumes import transfer
 from fabfile.volumes.model import VolumeSurvey
@@ -17,6 +18,7 @@ from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
+from tests.support.refusals import refused
 
 
 def spec(name: str = "db", **fields: Any) -> ServiceSpec:
@@ -49,16 +51,16 @@ def write_program(programs: Path, name: str, body: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("id_script", "message"), [("echo 77", "has UID 1 on m1, but 77 on m1"), ("exit 1", "m1 has no account daemon")]
+    ("id_script", "naming"), [("echo 77", ("1 on m1", "77 on m1")), ("exit 1", ("m1", "account daemon"))]
 )
 def test_service_user_must_have_same_uid_on_both_hosts(
-    remotes: tuple[Remote, Remote], programs: Path, id_script: str, message: str
+    remotes: tuple[Remote, Remote], programs: Path, id_script: str, naming: tuple[str, ...]
 ) -> None:
     """Files keep their numeric owners. A numeric user, or a user defined by an image, is the same on every host."""
     for valid in (spec(), spec(user="daemon:www-data"), spec(user="4711"), spec(user="image-only-user", image="x")):
         check_matching_uids(VolumeSurvey(specs=(valid,)), "data", *remotes)
     write_program(programs, "id", id_script)
-    with pytest.raises(RefusedError, match=message):
+    with refused(Refusal.UID_MISMATCH, naming=naming):
         check_matching_uids(VolumeSurvey(specs=(spec(user="daemon:www-data"),)), "data", *remotes)
 
 

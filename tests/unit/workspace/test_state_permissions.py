@@ -10,9 +10,10 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from fabfile.cluster.commands import secrets
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.workspace.state import SECRETS_FILE, restrict_permissions
 from fabfile.workspace.vault.store import Vault
+from tests.support.refusals import refused
 from tests.support.samples.cluster import SECRETS
 
 
@@ -62,7 +63,7 @@ def test_world_writable_state_root_is_refused_unless_sticky(tmp_path: Path) -> N
     root = tmp_path / "shared"
     Vault(root / "prod").save(SECRETS)
     root.chmod(0o777)
-    with pytest.raises(RefusedError, match="is world-writable") as caught:
+    with refused(Refusal.WORLD_WRITABLE) as caught:
         restrict_permissions(root / "prod")
     assert "NEXUS_STATE" in caught.value.hint
     assert file_mode(root) == 0o777
@@ -74,17 +75,18 @@ def test_world_writable_state_root_is_refused_unless_sticky(tmp_path: Path) -> N
 def test_file_in_place_of_the_directory_is_refused(tmp_path: Path, place: str) -> None:
     """In particular, the mode of /dev/null must not be changed."""
     (tmp_path / "file").write_text("")
-    with pytest.raises(RefusedError, match="must be a directory"):
+    with refused(Refusal.NOT_A_DIRECTORY):
         restrict_permissions(tmp_path / "file" if place == "cluster" else tmp_path / "file" / "prod")
-    with pytest.raises(RefusedError, match=r"^/dev/null must be a directory"):
+    with refused(Refusal.NOT_A_DIRECTORY) as caught:
         restrict_permissions(Path("/dev/null/prod"))
+    assert caught.value.message.startswith("/dev/null ")
 
 
 def test_mode_that_cannot_be_changed_is_an_error(state_directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The file system may not support permissions, or the file may belong to another user."""
     (state_directory / SECRETS_FILE).chmod(0o644)
     monkeypatch.setattr(Path, "chmod", lambda *_: None)
-    with pytest.raises(RefusedError, match=r"\(0644\), and its mode cannot be changed"):
+    with refused(Refusal.CHMOD_FAILED, naming="0644"):
         restrict_permissions(state_directory)
 
 

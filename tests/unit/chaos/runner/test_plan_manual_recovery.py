@@ -12,7 +12,9 @@ from fabfile.chaos.faults.schedule import select_drills
 from fabfile.chaos.runner.plan import DrillPlan, DrillRequest, plan_drill
 from fabfile.chaos.runner.prober import Observation
 from fabfile.chaos.runner.state import DrillRun
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
+from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import ALIVE, CLUSTER, HEALTHY, SNAPSHOT, WITH_VOLUMES
 
 
@@ -29,7 +31,7 @@ def test_every_manual_fault_has_recovery_commands_and_no_ttl() -> None:
 
 
 def test_lose_all_managers_requires_force() -> None:
-    with pytest.raises(RefusedError, match="The quorum would be lost: 0 of 3 managers would remain"):
+    with refused(Refusal.OUTAGE_RISK, naming=("quorum", "0 of 3")):
         make_plan("lose-all-managers")
     plan = make_plan("lose-all-managers", force="disaster recovery test")
     assert plan.target.hosts == ("m1", "m2", "m3")
@@ -51,7 +53,7 @@ def test_destructive_drill_refuses_host_with_volume_data() -> None:
         **{name: getattr(ALL_FAULTS["lose-manager-for-good"], name) for name in ALL_FAULTS["stop-host"].__slots__}
         | {"role": None}
     )
-    with pytest.raises(RefusedError, match="db: the data is on w1 and would be lost"):
+    with refused(Refusal.HOST_HAS_VOLUMES, naming=("db", "w1")):
         plan_drill(fault, request, snapshot)
 
 

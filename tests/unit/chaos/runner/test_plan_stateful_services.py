@@ -9,9 +9,10 @@ import pytest
 from fabfile.chaos.faults.blast_radius import stateful_services
 from fabfile.chaos.runner.execute import _final_verdict
 from fabfile.chaos.verdict.record import RequestStats
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import ServicesHealth
+from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import HEALTHY, SNAPSHOT, WITH_VOLUMES, plan, service, services_health
 
 from .test_state import injected_run, observation
@@ -61,9 +62,9 @@ def test_recovery_from_lost_host_ignores_stateful_service() -> None:
 def test_lose_volume_host_requires_stateful_service() -> None:
     drill_plan = plan("lose-volume-host", snapshot=WITH_VOLUMES)
     assert (drill_plan.target.service, drill_plan.target.hosts, drill_plan.hold) == ("db", ("w1",), 28)
-    with pytest.raises(RefusedError, match="web stores no data on its host"):
+    with refused(Refusal.STATEFUL_SERVICE_REQUIRED, naming="web"):
         plan("lose-volume-host", "service:web", WITH_VOLUMES)
-    with pytest.raises(RefusedError, match="no passing service stores data"):
+    with refused(Refusal.STATEFUL_SERVICE_REQUIRED):
         plan("lose-volume-host", snapshot=SNAPSHOT)
 
 

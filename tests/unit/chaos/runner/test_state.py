@@ -17,9 +17,11 @@ from fabfile.chaos.runner.prober import Observation, steady_state_problems
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.runner.waits import require_not_held
 from fabfile.chaos.verdict.record import RequestStats
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import ServicesHealth
+from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import (
     ALIVE,
     CLUSTER,
@@ -91,7 +93,7 @@ def test_ttl_must_exceed_recovery_limit_or_hold(name: str, minimum: int) -> None
 
 
 def test_quorum_loss_requires_force_and_records_reason() -> None:
-    with pytest.raises(RefusedError, match="quorum would be lost"):
+    with refused(Refusal.OUTAGE_RISK, naming="quorum"):
         plan("partition", "majority")
     drill_plan = plan("partition", "majority", force="quorum test")
     assert drill_plan.refusal_reasons
@@ -104,7 +106,7 @@ def test_stop_docker_targets_containerized_service() -> None:
     no_image = replace(
         SNAPSHOT, services=parse_services("services:\n  web: {command: [web], port: 8080}\n", Path("services.yml"))
     )
-    with pytest.raises(RefusedError, match="no service runs in a container"):
+    with refused(Refusal.CONTAINER_REQUIRED):
         plan("stop-docker", snapshot=no_image)
 
 
@@ -206,7 +208,7 @@ def test_hold_blocks_already_planned_drill() -> None:
     require_not_held(run)
     run.observe(observation(4, replace(HEALTHY, drill_hold="drills are held: a launch")))
     run.observe(Observation(104.2, 104.3))
-    with pytest.raises(RefusedError, match="a launch; nothing was injected"):
+    with refused(Refusal.DRILLS_ON_HOLD, naming="a launch"):
         require_not_held(run)
     run.observe(observation(5))
     require_not_held(run)

@@ -10,10 +10,12 @@ from fabfile.chaos.runner.execute import _final_verdict
 from fabfile.chaos.runner.plan import ClusterState
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.verdict.record import RequestStats
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from nexus_agents.protocol.reports import InstanceState
+from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import SNAPSHOT, WITH_VOLUMES, plan, service, services_health
 
 from .test_state import injected_run, observation
@@ -61,19 +63,19 @@ def test_bad_release_targets_routed_service_and_standby_manager() -> None:
 
 
 @pytest.mark.parametrize(
-    ("entry", "hosts", "message"),
+    ("entry", "hosts", "cause"),
     [
-        ("{command: [a], volumes: ['web:/srv/a']}", ["w1"], "has a volume"),
-        ("{image: a, publish: [53]}", ["w1"], "publishes ports"),
+        ("{command: [a], volumes: ['web:/srv/a']}", ["w1"], "volume"),
+        ("{image: a, publish: [53]}", ["w1"], "ports"),
         ("{command: [a]}", ["w1"], "ttl check"),
-        ("{command: [a], port: 8080, replicas: all}", ["m1", "w1", "w2"], "on every worker"),
+        ("{command: [a], port: 8080, replicas: all}", ["m1", "w1", "w2"], "every worker"),
         ("{command: [a], port: 8080}", ["-w1"], "no passing instance"),
-        ("{command: [a], schedule: '@daily'}", ["w1"], "is a scheduled job"),
+        ("{command: [a], schedule: '@daily'}", ["w1"], "scheduled job"),
     ],
 )
-def test_bad_release_refuses_ineligible_service(entry: str, hosts: list[str], message: str) -> None:
+def test_bad_release_refuses_ineligible_service(entry: str, hosts: list[str], cause: str) -> None:
     for target in ("service:web", ""):
-        with pytest.raises(RefusedError, match=message):
+        with refused(Refusal.SERVICE_INELIGIBLE, naming=cause):
             plan("bad-release", target, cluster_with(entry, *hosts))
 
 

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.deploy.desired.consul import FULL_SECURITY_LEVEL, SECURITY_LEVELS, level_after_step, levels_to_apply
+from tests.support.refusals import refused
 
 names = st.sampled_from(["a", "b", "c", "d", "e"])
 any_levels = st.dictionaries(names, st.integers(0, FULL_SECURITY_LEVEL))
@@ -41,7 +42,7 @@ def test_levels_rise_by_one_to_full_or_deploy_is_refused(deployed: dict[str, int
     """The deploy is refused if a host below the full level is not selected."""
     unselected = {n for n, level in deployed.items() if level < FULL_SECURITY_LEVEL} - selected
     if unselected:
-        with pytest.raises(RefusedError) as caught:
+        with refused(Refusal.PARTIAL_SECURITY_UPGRADE) as caught:
             levels_to_apply(deployed, selected)
         assert all(name in caught.value.message for name in unselected)
     else:
@@ -80,9 +81,8 @@ def test_interrupted_level_change_resumes(deployed: dict[str, int], data: st.Dat
 
 
 def test_deploy_is_refused_if_unsecured_host_is_not_selected() -> None:
-    with pytest.raises(RefusedError) as caught:
+    with refused(Refusal.PARTIAL_SECURITY_UPGRADE, naming="(b)") as caught:
         levels_to_apply({"a": 1, "b": 2, "c": FULL_SECURITY_LEVEL}, ["a"])
-    assert "(b)" in caught.value.message
     assert caught.value.hint == "inv deploy --hosts all"
 
 

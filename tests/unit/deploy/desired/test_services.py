@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import InputError, RefusedError
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Services, desired_services
 from fabfile.config.services import parser
@@ -24,6 +25,7 @@ from fabfile.deploy.desired.services import (
 from fabfile.deploy.plan.diff import describe_host_plan, diff_host
 from fabfile.facts.manifest import Manifest
 from nexus_agents.protocol.codec import encode
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, CONTEXT, SECRETS, desired_manifest, facts_for
 
 PEM = "-----BEGIN\nHUSH-KEY\n"
@@ -142,5 +144,5 @@ def test_outdated_vault_is_refused() -> None:
     facts = {"w1": facts_for(manifest("w1", parse(), newer)), "m1": facts_for(desired_manifest("m1"))}
     check_secrets_current(CLUSTER, facts, newer)
     for outdated in (vault(DB="x"), SECRETS, None):
-        with pytest.raises(RefusedError, match="w1 has newer service secrets"):
+        with refused(Refusal.SERVICE_SECRETS_OUTDATED, naming="w1"):
             check_secrets_current(CLUSTER, facts, outdated)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import HostError, InputError, RefusedError
+from fabfile.common.errors import HostError, InputError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Service, Services
 from fabfile.console.output import print_errors
 from fabfile.deploy.plan.checks import (
@@ -27,6 +28,7 @@ from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import Facts, UnmanagedFirewall
 from fabfile.facts.paths import FIREWALL_RULES_FILE
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, PortMapping, PortProtocol
+from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, bare_facts, desired_manifest, facts_for
 
 
@@ -53,14 +55,14 @@ def test_known_or_absent_primary_is_accepted(primary: str | None) -> None:
 
 
 def test_primary_missing_from_inventory_is_refused() -> None:
-    with pytest.raises(RefusedError, match="primary is m9") as caught:
+    with refused(Refusal.UNLISTED_PRIMARY, naming="m9") as caught:
         check_primary(CLUSTER, "m9")
     assert caught.value.hint == "add m9 to hosts.yml as a manager"
 
 
 def test_removing_manager_role_from_primary_is_refused() -> None:
     """The hint suggests promoting another manager, not restoring the role."""
-    with pytest.raises(RefusedError, match=r"w1 is the primary, but hosts.yml removes its manager role") as caught:
+    with refused(Refusal.PRIMARY_DEMOTED, naming=("w1", "hosts.yml")) as caught:
         check_primary(CLUSTER, "w1", ["mw1", "m1"])
     assert caught.value.hint == "run inv promote mw1, then run this command again"
 
@@ -69,7 +71,7 @@ def test_removing_worker_role_is_refused_while_services_run() -> None:
     """No agent would be left to restart or deregister the instances."""
     former = [CLUSTER.host("m1"), CLUSTER.host("lb1")]
     check_former_workers(former, {"w1": ["web"]})
-    with pytest.raises(RefusedError, match="lb1 would lose the worker role, but still runs api, web") as caught:
+    with refused(Refusal.HOST_HAS_SERVICES, naming=("lb1", "api, web")) as caught:
         check_former_workers(former, {"lb1": ["web", "api"]})
     assert "inv host.drain lb1, then" in caught.value.hint
 
@@ -79,7 +81,7 @@ def test_second_machine_with_name_of_live_host_is_refused() -> None:
     facts = {name: bare_facts(addresses=(("eth0", "10.0.0.9"),)) for name in ("w1", "m1")}
     bare = [CLUSTER.host("w1"), CLUSTER.host("m1")]
     check_duplicate_names(bare, facts, {"w1": "10.0.0.9", "m1": "203.0.113.1", "lb1": "10.0.0.3"})
-    with pytest.raises(RefusedError, match=r"w1 is alive at 10.0.0.2, but 192.0.2.2 is a different machine") as caught:
+    with refused(Refusal.DUPLICATE_HOST_NAME, naming=("w1", "10.0.0.2", "192.0.2.2")) as caught:
         check_duplicate_names(bare, facts, {"w1": "10.0.0.2"})
     assert "inv host.replace w1 192.0.2.2" in caught.value.hint
 
@@ -199,9 +201,8 @@ def test_admin_check_accepts_allowed_or_unknown_client(client: str | None, admin
     ],
 )
 def test_deploy_that_would_lock_out_operator_is_refused(client: str, admin_from: tuple[str, ...]) -> None:
-    with pytest.raises(RefusedError) as caught:
+    with refused(Refusal.OPERATOR_LOCKOUT, naming=client) as caught:
         check_admin_access(replace(CLUSTER, admin_from=admin_from), facts_with_client(client), ADDRESSES)
-    assert client in caught.value.message
     assert f"add {client} to admin_from in hosts.yml" in caught.value.hint
 
 
@@ -222,7 +223,7 @@ def test_peer_check_does_not_match_address_prefix() -> None:
         "m1": bare_facts(files={FIREWALL_RULES_FILE: replace(rules[FIREWALL_RULES_FILE], content=content)}),
         "w1": bare_facts(),
     }
-    with pytest.raises(RefusedError, match="the firewall of m1 does not allow w1 yet") as caught:
+    with refused(Refusal.FIREWALL_BLOCKS_PEER, naming=("m1", "w1")) as caught:
         check_peer_firewalls(CLUSTER, facts, ADDRESSES, ["w1"])
     assert "--hosts all" in caught.value.hint
     check_peer_firewalls(CLUSTER, facts, {**ADDRESSES, "w1": HostAddress("10.0.0.25", "10.0.0.25")}, ["w1"])
@@ -233,8 +234,9 @@ def test_rollback_that_would_block_a_peer_is_refused() -> None:
     before, names = {"m1": desired_manifest("m1")}, [host.name for host in CLUSTER.hosts]
     check_rollback_peer_firewalls(before, names, ADDRESSES)
     moved = {**ADDRESSES, "w1": HostAddress("10.0.0.25", "10.0.0.25"), "m1": HostAddress("10.0.0.26", "10.0.0.26")}
-    with pytest.raises(RefusedError, match=r"m1: the firewall of the previous generation would block w1$") as caught:
+    with refused(Refusal.FIREWALL_BLOCKS_PEER, naming="m1") as caught:
         check_rollback_peer_firewalls(before, names, moved)
+    assert caught.value.message.endswith("block w1"), "only the host that moved is listed"
     assert caught.value.hint
     check_rollback_peer_firewalls(before, ["m1"], moved)
     no_rules = replace(before["m1"], files=())
@@ -245,7 +247,7 @@ def test_firewall_coexist_with_firewalld_is_refused() -> None:
     """The hint gives the equivalent firewalld commands."""
     coexisting = replace(CLUSTER.host("lb1"), firewall_coexist=True)
     facts = {"lb1": bare_facts(unmanaged_firewalls=(UnmanagedFirewall("firewalld", True),))}
-    with pytest.raises(RefusedError, match="lb1: firewall_coexist does not support firewalld") as caught:
+    with refused(Refusal.FIREWALLD_UNSUPPORTED, naming="lb1") as caught:
         check_firewall_coexistence([coexisting], facts, ADDRESSES)
     assert "--zone=trusted --add-source=10.0.0.1 --add-source=10.0.0.2" in caught.value.hint
     assert "--add-service=http" in caught.value.hint

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fabfile.artifacts.binaries import load_pins
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.deploy.plan.compatibility import check_upgrade_path, upgrade_steps
+from tests.support.refusals import refused
 
 RELEASED = load_pins("consul").all_versions
 
@@ -35,20 +36,20 @@ def test_upgrade_steps_use_newest_pinned_releases() -> None:
 
 
 def test_too_large_upgrade_is_refused_with_first_step() -> None:
-    with pytest.raises(RefusedError, match=r"at a time: 1.17.3 → 1.19.2 → 1.21.5 → 1.22.7") as refused:
+    with refused(Refusal.CONSUL_UPGRADE_TOO_LARGE, naming="1.17.3 → 1.19.2 → 1.21.5 → 1.22.7") as caught:
         check_upgrade_path(["1.17.3", "1.17.3"], "1.22.7", RELEASED)
-    assert refused.value.hint == "first: inv upgrade consul 1.19.2"
-    with pytest.raises(RefusedError) as refused:
+    assert caught.value.hint == "first: inv upgrade consul 1.19.2"
+    with refused(Refusal.CONSUL_UPGRADE_TOO_LARGE) as caught:
         check_upgrade_path(["1.8.7"], "1.22.7", RELEASED)
-    assert refused.value.hint.startswith("1.10 has no pinned checksum")
+    assert caught.value.hint.startswith("1.10 has no pinned checksum")
 
 
 def test_server_downgrade_is_refused() -> None:
     """This also applies during an unfinished upgrade, which can only be completed."""
-    with pytest.raises(RefusedError, match=r"1\.21\.5 may be unable to read their data") as refused:
+    with refused(Refusal.CONSUL_DOWNGRADE, naming="1.21.5") as caught:
         check_upgrade_path(["1.22.7"], "1.21.5", RELEASED)
-    assert "snapshot" in refused.value.hint
-    with pytest.raises(RefusedError) as refused:
+    assert "snapshot" in caught.value.hint
+    with refused(Refusal.CONSUL_DOWNGRADE) as caught:
         check_upgrade_path(["1.20.6", "1.22.7"], "1.20.6", RELEASED)
-    assert refused.value.hint.endswith("inv upgrade consul 1.22.7")
+    assert caught.value.hint.endswith("inv upgrade consul 1.22.7")
     check_upgrade_path(["1.20.6", "1.22.7"], "1.22.7", RELEASED)

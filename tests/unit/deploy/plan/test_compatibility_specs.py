@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import desired_services
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan import compatibility
@@ -16,6 +17,7 @@ from fabfile.facts.paths import IDENTITY_FILE
 from nexus_agents.protocol.routes import ForwardAuth, Route
 from nexus_agents.protocol.spec import ContainerOptions, Schedule, ServiceSpec
 from tests.support.messages import make_route, make_spec
+from tests.support.refusals import refused
 from tests.support.samples import cluster
 
 PLAIN = {"command": ["run"], "port": 8080, "check": "/", "domain": "a.example", "labels": {"a": "b"}, "memory": "1G"}
@@ -23,6 +25,11 @@ PLAIN = {"command": ["run"], "port": 8080, "check": "/", "domain": "a.example", 
 
 def specs(**services: object) -> dict[str, ServiceSpec]:
     return dict(desired_services(parse_services(json.dumps({"services": services}), Path("services.yml"))).services)
+
+
+def ignored(error: RefusedError) -> str:
+    """Return the features that the refusal lists."""
+    return error.message.partition(" ignore ")[2]
 
 
 def test_spec_format_is_read_from_host_identity() -> None:
@@ -40,13 +47,10 @@ def test_new_features_are_refused_for_older_agents() -> None:
     new = specs(web=PLAIN, db={"image": "x", "volumes": ["d:/d"], "env": url}, job={"command": "x", "check": {"exec": "y"}})
     check_agent_compatibility(new, {}, "")
     check_agent_compatibility(new, {"w2": SPEC_FORMAT}, "")
-    with pytest.raises(RefusedError) as refused:
+    with refused(Refusal.AGENTS_OUTDATED, naming="m1, w2") as caught:
         check_agent_compatibility(new, {"w2": 1, "m1": 1, "m2": SPEC_FORMAT}, "all first")
-    expected = "m1, w2 have agents from an older release, which would ignore secrets in env, volumes of db; the check of job"
-    assert (refused.value.message, refused.value.hint) == (expected, "all first")
-    with pytest.raises(
-        RefusedError, match=r"m1 has agents from an older release, which would ignore secrets in env, volumes"
-    ):
+    assert (ignored(caught.value), caught.value.hint) == ("secrets in env, volumes of db; the check of job", "all first")
+    with refused(Refusal.AGENTS_OUTDATED, naming=("m1", "secrets in env, volumes")):
         check_agent_compatibility(new, {"m1": 1, "m2": SPEC_FORMAT}, "")
 
 
@@ -61,19 +65,22 @@ def test_new_features_are_refused_for_older_agents() -> None:
 def test_each_new_spec_field_is_refused_for_older_agents(fields: dict[str, object], feature: str) -> None:
     new = {"web": make_spec(**fields)}
     check_agent_compatibility(new, {"w1": SPEC_FORMAT}, "")
-    with pytest.raises(RefusedError, match=f"ignore {feature} of web$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="w1") as caught:
         check_agent_compatibility(new, {"w1": 1}, "")
+    assert ignored(caught.value) == f"{feature} of web"
 
 
 def test_balancer_check_covers_only_routing_features() -> None:
     """An older load balancer would send HTTP to an HTTPS port. Volumes do not affect it."""
     new = specs(web={**PLAIN, "scheme": "https"}, db={"image": "x", "volumes": ["d:/d"]})
     check_balancers(specs(db={"image": "x", "volumes": ["d:/d"]}), (), {"lb": 1}, "")
-    with pytest.raises(RefusedError, match=r"lb has agents from an older release, which would ignore scheme of web$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="lb") as caught:
         check_balancers(new, (), {"lb": 1}, "")
+    assert ignored(caught.value) == "scheme of web"
     wildcard_routes = (make_route("web", aliases=("*.a.example",)), make_route("db"))
-    with pytest.raises(RefusedError, match=r"ignore wildcard domains of web$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="lb") as caught:
         check_balancers({"web": make_spec(), "db": make_spec("db")}, wildcard_routes, {"lb": 1}, "")
+    assert ignored(caught.value) == "wildcard domains of web"
 
 
 @pytest.mark.parametrize(
@@ -86,8 +93,9 @@ def test_balancer_check_covers_only_routing_features() -> None:
 )
 def test_access_control_is_refused_for_older_balancers(route: Route, key: str) -> None:
     check_balancers({"web": make_spec()}, [route], {"lb": SPEC_FORMAT}, "")
-    with pytest.raises(RefusedError, match=f"ignore {key} of web$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="lb") as caught:
         check_balancers({"web": make_spec()}, [route], {"lb": 1}, "")
+    assert ignored(caught.value) == f"{key} of web"
 
 
 @pytest.mark.parametrize(("key", "value"), [("pids_limit", 50), ("shm_size", "128M")])
@@ -96,13 +104,15 @@ def test_newer_spec_key_is_refused_only_where_it_is_used(key: str, value: object
     formats = {"w1": SPEC_FORMAT, "w2": SPEC_FORMAT + 1}
     database = {"image": "x", "volumes": ["d:/d"]}
     check_agent_compatibility(specs(db=database), formats, "")
-    with pytest.raises(RefusedError, match=f"^w1 has .* would ignore {key} of db$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="w1") as caught:
         check_agent_compatibility(specs(db={**database, key: value}), formats, "")
+    assert ignored(caught.value) == f"{key} of db"
 
 
 def test_newer_route_key_is_refused_only_where_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(compatibility.ROUTE_KEY_FORMATS, "max_body", SPEC_FORMAT + 1)
     formats = {"lb1": SPEC_FORMAT, "lb2": SPEC_FORMAT + 1}
     check_balancers({"web": make_spec()}, [Route(service="web", domain="*.example.org")], formats, "")
-    with pytest.raises(RefusedError, match=r"^lb1 has .* would ignore max_body of web$"):
+    with refused(Refusal.AGENTS_OUTDATED, naming="lb1") as caught:
         check_balancers({"web": make_spec()}, [Route(service="web", domain="*.example.org", max_body=1024)], formats, "")
+    assert ignored(caught.value) == "max_body of web"

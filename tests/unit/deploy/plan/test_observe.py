@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.deploy.plan.observe import refuse_orphans_and_duplicates, refuse_unlisted_members
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, active, bare_facts, desired_manifest, facts_for
 
 MEMBERS = [{"Name": "w1", "Status": 1, "Addr": "10.0.0.2"}, {"Name": "lb1", "Status": 4, "Addr": "10.0.0.3"}]
@@ -37,7 +38,7 @@ def test_new_machine_with_name_of_live_member_is_refused() -> None:
     running = facts_for(desired_manifest("m1"), units={"consul.service": active()})
     facts = {"m1": running, "w1": bare_facts(), "lb1": bare_facts()}
     fleet: Any = FakeFleet()
-    with pytest.raises(RefusedError, match=r"w1 is alive at 10.0.0.2"):
+    with refused(Refusal.DUPLICATE_HOST_NAME, naming=("w1", "10.0.0.2")):
         refuse_orphans_and_duplicates(fleet, facts, [CLUSTER.host("w1")])
     refuse_orphans_and_duplicates(fleet, facts, [CLUSTER.host("lb1")])
     assert fleet.requests == ["/v1/agent/members"] * 2
@@ -58,7 +59,7 @@ def test_unlisted_live_manager_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
     fleet: Any = FakeFleet()
     failing: Any = FakeFleet(500)
     facts, messages = {"m1": facts_for(desired_manifest("m1"))}, list[str]()
-    with pytest.raises(RefusedError, match="does not list m9:"):
+    with refused(Refusal.UNLISTED_MEMBER, naming="m9"):
         refuse_unlisted_members(fleet, facts, messages.append)
     refuse_unlisted_members(failing, facts, messages.append)
     refuse_unlisted_members(fleet, facts, messages.append, removed_host="m9")

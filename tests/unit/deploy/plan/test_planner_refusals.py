@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.desired.firewall import OpenPort
@@ -18,6 +18,7 @@ from fabfile.facts.manifest import Manifest, text_file
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
 from tests.support.messages import make_spec
+from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
 
@@ -43,7 +44,7 @@ def without_worker(cluster: Cluster) -> Cluster:
 
 def test_rollback_refuses_role_change(cluster: Cluster) -> None:
     before = desired_manifest("mw1", context=replace(CONTEXT, cluster=without_worker(cluster)))
-    with pytest.raises(RefusedError, match="different roles"):
+    with refused(Refusal.ROLLBACK_CHANGES_ROLES):
         roll_back(cluster, "mw1", desired_manifest("mw1"), before)
 
 
@@ -53,10 +54,10 @@ def test_rollback_refuses_to_close_or_expose_service_ports(cluster: Cluster, ufw
         return desired_manifest("w1", context=replace(CONTEXT, ufw=ufw, service_ports={"w1": ports}))
 
     for published in (Published(services={"web": make_spec(port=8080)}), None):
-        with pytest.raises(RefusedError, match="closes port 8080/tcp"):
+        with refused(Refusal.ROLLBACK_CHANGES_PORTS, naming=("closes", "8080/tcp")):
             roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), published)
         roll_back(cluster, "w1", rules(OpenPort(8080)), rules(OpenPort(8080), OpenPort(8081)), published)
-    with pytest.raises(RefusedError, match="publicly opens port 5432/tcp"):
+    with refused(Refusal.ROLLBACK_CHANGES_PORTS, naming=("opens", "5432/tcp")):
         roll_back(cluster, "w1", rules(), rules(OpenPort(5432, public=True)), Published())
     roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), Published())  # the deploy ended before it published the service
 
@@ -64,13 +65,13 @@ def test_rollback_refuses_to_close_or_expose_service_ports(cluster: Cluster, ufw
 def test_rollback_refuses_to_restore_deleted_token(cluster: Cluster) -> None:
     plain = desired_manifest("w1")
     alerting = replace(plain, files=(*plain.files, text_file("/etc/nexus/secret-alerts-token", "t")))
-    with pytest.raises(RefusedError, match="secret-alerts-token"):
+    with refused(Refusal.ROLLBACK_RESTORES_DELETED_TOKEN, naming="secret-alerts-token"):
         roll_back(cluster, "w1", plain, alerting)
     roll_back(cluster, "w1", alerting, plain)
 
 
 def test_rollback_refuses_to_downgrade_running_consul_server(cluster: Cluster) -> None:
-    with pytest.raises(RefusedError, match="cannot downgrade"):
+    with refused(Refusal.CONSUL_DOWNGRADE):
         roll_back(cluster, "m1", desired_manifest("m1"), desired_manifest("m1", "1.21.0"))
     roll_back(cluster, "m1", desired_manifest("m1"), desired_manifest("m1", "1.21.0"), units={})  # the new one did not start
     roll_back(cluster, "m1", desired_manifest("m1"), desired_manifest("m1", "1.22.1"))
@@ -83,7 +84,7 @@ def test_datacenter_rename_is_refused(cluster: Cluster) -> None:
     facts = {host.name: facts_for(desired_manifest(host.name)) for host in cluster.hosts}
     for m1 in (facts["m1"], facts_for(desired_manifest("m1", context=replace(CONTEXT, cluster=renamed)))):
         facts["m1"] = m1
-        with pytest.raises(RefusedError, match="datacenter dc1, not dc2"):
+        with refused(Refusal.DATACENTER_CHANGED, naming=("dc1", "dc2")):
             plan_deploy(renamed, Services(), renamed.hosts, facts, (), print)
         plan_checks.check_datacenter(cluster, facts.values())
     assert Vault(cluster.state).load() == secrets
@@ -91,7 +92,7 @@ def test_datacenter_rename_is_refused(cluster: Cluster) -> None:
 
 def test_removing_worker_role_from_volume_host_is_refused(cluster: Cluster) -> None:
     changed, facts = without_worker(cluster), {"mw1": facts_for(desired_manifest("mw1"))}
-    with pytest.raises(RefusedError, match=r"stores the data of db$"):
+    with refused(Refusal.HOST_HAS_VOLUMES, naming="mw1") as caught:
         plan_deploy(
             changed,
             Services(),
@@ -101,3 +102,4 @@ def test_removing_worker_role_from_volume_host_is_refused(cluster: Cluster) -> N
             print,
             published=Published(volume_hosts={"db": "mw1", "x": "w1"}),
         )
+    assert caught.value.message.endswith(" db"), "the volume on the other worker is not listed"

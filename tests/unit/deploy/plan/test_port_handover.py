@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Published, Services, desired_services
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.observe import fetch_published_services
@@ -20,6 +20,7 @@ from fabfile.deploy.plan.service_requirements import check_ports_vacated
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER
 
 
@@ -50,7 +51,7 @@ def observe(published: Services, desired: Services, running: Services = RUNNING)
 @pytest.mark.parametrize("published", [RUNNING, with_ports(a=8082, b=8081)])
 @pytest.mark.parametrize("desired", [SWAPPED, with_ports(a=8082, b=8080)])
 def test_port_held_by_another_service_is_refused(published: Services, desired: Services, tmp_path: Path) -> None:
-    with pytest.raises(RefusedError, match=r"services.yml:1: services.b: a still runs on port 8080"):
+    with refused(Refusal.PORT_IN_USE, naming=("services.yml:1: services.b: a", "8080")):
         plan_deploy(replace(CLUSTER, state=tmp_path), desired, (), {}, (), print, published=observe(published, desired))
 
 

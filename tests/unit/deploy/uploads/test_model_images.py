@@ -10,12 +10,13 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import RegistryLogin
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
 from fabfile.deploy.desired.services import REGISTRY_LOGINS_FILE, check_secrets_current, service_files_in
 from fabfile.deploy.uploads import model as uploads_model
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, CONTEXT, SECRETS, bare_facts, desired_manifest, facts_for
 
 
@@ -61,7 +62,7 @@ def test_image_for_other_architecture_is_refused() -> None:
     assert uploads_model.eligible_hosts(service, CLUSTER.hosts, facts, None) == ("w1", "mw1")
     assert uploads_model.common_arch(("w1",), facts) == "amd64"
     assert uploads_model.common_arch(("w1", "mw1"), facts) is None
-    with pytest.raises(RefusedError, match="the image app of web is for arm64, but w1 is amd64"):
+    with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("app", "web", "arm64", "w1", "amd64")):
         uploads_model.check_image_arch(image, service, ("w1", "mw1"), facts)
 
 
@@ -84,5 +85,5 @@ def test_registry_login_goes_only_to_workers_that_need_it() -> None:
     assert logins == {"w1": {**hub, "ghcr.io": hub["https://index.docker.io/v1/"]}, "mw1": hub}
     facts = {"w1": facts_for(desired_manifest("w1", context=context))}
     check_secrets_current(cluster, facts, secrets)
-    with pytest.raises(RefusedError, match="newer service secrets"):
+    with refused(Refusal.SERVICE_SECRETS_OUTDATED):
         check_secrets_current(cluster, facts, replace(SECRETS, services=replace(stored, changes=3)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.consul_client.quorum import Quorum
 from fabfile.hosts.maintenance.checks import (
     check_restart_quorum,
@@ -13,6 +13,7 @@ from fabfile.hosts.maintenance.checks import (
     refuse_multiple_engine_restarts,
     restart_order,
 )
+from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(lb1="loadbalancer", w1="worker", m1="manager worker", m2="manager", m3="manager loadbalancer")
@@ -53,25 +54,25 @@ def test_restart_that_does_not_endanger_quorum_is_allowed(state: Quorum | None, 
 
 def test_restart_of_server_needed_for_quorum_is_refused() -> None:
     """The error names the unhealthy server, and the hint shows how to bypass the check."""
-    with pytest.raises(RefusedError, match="the quorum needs Consul on m1: m3 is unreachable from its peers") as refused:
+    with refused(Refusal.QUORUM_AT_RISK, naming=("m1", "m3 is unreachable from its peers")) as caught:
         check_restart_quorum(quorum("m1 m2", m3="is unreachable from its peers"), "m1")
-    assert refused.value.hint.endswith("inv host.exec m1 -- systemctl restart consul")
+    assert caught.value.hint.endswith("inv host.exec m1 -- systemctl restart consul")
 
 
 def test_service_instance_unit_is_refused_with_hint() -> None:
     """`service.restart` removes the instance from the load balancers first."""
-    with pytest.raises(RefusedError) as refused:
+    with refused(Refusal.INVALID_ARGUMENT) as caught:
         refuse_instance_unit("nexus-svc-web.service")
-    assert refused.value.hint == "inv service.restart web"
+    assert caught.value.hint == "inv service.restart web"
     refuse_instance_unit("nexus-worker.service")
 
 
 def test_engine_restart_on_multiple_workers_is_refused() -> None:
     """Containers become ready later than their engine, so all replicas of a service could be down at once."""
     for unit in ("docker.service", "docker.socket", "containerd.service"):
-        with pytest.raises(RefusedError, match="on 2 workers in a row, all replicas could be down") as refused:
+        with refused(Refusal.OUTAGE_RISK, naming="2 workers") as caught:
             refuse_multiple_engine_restarts(unit, CLUSTER.hosts)
-        assert refused.value.hint.startswith(f"inv host.restart w1 --unit {unit.removesuffix('.service')}; ")
+        assert caught.value.hint.startswith(f"inv host.restart w1 --unit {unit.removesuffix('.service')}; ")
         refuse_multiple_engine_restarts(unit, [h for h in CLUSTER.hosts if h.name != "w1"])
     refuse_multiple_engine_restarts("cron.service", CLUSTER.hosts)
 

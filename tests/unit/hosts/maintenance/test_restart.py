@@ -12,7 +12,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from fabfile.common.errors import ApplyError, RefusedError
+from fabfile.common.errors import ApplyError
+from fabfile.common.refusals import Refusal
 from fabfile.common.scripts import load_python_script
 from fabfile.config.model.cluster import Host
 from fabfile.hosts.maintenance import restart
@@ -22,6 +23,7 @@ from fabfile.ssh.execute import CommandResult
 from tests.support.caddy.binaries import newest_in_cache
 from tests.support.caddy.server import running_balancer
 from tests.support.messages import make_route
+from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
 from tests.support.unit_timeouts import longest_restart
 
@@ -123,7 +125,7 @@ def test_restart_timeout_exceeds_systemd_timeouts(calls: list[str]) -> None:
 
 
 def test_degraded_quorum_is_refused_before_any_restart(calls: list[str]) -> None:
-    with pytest.raises(RefusedError, match="the quorum needs Consul on m1: m3 is unreachable from its peers"):
+    with refused(Refusal.QUORUM_AT_RISK, naming=("m1", "m3 is unreachable from its peers")):
         restart_all(make_fleet(calls, unhealthy=["m3"]), "consul")
     assert calls == []
 
@@ -134,7 +136,7 @@ def test_quorum_is_checked_again_after_confirmation(calls: list[str]) -> None:
     fleet: Any = FakeFleet({h.name: FakeRemote(h, calls, unhealthy, set()) for h in CLUSTER.hosts})
     planned = plan_restart(fleet, CLUSTER.hosts, "consul")
     unhealthy.add("m3")
-    with pytest.raises(RefusedError):
+    with refused(Refusal.QUORUM_AT_RISK):
         run_restart(fleet, planned, "a test", lambda *_: None)
     assert restarts(calls) == []
 
@@ -152,7 +154,7 @@ def test_unmanaged_unit_restarts_without_lock(calls: list[str]) -> None:
 
 def test_docker_restart_on_multiple_workers_is_refused(calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "CLUSTER", make_cluster(m1="manager", w1="worker", w2="worker"))
-    with pytest.raises(RefusedError, match="all replicas could be down"):
+    with refused(Refusal.OUTAGE_RISK):
         restart_all(make_fleet(calls), "docker")
     assert calls == []
 

@@ -12,7 +12,8 @@ from typing import Any
 import pyrage
 import pytest
 
-from fabfile.common.errors import InputError, NexusError, RefusedError
+from fabfile.common.errors import InputError, NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.secrets import Secrets
 from fabfile.facts.addresses import HostAddress
 from fabfile.workspace.state import SECRETS_FILE, StateDirectory
@@ -20,6 +21,7 @@ from fabfile.workspace.vault import export, serialization
 from fabfile.workspace.vault.export import export_state, import_state, read_export
 from fabfile.workspace.vault.store import Vault
 from tests.support.age_files import PASSPHRASE, encrypt
+from tests.support.refusals import refused
 from tests.support.samples.cluster import SECRETS
 
 EXPORTED = replace(SECRETS, management="the-management-token", gossip_next="the-next-gossip-key")
@@ -89,10 +91,10 @@ def test_imported_state_is_private(tmp_path: Path) -> None:
 
 
 def test_export_refuses_directory_without_secrets(tmp_path: Path) -> None:
-    with pytest.raises(RefusedError, match="no secrets to share"):
+    with refused(Refusal.SECRETS_MISSING):
         export_state(tmp_path / "none", PASSPHRASE)
     StateDirectory(tmp_path / "prod").ensure_cluster_id()
-    with pytest.raises(RefusedError, match="prod"):
+    with refused(Refusal.SECRETS_MISSING, naming="prod"):
         export_state(tmp_path / "prod", PASSPHRASE)
 
 
@@ -147,7 +149,7 @@ def test_import_refuses_another_cluster_even_with_replace(tmp_path: Path) -> Non
     file, local = make_export(tmp_path, name="stage"), make_state(tmp_path / "mine", DIFFERENT)
     before = files(local)
     for overwrite in (False, True):
-        with pytest.raises(RefusedError, match="cluster stage, not to prod"):
+        with refused(Refusal.CLUSTER_NAME_MISMATCH, naming=("stage", "prod")):
             import_state(file, local, PASSPHRASE, replace=overwrite)
     assert files(local) == before
 
@@ -155,7 +157,7 @@ def test_import_refuses_another_cluster_even_with_replace(tmp_path: Path) -> Non
 def test_import_refuses_different_secrets_without_replace(tmp_path: Path) -> None:
     file, local = make_export(tmp_path), make_state(tmp_path / "mine", DIFFERENT)
     before = files(local)
-    with pytest.raises(RefusedError, match="already has different secrets") as caught:
+    with refused(Refusal.SECRETS_CONFLICT) as caught:
         import_state(file, local, PASSPHRASE, replace=False)
     assert "--replace" in caught.value.hint
     assert files(local) == before
@@ -188,7 +190,7 @@ def test_different_cluster_id_requires_replace_and_is_backed_up(tmp_path: Path) 
     """The ID of a running cluster is as important as its secrets."""
     file, local = make_export(tmp_path), make_state(tmp_path / "mine")
     StateDirectory(local).ensure_cluster_id("fedcba9876543210")
-    with pytest.raises(RefusedError, match="a different cluster ID"):
+    with refused(Refusal.OTHER_CLUSTER):
         import_state(file, local, PASSPHRASE, replace=False)
     backup = import_state(file, local, PASSPHRASE, replace=True)
     assert StateDirectory(local).cluster_id == "0123456789abcdef"

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import RefusedError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.export import export_state, import_state
 from fabfile.workspace.vault.service_secrets import load_service_secrets, set_secret, unset_secret
 from fabfile.workspace.vault.store import Vault
+from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
 
 
@@ -55,7 +56,7 @@ def test_secret_can_be_set_before_the_first_deploy(cluster: Cluster) -> None:
 def test_lost_secrets_are_not_regenerated(cluster: Cluster) -> None:
     """The running cluster would reject new ones."""
     StateDirectory(cluster.state).ensure_cluster_id()
-    with pytest.raises(RefusedError, match="secrets are missing from"):
+    with refused(Refusal.SECRETS_MISSING):
         set_secret(cluster, "DB", "x", 1)
     assert Vault(cluster.state).load() is None
 

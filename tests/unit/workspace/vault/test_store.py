@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 
 from fabfile.common import atomic_write
-from fabfile.common.errors import NexusError, RefusedError
+from fabfile.common.errors import NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import Cluster, Role
 from fabfile.config.model.secrets import KeyPair, Secrets, Token, certificate_dns_names
@@ -24,6 +25,7 @@ from fabfile.workspace.state import SECRETS_FILE, StateDirectory
 from fabfile.workspace.vault.credentials import token_names
 from fabfile.workspace.vault.pki import create_authority
 from fabfile.workspace.vault.store import Vault, generate_gossip_key
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS, make_cluster
 
 SMALL = make_cluster(m1="manager", w1="worker")
@@ -212,7 +214,7 @@ def test_update_preserves_concurrent_changes(vault: Vault) -> None:
     after = vault.load()
     assert after
     assert (after.management, after.serial) == ("m", 2)
-    with pytest.raises(RefusedError, match="no secrets yet"):
+    with refused(Refusal.SECRETS_MISSING):
         Vault(vault.path.parent / "other").update(lambda s: s)
 
 

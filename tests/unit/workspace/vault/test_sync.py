@@ -8,7 +8,8 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from fabfile.common.errors import NexusError, RefusedError
+from fabfile.common.errors import NexusError
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.merge import secrets_version_id
@@ -16,6 +17,7 @@ from fabfile.workspace.vault.service_secrets import load_service_secrets, set_se
 from fabfile.workspace.vault.store import Vault
 from fabfile.workspace.vault.sync import needs_sync, shared_file_path, sync_secrets
 from tests.support.age_files import PASSPHRASE, encrypt
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 
 
@@ -74,7 +76,7 @@ def test_conflict_changes_nothing_until_it_is_resolved(operators: tuple[Cluster,
     set_secret(bo, "A", "of-bo", 3)
     sync_secrets(ann, PASSPHRASE)
     before = shared_file_path(ann).read_bytes(), secrets_version_id(Vault(bo.state).load())  # type: ignore[arg-type]
-    with pytest.raises(RefusedError, match="shared file: secret A; nothing was changed") as caught:
+    with refused(Refusal.SECRETS_CONFLICT, naming="secret A") as caught:
         sync_secrets(bo, PASSPHRASE)
     assert "--prefer mine" in caught.value.hint
     assert before == (shared_file_path(ann).read_bytes(), secrets_version_id(Vault(bo.state).load()))  # type: ignore[arg-type]
@@ -86,13 +88,13 @@ def test_conflict_changes_nothing_until_it_is_resolved(operators: tuple[Cluster,
 
 def test_sync_refuses_no_secrets_wrong_passphrase_or_other_cluster(operators: tuple[Cluster, Cluster]) -> None:
     ann, bo = operators
-    with pytest.raises(RefusedError, match="no secrets to share"):
+    with refused(Refusal.SECRETS_MISSING):
         sync_secrets(bo, PASSPHRASE)
     sync_secrets(ann, PASSPHRASE)
     with pytest.raises(NexusError, match="cannot be decrypted"):
         sync_secrets(bo, "another passphrase")
     StateDirectory(bo.state).ensure_cluster_id()
-    with pytest.raises(RefusedError, match="another cluster of the same name"):
+    with refused(Refusal.OTHER_CLUSTER):
         sync_secrets(bo, PASSPHRASE)
 
 
