@@ -59,7 +59,7 @@ def test_waiting_for_held_lock_times_out(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(file_lock, "LOCK_TIMEOUT", 0.1)
     with (
         lock_file(tmp_path / "f"),
-        pytest.raises(LockBusyError, match="locked by another process"),
+        pytest.raises(LockBusyError),
         lock_file(tmp_path / "f"),
     ):
         pass

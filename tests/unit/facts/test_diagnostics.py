@@ -72,8 +72,9 @@ def test_recorded_output_is_parsed() -> None:
     ],
 )
 def test_truncated_or_malformed_output_raises_host_error(output: bytes) -> None:
-    with pytest.raises(HostError, match="w1: the diagnostics output"):
+    with pytest.raises(HostError) as caught:
         parse_host_diagnostics("w1", output)
+    assert caught.value.host == "w1"
 
 
 def test_escape_sequences_in_names_are_sanitized() -> None:

@@ -232,14 +232,16 @@ def test_minimal_host_gets_default_facts() -> None:
     ],
 )
 def test_truncated_or_malformed_output_raises_host_error(output: bytes) -> None:
-    with pytest.raises(HostError, match=r"^m1: the probe output"):
+    with pytest.raises(HostError) as caught:
         parse_probe_output("m1", output)
+    assert caught.value.host == "m1"
 
 
 @pytest.mark.parametrize("tail", [b"garbage", make_tar(a=b"x" * 2000)[:1000], b"\xff" * 2048])
 def test_corrupt_contents_archive_raises_host_error(tail: bytes) -> None:
-    with pytest.raises(HostError, match=r"^m1: the probe output"):
+    with pytest.raises(HostError) as caught:
         parse_probe_output("m1", probe_output(tail=tail))
+    assert caught.value.host == "m1"
 
 
 @given(st.integers(0, len(RECORDED)), st.binary(max_size=8))

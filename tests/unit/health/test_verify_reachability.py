@@ -68,8 +68,9 @@ def test_briefly_closed_port_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
 def test_missing_python_or_malformed_output_raises_host_error(code: int, out: bytes) -> None:
     result = CommandResult(code, out, "python3: not found")
     remote: Any = SimpleNamespace(host=SimpleNamespace(name="lb1"), run=lambda *_, **__: result)
-    with pytest.raises(HostError, match="lb1: the port probe results cannot be read"):
+    with pytest.raises(HostError) as caught:
         verify._probe_endpoints(remote, [Endpoint("w1", "127.0.0.1", 1, "a test")])
+    assert caught.value.host == "lb1"
 
 
 class FakeConsul:

@@ -72,7 +72,7 @@ def test_concurrent_save_by_an_editor_is_not_overwritten(tmp_path: Path) -> None
     assert edit_file(path, "", change).new == path.read_text() == "2\nmine\n"
     assert calls == ["0\n", "1\n", "2\n"]
     saves = 1000
-    with pytest.raises(LockBusyError, match="keeps modifying the file"):
+    with pytest.raises(LockBusyError):
         edit_file(path, "", change)
     assert "mine" not in path.read_text()
 

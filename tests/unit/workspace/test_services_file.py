@@ -12,7 +12,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.common.errors import InputError, MultipleErrors, NexusError
+from fabfile.common.errors import InputError, InvalidFile, MultipleErrors, NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Services
@@ -100,8 +100,9 @@ def test_errors_of_both_files_are_reported_together(tmp_path: Path) -> None:
     cluster, warnings, services = load_project(str(hosts), {}, tmp_path)
     assert (cluster.name, warnings, [s.name for s in services]) == ("c", (), ["web"])
     services_path.write_text("services: {web: {command: run, port: 0}}")
-    with pytest.raises(InputError, match=r"services.yml:1: services.web.port: 0 is not a port"):
+    with pytest.raises(InvalidFile) as caught:
         load_project(str(hosts), {}, tmp_path)
+    assert [(error.path, error.line) for error in caught.value.validation_errors] == [(("services", "web", "port"), 1)]
     hosts.write_text("cluster: c\nhosts: {m1: {ssh: a, roles: [managr]}}\n")
     with pytest.raises(MultipleErrors) as caught:
         load_project(str(hosts), {}, tmp_path)

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.common.errors import InputError
+from fabfile.common.errors import InputError, InvalidFile
 from fabfile.config.inventory.parser import parse_inventory
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.desired.firewall import (
@@ -331,15 +331,17 @@ def test_admin_networks_are_normalized(network: str, normal: str) -> None:
 )
 def test_admin_from_rejects_anything_but_networks(hostile: object) -> None:
     """This prevents injection of nft syntax."""
-    with pytest.raises(InputError, match="admin_from"):
+    with pytest.raises(InvalidFile) as caught:
         inventory([hostile])
+    assert {error.path[0] for error in caught.value.validation_errors} == {"admin_from"}
 
 
 @pytest.mark.parametrize("zoned", ["fe80::1%eth0", "fe80::%eth0/64", "fe80::1%x } accept", "::%\n}\nflush ruleset #"])
 def test_admin_from_rejects_ipv6_zone(zoned: str) -> None:
     """A zone can contain arbitrary text."""
-    with pytest.raises(InputError, match="admin_from"):
+    with pytest.raises(InvalidFile) as caught:
         inventory([zoned])
+    assert {error.path[0] for error in caught.value.validation_errors} == {"admin_from"}
 
 
 @given(st.text(alphabet="0123456789abcdef:./{};\n $x", max_size=30))

@@ -32,8 +32,9 @@ def test_apt_output_is_parsed_into_updates() -> None:
 def test_unsupported_os_is_named_and_invalid_output_is_an_error() -> None:
     assert parse_package_status("w1", b"other Alpine Linux v3.20\n") == PackageStatus(unsupported_os="Alpine Linux v3.20")
     for invalid in (b"", b"hello\n", b"lists soon\n"):
-        with pytest.raises(HostError, match="w1: the package list"):
+        with pytest.raises(HostError) as caught:
             parse_package_status("w1", invalid)
+        assert caught.value.host == "w1"
 
 
 def test_managed_units_restart_last_and_session_units_need_reboot() -> None:
