@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -17,7 +17,7 @@ from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from .model import ClusterHealth, ConsulStatus, evaluate_health
-from .services import KV_PREFIXES, ServiceHealth, ServicesHealth, parse_services_health
+from .services import KV_PREFIXES, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
 
 
 def manager_remotes(fleet: Fleet) -> list[Remote]:
@@ -74,21 +74,27 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
-    services: dict[str, tuple[int, int]] = {}
-    for check in health:
-        name = check["ServiceName"]
-        if name and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator")):
-            passing, count = services.get(name, (0, 0))
-            services[name] = (passing + (check["Status"] == "passing"), count + 1)
     return ConsulStatus(
         remote.host.name,
         leader,
         tuple(sorted(s["Node"] for s in raft if s["Voter"])),
         parse_member_liveness(members),
-        services,
+        count_unmanaged_services(health),
         parse_services_health(fetch_kv_entries(consul), health),
         node_id_conflicts=find_node_id_conflicts(members, consul.request("GET", "/v1/catalog/nodes?stale")),
     )
+
+
+def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, tuple[int, int]]:
+    """Return (passing checks on live hosts, all checks) for each service that Nexus Ops did not register."""
+    services: dict[str, tuple[int, int]] = {}
+    live = live_hosts(checks)
+    for check in checks:
+        name = check["ServiceName"]
+        if name and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator")):
+            passing, count = services.get(name, (0, 0))
+            services[name] = (passing + (check["Status"] == "passing" and check["Node"] in live), count + 1)
+    return services
 
 
 def find_node_id_conflicts(

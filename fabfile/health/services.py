@@ -43,6 +43,7 @@ KV_PREFIXES = (
     keys.DRIFT_REPORTS,
     keys.ANONYMOUS_VOLUMES,
 )
+HOST_DOWN_LABEL = "host-down"
 _INCONCLUSIVE_RESULTS = (JobResult.SKIPPED, JobResult.STOPPED)  # neither a failure nor proof that the job works again
 
 
@@ -85,6 +86,7 @@ class JobHealth:
         running_on: The host of the run in progress.
         since: The scheduled time of that run, in Unix seconds.
         recent_runs: The latest runs, newest first.
+        host_down: Whether `running_on` is down, so that the run may have ended.
     """
 
     schedule: str
@@ -94,6 +96,7 @@ class JobHealth:
     running_on: str | None = None
     since: float | None = None
     recent_runs: tuple[JobRun, ...] = ()
+    host_down: bool = False
 
     @property
     def failure(self) -> JobRun | None:
@@ -112,12 +115,13 @@ class JobHealth:
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
+        running = {"host": self.running_on, "due": self.since, **({"host_down": True} if self.host_down else {})}
         return {
             "schedule": self.schedule,
             "time_zone": self.time_zone,
             "next": self.next_due,
             "why": self.error or None,
-            "running": None if self.running_on is None else {"host": self.running_on, "due": self.since},
+            "running": None if self.running_on is None else running,
             "last": [
                 {
                     "due": run.due,
@@ -133,16 +137,19 @@ class JobHealth:
         }
 
 
-def parse_jobs(specs: Mapping[str, ServiceSpec], values: Mapping[str, Any]) -> dict[str, JobHealth]:
-    """Return the health of each scheduled service, given the decoded KV values by key. Invalid values count as missing."""
+def parse_jobs(specs: Mapping[str, ServiceSpec], values: Mapping[str, Any], live: Collection[str]) -> dict[str, JobHealth]:
+    """Return the health of each scheduled service, given the decoded KV values by key and the hosts that are up.
+
+    Invalid values count as missing.
+    """
     return {
-        name: _parse_job(spec.schedule, try_from_data(JobState, values.get(keys.job_key(name))) or JobState())
+        name: _parse_job(spec.schedule, try_from_data(JobState, values.get(keys.job_key(name))) or JobState(), live)
         for name, spec in specs.items()
         if spec.schedule
     }
 
 
-def _parse_job(schedule: Schedule, state: JobState) -> JobHealth:
+def _parse_job(schedule: Schedule, state: JobState, live: Collection[str]) -> JobHealth:
     return JobHealth(
         sanitize_line(schedule.text),
         schedule.time_zone,
@@ -151,6 +158,7 @@ def _parse_job(schedule: Schedule, state: JobState) -> JobHealth:
         state.run.host if state.run else None,
         state.run.due if state.run else None,
         tuple(map(_last_run, state.history)),
+        host_down=state.run is not None and state.run.host not in live,
     )
 
 
@@ -184,12 +192,13 @@ class InstanceHealth:
     """The health of one instance of a service.
 
     Attributes:
-        state: The state that its worker reports, or `unknown` if there is no report yet.
+        state: The state that its worker reports, or `unknown` if there is no report yet or its host is down.
         passing: Whether its worker reports it as serving and all its Consul checks pass.
         current: Whether it runs the desired revision.
         note: The worker's human-readable explanation. Often empty.
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
+        host_down: Whether its host has failed or left in Consul.
     """
 
     host: str
@@ -201,6 +210,12 @@ class InstanceHealth:
     restarts: RecentRestarts | None = None
     wait_reason: WaitReason | None = None
     layers: tuple[int, int] | None = None
+    host_down: bool = False
+
+    @property
+    def label(self) -> str:
+        """The state as shown to the operator."""
+        return HOST_DOWN_LABEL if self.host_down else str(self.state)
 
     @property
     def stuck(self) -> bool:
@@ -295,6 +310,7 @@ class ServiceHealth:
             "instances": [
                 {"host": i.host, "state": str(i.state), "passing": i.passing, "note": i.note}
                 | ({"restarts": asdict(i.restarts)} if i.restarts else {})
+                | ({"host_down": True} if i.host_down else {})
                 for i in self.instances
             ],
             "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
@@ -365,7 +381,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     values = {str(e["Key"]): _decode_value(e) for e in entries}
     assignments = {host: _names(message) for host, message in _by_host(Assignment, keys.assignment_key, values).items()}
     reports = {host: message.services for host, message in _by_host(WorkerReport, keys.report_key, values).items()}
-    passing = _passing_instances(checks)
+    passing, live = _passing_instances(checks), live_hosts(checks)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
@@ -376,11 +392,18 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         for key, value in values.items()
         if key.startswith(keys.VOLUMES)
     }
-    services, jobs, paused = [], parse_jobs(desired.services, values), parse_pauses(requests)
+    services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
     for name in sorted(_names(desired).union(*assignments.values())):
         spec = desired.services.get(name)
         instances = tuple(
-            _instance_health(host, spec, reports.get(host, {}).get(name), (host, name) in passing, host in paused)
+            _instance_health(
+                host,
+                spec,
+                reports.get(host, {}).get(name),
+                checks_pass=(host, name) in passing,
+                paused=host in paused,
+                host_down=host not in live,
+            )
             for host in sorted(assignments)
             if name in assignments[host] and name not in jobs
         )
@@ -458,11 +481,13 @@ def _desired_count(spec: ServiceSpec | None, scaled: int | None) -> int | None:
 
 
 def _instance_health(
-    host: str, spec: ServiceSpec | None, report: InstanceReport | None, checks_pass: bool, paused: bool
+    host: str, spec: ServiceSpec | None, report: InstanceReport | None, *, checks_pass: bool, paused: bool, host_down: bool
 ) -> InstanceHealth:
     report = report or InstanceReport()
     current = spec is not None and report.revision == spec.revision
     state, note, restarts = report.state, report.note, _recent_restarts(report)
+    if host_down:  # the worker's last report stays in the KV store, but no longer describes the present
+        return InstanceHealth(host, InstanceState.UNKNOWN, False, current, paused=paused, restarts=restarts, host_down=True)
     wait_reason = legacy.wait_reason(report)
     loop = restarts is not None and restarts.loop
     if restarts and loop:
@@ -500,16 +525,24 @@ def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement
     return None
 
 
+def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Return the hosts that are up, given all health checks.
+
+    A host that left Consul has no checks. On a failed host only `serfHealth` changes: the others keep their last status.
+    """
+    failed = {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] != "passing"}
+    return {c["Node"] for c in checks} - failed
+
+
 def _passing_instances(checks: Sequence[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return (host, service) for each instance on a live host that has checks and passes all of them."""
+    """Return (host, service) for each instance that has checks and passes all of them."""
     passing: set[tuple[str, str]] = set()
     failing: set[tuple[str, str]] = set()
     for check in checks:
         if check["ServiceID"].startswith(keys.INSTANCE_PREFIX):
             instance = (check["Node"], check["ServiceID"].removeprefix(keys.INSTANCE_PREFIX))
             (passing if check["Status"] == "passing" else failing).add(instance)
-    dead = {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] != "passing"}
-    return {(host, name) for host, name in passing - failing if host not in dead}
+    return passing - failing
 
 
 def _decode_value(entry: Mapping[str, Any]) -> Any:

@@ -8,7 +8,7 @@ from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
-from .services import JobHealth, ServicesHealth
+from .services import HOST_DOWN_LABEL, JobHealth, ServicesHealth
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -16,7 +16,7 @@ _TIME_FORMAT = "%Y-%m-%d %H:%M"
 def describe_job_schedule(job: JobHealth) -> str:
     """Return the host that is running the job, or its next run in the operator's time zone."""
     if job.running_on:
-        return f"{job.running_on}:running"
+        return f"{job.running_on}:{HOST_DOWN_LABEL if job.host_down else 'running'}"
     if job.next_due is None:
         return "never: " + (job.error or "not yet scheduled by the primary")
     return f"{'due since' if job.next_due <= time.time() else 'next'} {format_local_time(job.next_due, _TIME_FORMAT)}"
@@ -96,7 +96,7 @@ def print_service_table(services_health: ServicesHealth) -> None:
                 s.name,
                 "all" if s.desired is None else str(s.desired),
                 str(s.passing),
-                " ".join(i.host if i.passing else f"{i.host}:{i.state}" for i in s.instances) or "-",
+                " ".join(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances) or "-",
             ]
             if s.job is None and not s.is_static
             else [s.name, "job", "-", describe_job_schedule(s.job)]

@@ -111,7 +111,7 @@ def _build_card(evaluated: EvaluatedState, host: Host) -> HostCard:
         tuple(mark for mark, holder in marks if holder == name),
         tuple(f.text for f in findings if f.severity is not Severity.RISK and f.check != "deployed"),
         tuple(_build_meters(diagnostics, name, vitals)),
-        tuple(ServiceChip(s.name, i.passing, i.state) for s in services.services for i in s.instances if i.host == name),
+        tuple(ServiceChip(s.name, i.passing, i.label) for s in services.services for i in s.instances if i.host == name),
         tuple(_host_details(evaluated, host, health)),
         drained is not None,
         evaluated.state.cpu_history.get(name, ()),

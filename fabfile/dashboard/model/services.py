@@ -25,6 +25,7 @@ class ServiceState(Enum):
     STATIC = "static site"
     JOB = "job"
     JOB_RUNNING = "running on {host}"
+    JOB_HOST_DOWN = "started on {host}, which is down"
     UNMANAGED = "unmanaged"
 
 
@@ -88,7 +89,9 @@ def _service_row(
             service.name, "ok", ServiceState.STATIC, "on load balancers", version=short_version(spec), traffic=traffic
         )
     level, state = _service_status(service)
-    places = tuple((i.host, i.passing, "is down" if i.host in dead else _instance_status(i)) for i in service.instances)
+    places = tuple(
+        (i.host, i.passing, "is down" if i.host_down or i.host in dead else _instance_status(i)) for i in service.instances
+    )
     return ServiceRow(
         service.name,
         level,
@@ -135,11 +138,14 @@ def _service_notes(service: ServiceHealth) -> Iterator[str]:
 def _job_row(name: str, job: JobHealth, version: str) -> ServiceRow:
     last = f"last: {job.recent_runs[0].text}" if job.recent_runs else "has not run yet"
     next_run = f"next: {format_local_time(job.next_due, '%Y-%m-%d %H:%M')}" if job.next_due else ""
+    level: Level = "ok"
     state = ServiceState.JOB_RUNNING if job.running_on else ServiceState.JOB
+    if job.host_down:
+        level, state = "warn", ServiceState.JOB_HOST_DOWN
     earlier = f"earlier: {job.failure.text}" if job.failure and job.failure is not job.recent_runs[0] else ""
     lines = tuple(filter(None, (job.error, last, earlier, next_run)))
     return ServiceRow(
-        name, "ok" if job.ok else "bad", state, job.schedule, version=version, notes=lines, job_host=job.running_on or ""
+        name, level if job.ok else "bad", state, job.schedule, version=version, notes=lines, job_host=job.running_on or ""
     )
 
 

@@ -142,7 +142,7 @@ def thirty_hosts(now: float) -> DashboardState:
 def one_dead(now: float) -> DashboardState:
     """Return a cluster in which w2 has lost power and its instances have not been replaced yet."""
     healthy = six_hosts(now)
-    lost = InstanceHealth("w2", InstanceState.RUNNING, False, True)
+    lost = InstanceHealth("w2", InstanceState.UNKNOWN, False, True, host_down=True)
     services = (
         replace(SHOP[0], instances=(SHOP[0].instances[0], lost)),
         SHOP[1],

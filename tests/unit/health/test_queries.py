@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fabfile.health.queries import find_node_id_conflicts
+from fabfile.health.queries import count_unmanaged_services, find_node_id_conflicts
 
 
 def test_node_id_that_differs_from_catalog_is_a_conflict() -> None:
@@ -20,3 +20,11 @@ def test_node_id_that_differs_from_catalog_is_a_conflict() -> None:
         {"Node": "external database", "ID": ""},
     ]
     assert find_node_id_conflicts(members, nodes) == {"m2": ("new", "old")}
+
+
+def test_unmanaged_service_on_failed_host_is_not_passing() -> None:
+    checks = [
+        {"Node": "w2", "CheckID": "serfHealth", "ServiceID": "", "ServiceName": "", "Status": "critical"},
+        *({"Node": h, "CheckID": "db", "ServiceID": "db", "ServiceName": "db", "Status": "passing"} for h in ("w1", "w2")),
+    ]
+    assert count_unmanaged_services(checks) == {"db": (1, 2)}

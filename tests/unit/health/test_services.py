@@ -150,9 +150,9 @@ def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: obje
         (RUNNING_ON_W1, "@w1 web@w1!critical", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         (RUNNING_ON_W1, "@w1 web@w1!warning", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         (RUNNING_ON_W1, "@w1 web@w1 web@w1!critical", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1!critical web@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
+        (RUNNING_ON_W1, "@w1!critical web@w1", InstanceHealth("w1", InstanceState.UNKNOWN, False, True, host_down=True)),
         (RUNNING_ON_W1, "@w2!critical web@w1 web@w2!critical", InstanceHealth("w1", InstanceState.RUNNING, True, True)),
-        (RUNNING_ON_W1, "web@w2", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
+        (RUNNING_ON_W1, "@w1 web@w2", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         (RUNNING_ON_W1, "web-2@w1 we@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         ({"w1": {"web": report("starting")}}, ALL_PASSING, InstanceHealth("w1", InstanceState.STARTING, False, True)),
         (
@@ -399,7 +399,7 @@ def test_service_with_unreadable_spec_is_listed() -> None:
 )
 def test_waiting_for_volume_is_not_stuck(fields: dict[str, Any], stuck: bool) -> None:
     waiting = make_instance_report(state=InstanceState.WAITING, **fields)
-    assert parse_service(WEB, ON_W1, {"w1": {"web": waiting}}, "").instances[0].stuck == stuck
+    assert parse_service(WEB, ON_W1, {"w1": {"web": waiting}}, "@w1").instances[0].stuck == stuck
 
 
 @pytest.mark.parametrize(
@@ -412,7 +412,7 @@ def test_waiting_for_volume_is_not_stuck(fields: dict[str, Any], stuck: bool) ->
 )
 def test_pull_progress_comes_from_fields_or_legacy_note(fields: dict[str, Any], layers: tuple[int, int] | None) -> None:
     pulling = make_instance_report(state=InstanceState.PULLING, **fields)
-    assert parse_service(WEB, ON_W1, {"w1": {"web": pulling}}, "").instances[0].layers == layers
+    assert parse_service(WEB, ON_W1, {"w1": {"web": pulling}}, "@w1").instances[0].layers == layers
 
 
 @pytest.mark.parametrize(
@@ -428,3 +428,13 @@ def test_held_volume_names_its_command(hold: VolumeHold | None, held: HeldVolume
     specs = {"db": make_spec("db", volumes=(VolumeMount(source="data", target="/data"),)), **WEB}
     entries = [*kv(specs, {}, {}), entry(keys.volume_key("data"), VolumePlacement(host="w1", hold=hold))]
     assert [service.held_volume for service in parse_services_health(entries, []).services] == [held, None]
+
+
+@pytest.mark.parametrize("health", ["@w1!critical web@w1", "@w2"], ids=["failed", "left"])
+@pytest.mark.parametrize("state", ["running", "pulling", "looping"])
+def test_last_report_of_host_that_is_down_is_not_shown(state: str, health: str) -> None:
+    service = parse_service(WEB, ON_W1, {"w1": {"web": report(state, note="retrying in 5 s")}}, health)
+    assert service.json()["instances"] == [
+        {"host": "w1", "state": "unknown", "passing": False, "note": "", "host_down": True}
+    ]
+    assert (service.instances[0].label, service.instances[0].stuck) == ("host-down", False)

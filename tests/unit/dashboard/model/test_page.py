@@ -12,7 +12,7 @@ from fabfile.dashboard.model.services import ServiceState, short_version
 from fabfile.dashboard.model.state import HostReading, Traffic
 from fabfile.health.history import parse_event
 from fabfile.health.model import ConsulStatus
-from fabfile.health.services import ServicesHealth
+from fabfile.health.services import JobHealth, ServiceHealth, ServicesHealth
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import CASES, six_hosts
@@ -172,3 +172,17 @@ def test_stale_findings_are_a_warning() -> None:
     result = build_page(old, NOW)
     assert (result.level, result.headline) == ("warn", "findings may be out of date: the last full check was 4 minutes ago")
     assert "no space left" in result.notes[0]
+
+
+def test_host_that_is_down_shows_no_running_instance() -> None:
+    [card] = [card for card in page("one-dead").hosts if card.name == "w2"]
+    assert {chip.state for chip in card.services} == {"host-down"}
+
+
+def test_job_on_host_that_is_down_is_not_shown_as_running() -> None:
+    state = six_hosts(NOW)
+    assert state.status is not None
+    job = ServiceHealth("report", 0, (), job=JobHealth("@daily", running_on="w2", since=NOW, host_down=True))
+    status = replace(state.status, services_health=ServicesHealth((job,), "m1", 7))
+    [row] = build_page(replace(state, status=status), NOW).services
+    assert (row.level, row.state) == ("warn", ServiceState.JOB_HOST_DOWN)
