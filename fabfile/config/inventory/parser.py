@@ -7,13 +7,13 @@ addresses, and applies the defaults. Later code does not validate the result aga
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from voluptuous import Invalid, Schema
 
-from ...common.errors import InputError, ValidationError
+from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
 from ..model.cluster import ROLES, BinarySource, Cluster, DrillSchedule, Host, RegistryLogin, SnapshotSettings, SshDefaults
 from ..yaml import schema, validators
@@ -50,13 +50,16 @@ def parse_inventory(text: str, source: Path, *, state_root: Path, home: Path) ->
     value, errors = (
         schema.validate_document(INVENTORY_SCHEMA, document) if isinstance(document.value, dict) else ({}, document.errors)
     )
-    schema.raise_if_errors([*errors, *_find_cross_key_errors(document)], source.name, REFERENCE_HINT)
+    schema.raise_if_errors([*errors, *_find_cross_key_errors(document, errors)], source.name, REFERENCE_HINT)
     cluster = _build_cluster(value, source, state_root, home)
     return cluster, tuple(_find_warnings(cluster, document, source.name))
 
 
-def _find_cross_key_errors(document: YamlDocument) -> Iterator[ValidationError]:
-    """Yield the errors that involve several keys. This reads the unvalidated document, so all errors appear in one run."""
+def _find_cross_key_errors(document: YamlDocument, errors: Sequence[ValidationError]) -> Iterator[ValidationError]:
+    """Yield the errors that involve several keys. This reads the unvalidated document, so all errors appear in one run.
+
+    A check is skipped if it depends on a value that is already in `errors`, because the intended value is unknown.
+    """
     root: Mapping[str, Any] = document.value if isinstance(document.value, dict) else {}
     for program in ("consul", "caddy"):
         build = root.get(program)
@@ -70,7 +73,7 @@ def _find_cross_key_errors(document: YamlDocument) -> Iterator[ValidationError]:
     for name in hosts:
         yield from _find_host_name_errors(name, document)
     valid_hosts = {name: host for name, host in hosts.items() if isinstance(host, dict)}
-    yield from _find_manager_errors(valid_hosts, document)
+    yield from _find_manager_errors(hosts, document, errors)
     if root.get("firewall") is False:
         yield from _find_firewall_conflicts(root, valid_hosts, document)
     https = root.get("https")
@@ -80,7 +83,12 @@ def _find_cross_key_errors(document: YamlDocument) -> Iterator[ValidationError]:
         document.error_at(("alerts", *path), message) for path, message in alerts.find_alert_errors(root.get("alerts"))
     )
     defaults = root.get("defaults")
-    yield from _find_duplicate_addresses(valid_hosts, defaults if isinstance(defaults, dict) else {}, document)
+    yield from _find_duplicate_addresses(valid_hosts, defaults if isinstance(defaults, dict) else {}, document, errors)
+
+
+def _is_valid(path: KeyPath, errors: Sequence[ValidationError]) -> bool:
+    """Return whether there is no error at `path`, inside its value, or in a mapping that contains it."""
+    return not any(error.path[: len(path)] == path[: len(error.path)] for error in errors)
 
 
 def _find_host_name_errors(name: str, document: YamlDocument) -> Iterator[ValidationError]:
@@ -103,16 +111,17 @@ def _find_firewall_conflicts(
             yield document.error_at(path, "cannot be true with firewall: false, which leaves all firewall rules to you")
 
 
-def _is_manager(host: Mapping[str, Any]) -> bool:
-    return isinstance(host.get("roles"), list) and "manager" in host["roles"]
+def _find_manager_errors(
+    hosts: Mapping[str, Any], document: YamlDocument, errors: Sequence[ValidationError]
+) -> Iterator[ValidationError]:
+    def may_be_manager(name: str) -> bool:
+        return not _is_valid(("hosts", name, "roles"), errors) or "manager" in hosts[name]["roles"]
 
-
-def _find_manager_errors(hosts: Mapping[str, Mapping[str, Any]], document: YamlDocument) -> Iterator[ValidationError]:
-    if not any(_is_manager(host) for host in hosts.values()):
+    if not any(map(may_be_manager, hosts)):
         yield document.error_at(("hosts",), "no host has the role manager; one is required, and three tolerate one failure")
-    primaries = [name for name, host in hosts.items() if host.get("primary") is True]
+    primaries = [name for name, host in hosts.items() if isinstance(host, dict) and host.get("primary") is True]
     for name in primaries:
-        if not _is_manager(hosts[name]):
+        if not may_be_manager(name):
             yield document.error_at(
                 ("hosts", name, "primary"), f"cannot be true, because {name} does not have the role manager"
             )
@@ -122,18 +131,22 @@ def _find_manager_errors(hosts: Mapping[str, Mapping[str, Any]], document: YamlD
 
 
 def _find_duplicate_addresses(
-    hosts: Mapping[str, Mapping[str, Any]], defaults: Mapping[str, Any], document: YamlDocument
+    hosts: Mapping[str, Mapping[str, Any]],
+    defaults: Mapping[str, Any],
+    document: YamlDocument,
+    errors: Sequence[ValidationError],
 ) -> Iterator[ValidationError]:
     """Yield an error for hosts that share an address, unless their gateways or advertised addresses tell them apart."""
     seen: dict[tuple[str, ...], str] = {}
     for name, host in hosts.items():
         port, gateway = (host.get(k, defaults.get(k, d)) for k, d in (("port", DEFAULT_SSH_PORT), ("gateway", "none")))
-        ssh = _normalize_address(host.get("ssh"))
+        ssh_paths = [("hosts", name, k) if k in host else ("defaults", k) for k in ("ssh", "port", "gateway")]
+        ssh = _normalize_address(host.get("ssh")) if all(_is_valid(path, errors) for path in ssh_paths) else None
         if ssh and (first := seen.setdefault((ssh, str(port), str(gateway)), name)) != name:
             message = f"{quote_value(ssh)} port {quote_value(port)} is also the SSH destination of {first}"
             yield document.error_at(("hosts", name, "ssh"), message)
-        key = "advertise" if host.get("advertise") else "address"
-        address = _normalize_address(host.get(key))
+        key = "advertise" if "advertise" in host else "address"
+        address = _normalize_address(host.get(key)) if _is_valid(("hosts", name, key), errors) else None
         if address and (first := seen.setdefault((address,), name)) != name:
             yield document.error_at(("hosts", name, key), f"{quote_value(address)} is also the cluster address of {first}")
 

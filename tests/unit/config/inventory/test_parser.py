@@ -121,7 +121,6 @@ hosts:
         'hosts.yml:2: consul.version: YAML reads 1.20 as the number 1.2; write it in quotes: "1.20"',
         "hosts.yml:3: defaults.prot: unknown key; did you mean port?",
         'hosts.yml:3: defaults.user: YAML reads no as false; write it in quotes: "no"',
-        "hosts.yml:4: hosts: no host has the role manager; one is required, and three tolerate one failure",
         "hosts.yml:5: hosts.m1.roles[1]: wroker is not a role (manager, worker, loadbalancer); did you mean worker?",
         "hosts.yml:5: hosts.m1.port: 70000 is not a port (1-65535)",
         "hosts.yml:6: hosts.m1: duplicate key, on lines 5 and 6",
@@ -447,3 +446,31 @@ def test_firewall_coexist_is_refused_when_firewall_is_disabled() -> None:
     errors = parse_errors(json.dumps({"cluster": "c", "firewall": False, "firewall_coexist": True, "hosts": hosts}))
     assert [line.split(": ")[1] for line in errors] == ["firewall_coexist", "hosts.m1.firewall_coexist"]
     assert all("firewall: false, which leaves all firewall rules to you" in line for line in errors)
+
+
+@pytest.mark.parametrize(
+    ("hosts", "location"),
+    [
+        ("m1: {ssh: a, roles: manager}", "m1.roles"),
+        ("m1: {ssh: a, roles: manager, primary: true}", "m1.roles"),
+        ("m1: {ssh: a, roles: [managr]}", "m1.roles[0]"),
+        ("m1: {ssh: a, roles: []}", "m1.roles"),
+        ("m1: {ssh: a}", "m1.roles"),
+        ("m1: a", "m1"),
+        ("m1: {ssh: a, roles: [worker]}, m1: {ssh: b, roles: [manager]}", "m1"),
+        ("m1: {ssh: a, roles: [manager]}, w1: {ssh: a, port: '22', roles: [worker]}", "w1.port"),
+        (
+            "m1: {ssh: a, address: 10.0.0.1, roles: [manager]}, "
+            "w1: {ssh: b, address: 10.0.0.1, advertise: [], roles: [worker]}",
+            "w1.advertise",
+        ),
+    ],
+)
+def test_invalid_value_causes_no_follow_up_error(hosts: str, location: str) -> None:
+    errors = parse_errors(f"cluster: c\nhosts: {{{hosts}}}")
+    assert [error.split(": ")[1] for error in errors] == [f"hosts.{location}"]
+
+
+def test_unrelated_error_does_not_hide_missing_manager() -> None:
+    errors = parse_errors("cluster: c\nhosts: {w1: {ssh: a, port: 0, roles: [worker]}}")
+    assert [error.split(": ")[1] for error in errors] == ["hosts.w1.port", "hosts"]
