@@ -116,7 +116,7 @@ def remove_from_cluster(
     drain(allow_downtime or removal.dead)
     if removal.dead:
         addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
-        with lock.cluster_lock(_reachable(others), f"{command} --dead"):
+        with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead"):
             remove_dead_member(name, (addresses.bind, addresses.advertise) if addresses else (), others, is_replaced)
         return
     state, primary = evacuate(fleet, removal.host)
@@ -132,7 +132,7 @@ def remove_from_cluster(
         hint = f"--allow-downtime stops services that cannot move; to keep the host: inv host.undrain {name}"
         raise RefusedError(f"{name} is drained but not empty: {remaining}", hint)
     remote = fleet[name]
-    with lock.cluster_lock([*_reachable(others), remote], command):
+    with lock.cluster_lock([*_hosts_that_run_commands(others), remote], command):
         # another manager may have died during the drain
         check_removal(replace(removal, quorum=gates.fetch_stable_quorum(others)))
         cluster_id = StateDirectory(fleet.cluster.state).cluster_id or ""
@@ -143,16 +143,16 @@ def remove_from_cluster(
         print_message(f"{name}: not removed: {line}")
 
 
-def _reachable(remotes: list[Remote]) -> list[Remote]:
-    """Return the reachable hosts, on which the cluster lock can be taken."""
+def _hosts_that_run_commands(remotes: list[Remote]) -> list[Remote]:
+    """Return the hosts on which a command succeeds as root, so that the cluster lock can be taken there."""
 
-    def is_reachable(remote: Remote) -> bool:
+    def runs_commands(remote: Remote) -> bool:
         try:
             return remote.run(["true"], repeat=True).code == 0
         except HostError:
             return False
 
-    return [remote for remote in remotes if is_reachable(remote)]
+    return [remote for remote in remotes if runs_commands(remote)]
 
 
 def fetch_membership(fleet: Fleet, name: str) -> tuple[bool | None, DrainPurpose | None]:

@@ -168,7 +168,7 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
 def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) -> None:
     """Process the hosts in order under the cluster lock. Stops with RefusedError or HostError at the first failure."""
     state = plan.state
-    locked = _reachable(manager_remotes(fleet))
+    locked = _hosts_that_accept_ssh(manager_remotes(fleet))
     with lock.renewing_cluster_lock(locked, operation.command) as holder:
         save_rolling_state(fleet, operation.command, state)
         for host in plan.order:
@@ -226,8 +226,11 @@ def _require_evacuated(fleet: Fleet, host: Host, drained_by_operator: bool) -> N
         raise RefusedError(f"{host.name} cannot be drained: {remaining}", hint)
 
 
-def _reachable(remotes: Sequence[Remote]) -> list[Remote]:
-    """Return the reachable hosts. A manager that an interrupted run rebooted may still be down."""
+def _hosts_that_accept_ssh(remotes: Sequence[Remote]) -> list[Remote]:
+    """Return the hosts that accept an SSH connection. A manager that an interrupted run rebooted may still be down.
+
+    No command is tried, so a manager that is up but cannot run one fails the lock instead of being left out of it.
+    """
     reachable, _ = for_each_host(remotes, lambda remote: remote.open())
     return [remote for remote in remotes if remote.host.name in reachable]
 

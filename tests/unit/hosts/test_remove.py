@@ -85,7 +85,7 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
         "evacuate",
         fake.step("empty", lambda: (DrainedHost("w1", remaining=fake.remaining, acknowledged=True), "")),
     )
-    monkeypatch.setattr(remove, "_reachable", lambda remotes: remotes)
+    monkeypatch.setattr(remove, "_hosts_that_run_commands", lambda remotes: remotes)
     monkeypatch.setattr(remove.lock, "cluster_lock", lambda *_: nullcontext())
     monkeypatch.setattr(remove.gates, "fetch_stable_quorum", lambda _: fake.quorum)
     monkeypatch.setattr(remove, "undo_faults", lambda *_: None)
