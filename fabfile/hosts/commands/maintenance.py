@@ -6,6 +6,7 @@ available. Pausing opens a maintenance window, during which the primary places a
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -22,13 +23,19 @@ if TYPE_CHECKING:
     from ...facts.diagnostics import HostDiagnostics
     from ...health.services import ServicesHealth
     from ...ssh.fleet import Fleet
+    from ...ssh.remote import Remote
+    from ..maintenance.model import HostBaseline
     from ..maintenance.reboot import PowerOn
-    from ..maintenance.rolling import RollingOperation, RollingPlan
+    from ..maintenance.rolling import RollingPlan
 
 
 _NAME_HELP = "the host's name in hosts.yml"
-_HOSTS_HELP = "hosts to target, comma-separated: all, roles, names, globs, or !name to exclude"
-_DOWNTIME_HELP = "temporarily stop what cannot move: services with a volume there, and last instances"
+_REASON_HELP = "a note for other operators, shown by status and events"
+_ROLLING_HELP = {
+    "hosts": "hosts to target, comma-separated: all, roles, names, globs, or !name to exclude",
+    "reason": _REASON_HELP,
+    "allow_downtime": "temporarily stop what cannot move: services with a volume there, and last instances",
+}
 _PAUSE_HOST_HELP = "pause only this host: its failed instances are not moved (default: all); same as `pause HOST`"
 _MAX_PAUSE_DURATION = 7 * 86400  # seconds
 
@@ -37,7 +44,7 @@ _MAX_PAUSE_DURATION = 7 * 86400  # seconds
     positional=["name"],
     help={
         "name": _NAME_HELP,
-        "reason": "a note for other operators, shown by status and events",
+        "reason": _REASON_HELP,
         "allow_downtime": "also stop what cannot move: services with a volume there, and last instances",
         "no_wait": "do not wait until the host is empty",
     },
@@ -124,10 +131,8 @@ def undrain(c: Context, name: str, inventory_: str = "", debug: bool = False) ->
 @command(
     positional=["hosts"],
     help={
-        "hosts": _HOSTS_HELP,
+        **_ROLLING_HELP,
         "if_required": "reboot only hosts where an update or a newer kernel requires it",
-        "reason": "a note for other operators, shown by status and events",
-        "allow_downtime": _DOWNTIME_HELP,
     },
 )
 def reboot(
@@ -143,7 +148,7 @@ def reboot(
     """Drain and reboot hosts one at a time, waiting until each is healthy. Safe to re-run if interrupted."""
     from ...ssh.fleet import Fleet
     from ..maintenance.reboot import reboot_drained_host
-    from ..maintenance.rolling import RollingOperation, plan_rolling
+    from ..maintenance.rolling import plan_rolling
 
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
@@ -163,23 +168,22 @@ def reboot(
             status = (diagnostics.reboot_reason or "no reboot is required") if diagnostics else "already in progress"
             print_message(f"{host.name}: {status}")
         power_on = _lab_power_on(cluster)
-        drain_reason = f"reboot: {reason}" if reason else "reboot"
-        operation = RollingOperation(
-            "host.reboot",
-            drain_reason,
-            allow_downtime,
-            lambda r, baseline: reboot_drained_host(fleet, r, baseline, power_on),
+        _confirm_and_run(
+            fleet,
+            plan,
+            verb="reboot",
+            work=lambda r, baseline: reboot_drained_host(fleet, r, baseline, power_on),
+            reason=reason,
+            allow_downtime=allow_downtime,
+            yes=yes,
         )
-        _confirm_and_run(fleet, plan, "Reboot", operation, yes)
 
 
 @command(
     positional=["hosts"],
     help={
-        "hosts": _HOSTS_HELP,
+        **_ROLLING_HELP,
         "reboot": "also reboot hosts where an update or a newer kernel requires it",
-        "reason": "a note for other operators, shown by status and events",
-        "allow_downtime": _DOWNTIME_HELP,
     },
 )
 def update(
@@ -196,7 +200,7 @@ def update(
     from ...common.errors import MultipleErrors
     from ...ssh.fleet import Fleet
     from ..maintenance.model import PackageStatus, split_stale_units
-    from ..maintenance.rolling import RollingOperation, plan_rolling
+    from ..maintenance.rolling import plan_rolling
     from ..maintenance.update import find_package_updates, update_drained_host
 
     cluster = load_inventory(inventory_)
@@ -220,24 +224,36 @@ def update(
         for host in plan.order:
             print_message(f"{host.name}: {statuses[host.name].text if host.name in statuses else 'already in progress'}")
         power_on = _lab_power_on(cluster)
-        drain_reason = f"update: {reason}" if reason else "update"
-        operation = RollingOperation(
-            "host.update",
-            drain_reason,
-            allow_downtime,
-            lambda r, baseline: update_drained_host(fleet, r, baseline, reboot, power_on),
+        _confirm_and_run(
+            fleet,
+            plan,
+            verb="update",
+            work=lambda r, baseline: update_drained_host(fleet, r, baseline, reboot, power_on),
+            reason=reason,
+            allow_downtime=allow_downtime,
+            yes=yes,
         )
-        _confirm_and_run(fleet, plan, "Update", operation, yes)
 
 
-def _confirm_and_run(fleet: Fleet, plan: RollingPlan, verb: str, operation: RollingOperation, yes: bool) -> None:
-    from ..maintenance.rolling import rolling_notes, run_rolling
+def _confirm_and_run(
+    fleet: Fleet,
+    plan: RollingPlan,
+    *,
+    verb: str,
+    work: Callable[[Remote, HostBaseline], None],
+    reason: str,
+    allow_downtime: bool,
+    yes: bool,
+) -> None:
+    """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
+    from ..maintenance.rolling import RollingOperation, rolling_notes, run_rolling
 
     for line in rolling_notes(fleet, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""
-    confirm(f"{verb} {', '.join(host.name for host in plan.order)}{suffix}?", yes)
-    run_rolling(fleet, plan, operation)
+    confirm(f"{verb.capitalize()} {', '.join(host.name for host in plan.order)}{suffix}?", yes)
+    drain_reason = f"{verb}: {reason}" if reason else verb
+    run_rolling(fleet, plan, RollingOperation(f"host.{verb}", drain_reason, allow_downtime, work))
 
 
 def _lab_power_on(cluster: Cluster) -> PowerOn | None:

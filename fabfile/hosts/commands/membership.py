@@ -27,6 +27,7 @@ _ADD_HELP = {
     "gateway": "jump host, as [user@]host[:port]",
     "fingerprint": "the expected host key (SHA256:…), for scripts",
 }
+_REMOVE_HELP = {"name": "the host's name in hosts.yml", "dry_run": "show what would happen, and change nothing"}
 
 
 @command(
@@ -135,11 +136,10 @@ def _parse_labels(labels: list[str]) -> dict[str, str]:
 @command(
     positional=["name"],
     help={
-        "name": "the host's name in hosts.yml",
+        **_REMOVE_HELP,
         "dead": "the host is unreachable and permanently lost",
         "leave_volumes": "leave its volumes behind, which stops the services that use them",
         "allow_downtime": "stop services that cannot move; allow removing the only load balancer",
-        "dry_run": "show what would happen, and change nothing",
     },
 )
 def remove(
@@ -156,12 +156,10 @@ def remove(
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
     from ...ssh.fleet import Fleet
     from ...workspace.hosts_file import remove_host
-    from ...workspace.vault.service_secrets import require_secrets
     from ..checks import check_last_balancer, check_removal
     from ..remove import plan_removal, remove_from_cluster, show_removal
 
-    cluster, services = load_with_services(inventory_, warn=False)
-    require_secrets(cluster, services)  # the deploy at the end needs them, and by then the host is gone
+    cluster, services = _load_for_removal(inventory_)
     if all(host.name != name for host in cluster.hosts):
         _resume_removal(cluster, services, name, dry_run, yes)
         return
@@ -180,6 +178,15 @@ def remove(
     remove_host(cluster.source, name)
     print_message(f"removed {name} from {cluster.source.name}")
     _finish_removal(*load_with_services(inventory_), name)
+
+
+def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
+    """Load the configuration, and require the services' secrets now: the final deploy runs after the host is gone."""
+    from ...workspace.vault.service_secrets import require_secrets
+
+    cluster, services = load_with_services(inventory, warn=False)
+    require_secrets(cluster, services)
+    return cluster, services
 
 
 def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bool, yes: bool) -> None:
@@ -220,7 +227,7 @@ def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
 @command(
     positional=["name"],
     help={
-        "name": "the host's name in hosts.yml",
+        **_REMOVE_HELP,
         "address": "the new machine's SSH address (default: the old address, for a reinstalled machine)",
         "fingerprint": "the new machine's host key (SHA256:…), for scripts",
         "cluster_address": "the new value of `address`, if hosts.yml sets it",
@@ -228,7 +235,6 @@ def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
         "dead": "the old machine is unreachable and permanently lost",
         "leave_volumes": "leave the old machine's volumes behind, which stops the services that use them",
         "allow_downtime": "stop services that cannot move",
-        "dry_run": "show what would happen, and change nothing",
     },
 )
 def replace(
@@ -249,14 +255,12 @@ def replace(
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""
     from ...deploy.operations import DeployOptions, run_deploy
     from ...ssh.fleet import Fleet
-    from ...workspace.vault.service_secrets import require_secrets
     from .. import replace as hosts_replace
     from ..checks import check_removal, removal_for_replacement
     from ..drain import require_host
     from ..remove import plan_removal
 
-    cluster, services = load_with_services(inventory_, warn=False)
-    require_secrets(cluster, services)  # the new machine's deploy needs them, and by then the old one is gone
+    cluster, services = _load_for_removal(inventory_)
     host = require_host(cluster, name)
     edits = hosts_replace.inventory_edits(
         cluster, host, {"ssh": address, "address": cluster_address, "advertise": advertise}
