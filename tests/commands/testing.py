@@ -187,7 +187,10 @@ def _summary_row(result: Result) -> list[str]:
 @command(
     help={
         "unit": "run only the linter, the type checker and the fast tests that need no lab",
-        "full": "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (several hours)",
+        "full": (
+            "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (several hours). "
+            f"The parts are {EXTENDED}, {SIMULATION} and the directories with tests in tests/e2e"
+        ),
         "only": "run only the tests that match this pytest -k expression",
         "seed": "replay one simulation run and print its history",
     },

@@ -136,3 +136,9 @@ def test_an_interrupted_step_finishes_its_teardown(tmp_path: Path, ctrl_c: bool)
             runner.terminate()
         assert runner.stdout.read() == "torn down\n"
     assert runner.returncode != 0
+
+
+def test_help_leads_to_every_part_of_the_full_tier() -> None:
+    text = testing.test.help["full"]
+    assert "tests/e2e" in text
+    assert [part for part in testing.parts() if part not in text and not (RESOURCES_DIR / "tests/e2e" / part).is_dir()] == []
