@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import getpass
 import json
-import socket
 from base64 import b64decode
 from typing import Any
 
@@ -13,6 +11,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.keys import DRILL_RUNS
 from nexus_agents.protocol.monitoring import DrillHold
 
+from ..common.operator_name import operator_name
 from ..consul_client.api import Consul, query_first_server
 from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.drain import fetch_manager_time
@@ -22,9 +21,7 @@ from ..ssh.fleet import Fleet
 def hold_drills(fleet: Fleet, reason: str) -> str:
     """Block all drills, replacing any existing hold, and return the hold's description."""
     servers = manager_remotes(fleet)
-    value = DrillHold(
-        since=round(fetch_manager_time(servers)), requested_by=f"{getpass.getuser()}@{socket.gethostname()}", reason=reason
-    )
+    value = DrillHold(since=round(fetch_manager_time(servers)), requested_by=operator_name(), reason=reason)
     query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{keys.DRILL_HOLD}", to_data(value)))
     return fetch_services_health(servers).drill_hold
 

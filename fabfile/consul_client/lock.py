@@ -7,7 +7,6 @@ all of the files releases those that it has.
 
 from __future__ import annotations
 
-import getpass
 import os
 import re
 import secrets
@@ -21,6 +20,7 @@ from threading import Event, Thread
 
 from ..common.errors import HostError, LockBusyError, parsing_host_data
 from ..common.formatting import format_local_time
+from ..common.operator_name import operator_name
 from ..common.scripts import load_shell_script
 from ..facts.model import LockFact
 from ..facts.probe import parse_lock
@@ -54,7 +54,7 @@ class LockHolder:
 
 def new_lock_holder(operation: str) -> LockHolder:
     """Describe this process as a lock holder, with a new random ID."""
-    owner = f"{getpass.getuser()}@{socket.gethostname()}"
+    owner = operator_name()
     return LockHolder(secrets.token_hex(6), owner, " ".join(operation.split()), f"{_machine_id()}:{os.getpid()}")
 
 

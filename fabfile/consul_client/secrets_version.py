@@ -7,10 +7,8 @@ Every deploy runs this check, so it uses plain HTTP over SSH instead of py-consu
 
 from __future__ import annotations
 
-import getpass
 import http.client
 import json
-import socket
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -19,6 +17,7 @@ from nexus_agents.protocol.keys import OPERATOR_STATE
 
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_local_time
+from ..common.operator_name import operator_name
 from ..config.model.cluster import Cluster
 from ..facts.identity import check_secrets_current, read_identities
 from ..ssh.fleet import Fleet
@@ -48,7 +47,7 @@ def check_vault_current(servers: Iterable[Remote], cluster: Cluster) -> None:
     if shared_file_path(cluster).exists():
         shared_file = shared_file_path(cluster).name
         hint = f"on that machine: inv secrets.sync, and commit {shared_file}; here: pull, then inv secrets.sync"
-    elif deployed["by"] == _operator_name():
+    elif deployed["by"] == operator_name():
         hint = "if this directory is an older copy, restore the newest one"
     else:
         hint = "on that machine: inv secrets.export FILE; here: inv secrets.import FILE --replace"
@@ -83,14 +82,10 @@ def record_secrets_version(servers: Iterable[Remote], cluster: Cluster, force: b
     state = StateDirectory(cluster.state)
     with state.locked():
         state.extend_lineage([secrets_version_id(secrets)])
-    value = {"id": secrets_version_id(secrets), "by": _operator_name(), "at": round(time.time())}
+    value = {"id": secrets_version_id(secrets), "by": operator_name(), "at": round(time.time())}
     for remote in servers:
         if _request(remote, "PUT", OPERATOR_STATE, json.dumps(value)) is not None:
             return
-
-
-def _operator_name() -> str:
-    return f"{getpass.getuser()}@{socket.gethostname()}"
 
 
 def _read_deployed_version(servers: Iterable[Remote]) -> dict[str, Any] | None:

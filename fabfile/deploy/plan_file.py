@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
-import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +12,7 @@ from nexus_agents.protocol.codec import encode
 from ..common.atomic_write import write_atomically
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_local_time, quote_value
+from ..common.operator_name import operator_name
 from ..common.paths import display_path, explain_read_error, file_sha256, validate_output_path
 from ..common.strict_json import JsonError
 from ..common.version import VERSION
@@ -47,7 +46,7 @@ def plan_output_path(file: str) -> Path:
 
 def write_plan(path: Path, plan: DeployPlan, hosts: str) -> None:
     """Save the plan to a file. `hosts` is the value of `--hosts`."""
-    author = f"{getpass.getuser()}@{socket.gethostname()}"
+    author = operator_name()
     header = saved.SavedPlan(VERSION, plan.cluster.name, hosts, author, int(time.time()), {}, ())
     write_atomically(path, saved.serialize_plan(saved.with_digests(header, outline_plan(plan), plan.secrets)))
     if names := _locally_built_services(plan):

@@ -6,8 +6,6 @@ for `host.drain`, `pause` and every command that needs an empty host.
 
 from __future__ import annotations
 
-import getpass
-import socket
 import time
 from collections.abc import Callable
 
@@ -16,6 +14,7 @@ from nexus_agents.protocol.codec import to_data, try_decode
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus, Pause
 
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.operator_name import operator_name
 from ..config.model.cluster import Cluster, Host
 from ..config.yaml.schema import did_you_mean
 from ..console.output import print_message
@@ -54,7 +53,7 @@ def drain_host(
     Args:
         silence_seconds: How long to silence the host's alerts. None silences them for as long as it is drained.
     """
-    operator, since = f"{getpass.getuser()}@{socket.gethostname()}", round(time.time())
+    operator, since = operator_name(), round(time.time())
     value = Drain(
         since=since,
         requested_by=operator,
@@ -175,7 +174,7 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
     """
     servers = manager_remotes(fleet)
     started_at = fetch_manager_time(servers)
-    operator = f"{getpass.getuser()}@{socket.gethostname()}"
+    operator = operator_name()
     value = Pause(since=round(started_at), until=round(started_at + seconds), requested_by=operator, reason=reason)
     previous = fetch_services_health(servers).paused.get(target)
     query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{keys.pause_key(target)}", to_data(value)))

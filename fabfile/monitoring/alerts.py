@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import getpass
 import secrets
-import socket
 import time
 from collections.abc import Callable
 
@@ -12,6 +10,7 @@ from nexus_agents.protocol import alerts, keys
 from nexus_agents.protocol.codec import to_data
 
 from ..common.errors import RefusedError
+from ..common.operator_name import operator_name
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.stored_state import parse_json_or_none
 from ..health.queries import fetch_services_health, manager_remotes
@@ -53,7 +52,7 @@ def add_silence(fleet: Fleet, seconds: float, reason: str, rule: str, host: str)
     servers = manager_remotes(fleet)
     now = round(fetch_manager_time(servers))
     value = alerts.Silence(
-        since=now, until=now + round(seconds), requested_by=_operator_name(), reason=reason, rule=rule, host=host
+        since=now, until=now + round(seconds), requested_by=operator_name(), reason=reason, rule=rule, host=host
     )
     query_first_server(servers, lambda consul: [consul.request("PUT", f"/v1/kv/{_silence_key(rule, host)}", to_data(value))])
 
@@ -72,10 +71,6 @@ def _silence_key(rule: str, host: str) -> str:
     return f"{keys.SILENCES}{rule or 'all'}.{host or 'all'}"
 
 
-def _operator_name() -> str:
-    return f"{getpass.getuser()}@{socket.gethostname()}"
-
-
 def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None]) -> Notification:
     """Send a test notification on all channels and wait for the result.
 
@@ -91,7 +86,7 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
     first_sender = host or before.by or cluster.hosts_with_role("manager")[0].name
     channels = cluster.alerts.channels if cluster.alerts else ()
     message = build_test_notification(
-        cluster.name, channels, first_sender, host, _operator_name(), round(fetch_manager_time(servers), 1)
+        cluster.name, channels, first_sender, host, operator_name(), round(fetch_manager_time(servers), 1)
     )
     key = f"{keys.ALERT_OUTBOX}{message.at:.0f}-test-{secrets.token_hex(4)}"  # two tests can start in the same second
     query_first_server(servers, lambda consul: [consul.request("PUT", f"/v1/kv/{key}", to_data(message))])

@@ -6,9 +6,7 @@ The unfinished hosts are stored in Consul's KV store, so any operator can resume
 
 from __future__ import annotations
 
-import getpass
 import json
-import socket
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -19,6 +17,7 @@ from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 from ...common.deadline import ProgressDeadline
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import Reporter, format_local_time
+from ...common.operator_name import operator_name
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...console.output import print_message
@@ -135,7 +134,7 @@ def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[s
     """Load the state of an interrupted run, or start an empty one. Hosts in `drained_by_operator` will stay drained."""
     previous = load_rolling_state(fleet, command)
     if previous is None or previous.is_expired(time.time()):
-        return RollingState(time.time(), f"{getpass.getuser()}@{socket.gethostname()}")
+        return RollingState(time.time(), operator_name())
     return replace(
         previous, pending={n: replace(b, drained=b.drained or n in drained_by_operator) for n, b in previous.pending.items()}
     )

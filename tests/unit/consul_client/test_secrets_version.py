@@ -85,7 +85,7 @@ def test_concurrent_deploy_during_the_prompt_is_detected(
     with pytest.raises(RefusedError, match="newer secrets") as caught:
         record_secrets_version(servers, bo, force=False)
     assert "if this directory is an older copy" in caught.value.hint, "both vaults belong to the same user and machine"
-    monkeypatch.setattr(secrets_version, "_operator_name", lambda: "bo@pc")
+    monkeypatch.setattr(secrets_version, "operator_name", lambda: "bo@pc")
     with pytest.raises(RefusedError, match="newer secrets") as caught:
         check_vault_current(servers, bo)
     assert "on that machine: inv secrets.export FILE" in caught.value.hint
