@@ -6,9 +6,7 @@ The unfinished hosts are stored in Consul's KV store, so any operator can resume
 
 from __future__ import annotations
 
-import getpass
 import json
-import socket
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -19,6 +17,7 @@ from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 from ...common.deadline import ProgressDeadline
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import Reporter, format_local_time
+from ...common.operator_name import operator_name
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
@@ -136,7 +135,7 @@ def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[s
     """Load the state of an interrupted run, or start an empty one. Hosts in `drained_by_operator` will stay drained."""
     previous = load_rolling_state(fleet, command)
     if previous is None or previous.is_expired(time.time()):
-        return RollingState(time.time(), f"{getpass.getuser()}@{socket.gethostname()}")
+        return RollingState(time.time(), operator_name())
     return replace(
         previous, pending={n: replace(b, drained=b.drained or n in drained_by_operator) for n, b in previous.pending.items()}
     )
@@ -169,7 +168,7 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
 def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) -> None:
     """Process the hosts in order under the cluster lock. Stops with RefusedError or HostError at the first failure."""
     state = plan.state
-    locked = _reachable(manager_remotes(fleet))
+    locked = _hosts_that_accept_ssh(manager_remotes(fleet))
     with lock.renewing_cluster_lock(locked, operation.command) as holder:
         save_rolling_state(fleet, operation.command, state)
         for host in plan.order:
@@ -227,8 +226,11 @@ def _require_evacuated(fleet: Fleet, host: Host, drained_by_operator: bool) -> N
         raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{host.name} cannot be drained: {remaining}", hint)
 
 
-def _reachable(remotes: Sequence[Remote]) -> list[Remote]:
-    """Return the reachable hosts. A manager that an interrupted run rebooted may still be down."""
+def _hosts_that_accept_ssh(remotes: Sequence[Remote]) -> list[Remote]:
+    """Return the hosts that accept an SSH connection. A manager that an interrupted run rebooted may still be down.
+
+    No command is tried, so a manager that is up but cannot run one fails the lock instead of being left out of it.
+    """
     reachable, _ = for_each_host(remotes, lambda remote: remote.open())
     return [remote for remote in remotes if remote.host.name in reachable]
 
