@@ -114,7 +114,7 @@ def test_output_from_bashrc_is_ignored(lab: Lab) -> None:
     [
         ("usermod -s /usr/sbin/nologin", "output: This account is currently not available.", "chsh -s /bin/sh odd"),
         ("usermod -s /bin/false", "no output", "ssh odd@127.0.7.4 true"),
-        ("chage -E 1", "output: Your account has expired", "chage -E -1 odd"),
+        ("chage -E 1", "Your account has expired", "chage -E -1 odd"),
         ("chage -d 0", "Password change required but no TTY available.", "chage -M -1"),
     ],
 )
