@@ -3,15 +3,21 @@
 import gc
 import signal
 
+# Allocations between garbage collections (default: 700). A deploy's imports create about 90,000 objects and no garbage.
+_COLLECTION_THRESHOLD = 150_000
+
 
 def main(name: str = "nexus") -> None:
     """Run the program. Outside a command there is nothing to clean up, so Ctrl-C exits at once without a traceback."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # background jobs ignore SIGINT; leave that as is
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    gc.set_threshold(50_000)  # at the default of 700 allocations, imports trigger many collections that free nothing
+    gc.set_threshold(_COLLECTION_THRESHOLD)
     from . import program
 
-    program.main(name)
+    try:
+        program.main(name)
+    finally:
+        gc.freeze()  # at exit, Python would spend a tenth of a short command on freeing every module's objects
 
 
 if __name__ == "__main__":
