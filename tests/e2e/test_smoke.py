@@ -31,6 +31,7 @@ from tests.e2e.support.cluster_state import (
     running_pids,
 )
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, extra_services, service_host, service_hosts
+from tests.e2e.support.ssh_sessions import counting_sessions
 
 pytestmark = pytest.mark.smoke
 HELLO_UNIT = "nexus-svc-hello.service"
@@ -104,12 +105,9 @@ def test_second_deploy_changes_nothing(cluster: Lab) -> None:
     logins = "journalctl -u ssh -o cat | grep -c 'Accepted publickey'"
     files = "find /etc/consul.d /etc/nexus /etc/systemd/system /usr/local/bin -printf '%p %i %C@\\n' | sort"
     logins_before, files_before = on_all_hosts(logins), on_all_hosts(files)
-    on_all_hosts("install -m 666 /dev/null /run/sessions && echo 'echo >>/run/sessions' >/etc/ssh/sshrc")
-    try:
+    with counting_sessions(cluster) as sessions:
         assert "nothing changed" in cluster.deploy()
-    finally:
-        sessions = on_all_hosts("wc -l </run/sessions; rm /etc/ssh/sshrc /run/sessions")
-    assert sum(map(int, sessions.values())) == len(HOSTS) + 1, sessions
+    assert sum(sessions.values()) == len(HOSTS) + 1, sessions
     assert on_all_hosts(files) == files_before
     assert all(int(count) - int(logins_before[host]) <= 2 for host, count in on_all_hosts(logins).items())
 
