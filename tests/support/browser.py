@@ -127,5 +127,5 @@ def render_svg(browser: Any) -> str:
 def save_svg(browser: Any, name: str) -> None:
     """Save an SVG for the docs in the directory NEXUS_DRAWINGS, without this machine's host name and paths."""
     if directory := os.environ.get("NEXUS_DRAWINGS"):
-        svg = re.sub(r"--search-root \S+ |(?<=--file )[^\s<]*/", "", render_svg(browser))
+        svg = re.sub(r"--search-root \S+ | --inventory [^\s<]+|(?<=--file )[^\s<]*/", "", render_svg(browser))
         (Path(directory) / f"{name}.svg").write_text(svg.replace(f"@{socket.gethostname()}", "@laptop"), encoding="utf-8")
