@@ -13,13 +13,20 @@ from nexus_agents.protocol.spec import ServiceSpec
 from .ports import describe_opened_ports
 from .routes import restrictions
 from .service import Published, Services, desired_services
-from .versions import YAML_KEYS
+from .versions import YAML_KEYS, flatten_options, without_rollback_marker
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
-_DERIVED_FIELDS = ("revision", "in_place", "check_host", "alone")
+# These have no key in services.yml.
+_INTERNAL_FIELDS = ("revision", "in_place", "check_host", "home_paths", "instead_of", "unverified", "run", "alone")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets"}
-_ROUTE_KEYS = {"accounts": "basic_auth", "own_certificate": "tls", "check_path": "check", "files": "static"}
+_ROUTE_KEYS = {
+    "accounts": "basic_auth",
+    "aliases": "domain",
+    "own_certificate": "tls",
+    "check_path": "check",
+    "files": "static",
+}
 
 
 def diff_services(published: Published | None, services: Services) -> tuple[str, ...]:
@@ -57,12 +64,14 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec) -> str:
         return f"new version: {release_step}its instances are replaced one by one"
     if before.static_sha256 != after.static_sha256:
         return "new static files"
+    if without_rollback_marker(before) == after:
+        return "the rollback ends: services.yml describes the running version"
     only_check_host = replace(before, check_host=after.check_host) == after
     return f"its health check uses {after.check_host or 'no domain'}" if only_check_host else "placement"
 
 
 def _changed_fields(before: Json, after: Json) -> list[str]:
-    return sorted(key for key in {*before, *after} if key not in _DERIVED_FIELDS and before.get(key) != after.get(key))
+    return sorted(key for key in {*before, *after} if key not in _INTERNAL_FIELDS and before.get(key) != after.get(key))
 
 
 def _describe_changed_keys(before: ServiceSpec, after: ServiceSpec) -> str:
@@ -73,9 +82,9 @@ def _describe_changed_keys(before: ServiceSpec, after: ServiceSpec) -> str:
 
 def _flatten_spec(spec: ServiceSpec) -> Json:
     """Return the spec as JSON, with each environment variable and container option as a top-level field."""
-    data: dict[str, Any] = to_data(spec)
-    for key, prefix in (("env", "env."), ("secret_env", "env."), ("options", "")):
-        data |= {f"{prefix}{name}": value for name, value in data.pop(key, {}).items()}
+    data = flatten_options(spec)
+    for key in ("env", "secret_env"):
+        data |= {f"env.{name}": value for name, value in data.pop(key, {}).items()}
     return data
 
 
@@ -99,6 +108,8 @@ def _routes_by_url(routes: Iterable[Route]) -> dict[str, Route]:
 
 
 def _change_verb(key: str, before: Json, after: Json) -> str:
+    if key == "aliases":  # only a part of `domain`, which is still there
+        return "changed"
     return "added" if key not in before else "removed" if key not in after else "changed"
 
 

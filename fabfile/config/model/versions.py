@@ -8,6 +8,7 @@ long as services.yml still describes that version, a deploy keeps the previous o
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.spec import UNVERSIONED_KEYS, RolledBackVersion, ServiceSpec, content_hash
@@ -79,9 +80,16 @@ def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
 
 def changed_version_keys(current: ServiceSpec, before: ServiceSpec) -> tuple[str, ...]:
     """Return the keys of services.yml in which two versions differ."""
-    new, old = to_data(current), to_data(before)
+    new, old = flatten_options(current), flatten_options(before)
     keys = sorted((new.keys() | old.keys()) - {*_UNVERSIONED_FIELDS, "home_paths"})
     return tuple(dict.fromkeys(YAML_KEYS.get(key, key) for key in keys if new.get(key) != old.get(key)))
+
+
+def flatten_options(spec: ServiceSpec) -> dict[str, Any]:
+    """Return the spec as JSON, with each container option as a top-level field, as in services.yml."""
+    data: dict[str, Any] = to_data(spec)
+    options: dict[str, Any] = data.pop("options", {})
+    return data | options
 
 
 def _named_volumes(spec: ServiceSpec) -> set[tuple[str, bool]]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services_digest
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.model.versions import (
@@ -21,6 +22,7 @@ from fabfile.deploy.uploads.model import published_source_digests, rollback_warn
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
 from nexus_agents.protocol.spec import (
     CheckKind,
+    ContainerOptions,
     FileMount,
     HealthCheck,
     PortMapping,
@@ -172,3 +174,26 @@ def test_different_named_volumes_block_rollback() -> None:
         find_rollback_blocker(PREVIOUS, named) == find_rollback_blocker(named, PREVIOUS) == "it used different named volumes"
     )
     assert find_rollback_blocker(named, named) == find_rollback_blocker(PREVIOUS, path) == ""
+
+
+def test_diff_after_rollback_omits_the_marker() -> None:
+    current = rolled_back(NEW, PREVIOUS)
+    (fixed,) = diff_services(current, services(replace(NEW, env=OLD.env, source_sha256="c" * 64)))
+    assert fixed.endswith("; changed: source")
+    reverted = services(replace(NEW, env=OLD.env, source_sha256=OLD.source_sha256))
+    assert diff_services(current, reverted) == ("~ web (the rollback ends: services.yml describes the running version)",)
+
+
+def test_diff_omits_paths_derived_from_the_command() -> None:
+    (line,) = diff_services(published(OLD), services(replace(OLD, command=("/home/a/run",), home_paths=("/home/a",))))
+    assert line.endswith("; changed: command")
+
+
+def test_diff_reports_aliases_as_domain() -> None:
+    before, after = (replace(OLD, route=ServiceRoute(domain="a.test", aliases=names)) for names in (("b.test",), ()))
+    current = replace(published(before), routes=tuple(before.route_entries()))
+    assert diff_services(current, services(after)) == ("~ route a.test/ of web: domain changed",)
+
+
+def test_changed_keys_name_each_container_option() -> None:
+    assert changed_version_keys(replace(PREVIOUS, options=ContainerOptions(read_only=True)), PREVIOUS) == ("read_only",)
