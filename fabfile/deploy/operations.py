@@ -311,7 +311,7 @@ def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None =
     Raises:
         Exit: With code 1 on timeout, or if a ready instance crashed during the wait, even if it is ready again.
     """
-    from ..health.services import CrashDetector
+    from ..health.services import CrashDetector, ServicesHealth
     from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
     from .release_commands import retry_premature_release_commands, show_failed_release_commands
 
@@ -323,6 +323,13 @@ def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None =
     changed = [s for s in services if names is None or s.name in names]
     seconds = SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
     crash_detector = CrashDetector(names, {s.name for s in new})
+    latest = ServicesHealth()
+
+    def observe(health: ServicesHealth) -> None:
+        nonlocal latest
+        latest = health
+        crash_detector.observe(health)
+
     converge = partial(
         wait_until_converged,
         fleet,
@@ -330,16 +337,33 @@ def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None =
         seconds,
         lambda text: print_message(f"services: {text}"),
         lists_all,
-        crash_detector.observe,
+        observe,
     )
     if converge() or (retry_premature_release_commands(fleet, new) and converge()):
         _fail_on_crashes(crash_detector.crashed)
         print_message("All services are ready.")
         return
     show_failed_release_commands(fleet, changed)
-    print_message("error: not all services are ready")
-    print_message("hint: inv service.list; inv events; inv service.logs NAME")
+    _report_not_ready(fleet, latest, names, desired)
     raise Exit(code=1)
+
+
+def _report_not_ready(fleet: Fleet, health: ServicesHealth, names: set[str] | None, desired: set[str]) -> None:
+    """Print the services that are not ready, and the rollbacks that could help."""
+    from ..health.queries import manager_remotes
+    from .previous_versions import can_roll_back
+
+    pending = [s for s in health.services if not s.is_converged and (names is None or s.name in names)]
+    not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))
+    print_message("error: not all services are ready" + (f": {', '.join(not_ready)}" if not_ready else ""))
+    print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
+    if "all" in health.paused:
+        return
+    for service in pending:
+        # If all instances pass, the service only lacks hosts, and its version is not the cause.
+        version_works = bool(service.instances) and all(i.current and i.passing for i in service.instances)
+        if not version_works and can_roll_back(manager_remotes(fleet), service.name):
+            print_message(f"hint: to return to the previous version: inv service.rollback {service.name}")
 
 
 def _fail_on_crashes(crashed: Mapping[tuple[str, str], RecentRestarts]) -> None:

@@ -11,7 +11,7 @@ from nexus_agents.protocol.codec import TracksRejected, decode, to_data, try_dec
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
-from ..common.errors import InputError, RefusedError, parsing_host_data
+from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
 from ..config.model.service import Services, desired_services_digest
 from ..config.model.versions import build_rollback_spec, changed_version_keys, find_rollback_blocker, without_rollback_marker
@@ -102,6 +102,21 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             },
         )
         return ServiceRollback(name, changed_version_keys(current, previous), writes)
+
+
+def can_roll_back(servers: Iterable[Remote], name: str) -> bool:
+    """Return whether a rollback would restore an older version. False if that cannot be determined."""
+
+    def check(consul: Consul) -> bool:
+        plan_service_rollback(consul, name)
+        desired = _read_key(consul, keys.DESIRED_SERVICES, DesiredServices)[0]
+        current = desired.services.get(name) if desired else None
+        return current is not None and current.rolled_back_from is None  # a second rollback restores the rejected version
+
+    try:
+        return query_first_server(servers, check)
+    except NexusError:
+        return False
 
 
 def apply_service_rollback(consul: Consul, rollback: ServiceRollback) -> None:

@@ -237,9 +237,16 @@ def _wait_for_recovery(fleet: Fleet, managers: list[Remote]) -> None:
             "deploy publishes services.yml"
         )
         return
+    readings = [health]
     if not wait_until_converged(
-        fleet, None, SERVICE_READY_TIMEOUT, lambda text: print_message(f"services: {text}") if text else None, lambda _: True
+        fleet,
+        None,
+        SERVICE_READY_TIMEOUT,
+        lambda text: print_message(f"services: {text}") if text else None,
+        lambda _: True,
+        readings.append,
     ):
-        print_message("error: not all services are ready")
+        not_ready = ", ".join(s.name for s in readings[-1].services if not s.is_converged)
+        print_message("error: not all services are ready" + (f": {not_ready}" if not_ready else ""))
         print_message("hint: inv service.list; inv deploy --hosts all uploads any secrets and sources they are waiting for")
         raise Exit(code=1)

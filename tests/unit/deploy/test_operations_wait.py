@@ -9,6 +9,7 @@ import pytest
 from invoke.exceptions import Exit
 
 from fabfile.config.services.parser import parse_services
+from fabfile.deploy import previous_versions
 from fabfile.deploy.operations import wait_for_services
 from fabfile.health import wait as health_wait
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
@@ -78,3 +79,28 @@ def test_unrelated_restarts_do_not_fail_deploy(
 def test_new_service_crash_before_first_poll_fails_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Exit):
         wait(monkeypatch, [web(1)], new="web")
+
+
+@pytest.mark.parametrize(
+    ("passing", "has_previous", "suggests_rollback"),
+    [(False, True, True), (False, False, False), (True, True, False)],
+    ids=["broken version", "first version", "too few hosts"],
+)
+def test_timeout_names_the_service_and_a_useful_rollback(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    passing: bool,
+    has_previous: bool,
+    suggests_rollback: bool,
+) -> None:
+    instance = InstanceHealth("w1", InstanceState.RUNNING, passing, True)
+    health = ServicesHealth((ServiceHealth("slow", 1, (web(),)), ServiceHealth("web", 2, (instance,))))
+    monkeypatch.setattr(health_wait, "SERVICE_READY_TIMEOUT", -1)
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: health)
+    monkeypatch.setattr(previous_versions, "can_roll_back", lambda *_: has_previous)
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS), SERVICES)
+    output = capsys.readouterr().err
+    assert "error: not all services are ready: web\n" in output
+    assert "inv service.logs web\n" in output
+    assert ("inv service.rollback web\n" in output) is suggests_rollback

@@ -17,7 +17,12 @@ from fabfile.config.model.service import Published, Service, Services, desired_r
 from fabfile.config.model.service_diff import diff_services
 from fabfile.consul_client import api
 from fabfile.consul_client.api import ConsulApiError
-from fabfile.deploy.previous_versions import apply_service_rollback, plan_service_rollback, save_previous_versions
+from fabfile.deploy.previous_versions import (
+    apply_service_rollback,
+    can_roll_back,
+    plan_service_rollback,
+    save_previous_versions,
+)
 from fabfile.deploy.uploads.model import with_rolled_back_versions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
@@ -153,3 +158,15 @@ def test_rollback_does_not_drop_unreadable_service(store: Any) -> None:
     store.put(keys.DESIRED_SERVICES, encode({"services": {**store.desired().services, "api": {"name": "api", "port": "x"}}}))
     with pytest.raises(NexusError, match="the services in Consul"):
         plan_service_rollback(store, "web")
+
+
+def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
+    store.deploy(OLD)
+    assert not can_roll_back([store], "web")
+    store.deploy(replace(NEW, port=81), status="critical")
+    assert not can_roll_back([store], "web")
+    store.deploy(NEW, status="critical")
+    assert can_roll_back([store], "web")
+    assert not can_roll_back([], "web")
+    apply_service_rollback(store, plan_service_rollback(store, "web"))
+    assert not can_roll_back([store], "web")
