@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
 from nexus_agents.protocol.spec import CheckKind, DesiredServices, PortProtocol, ServiceSpec, content_hash
 
+from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
 from .image import ImageBuild
 from .routes import MaintenancePage, ServiceRoute
@@ -85,6 +86,7 @@ class Service(ServiceSpec):
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based
+    key_lines: Mapping[KeyPath, int] = field(default_factory=dict, compare=False, repr=False)  # of the whole file
 
     def __post_init__(self) -> None:
         hosts = (route.probe_host for route in self.all_routes if route.port is None and route.probe_host)
@@ -97,6 +99,12 @@ class Service(ServiceSpec):
         """Return the spec to publish."""
         configured = _as_message(ServiceSpec, self)
         return configured if self.rollback_spec is None else with_current_settings(self.rollback_spec, configured)
+
+    def error_at(self, key: KeyPath, message: str) -> ValidationError:
+        """Return an error at the line of one of the service's keys, or of its nearest ancestor that is in the file."""
+        path = ("services", self.name, *key)
+        lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
+        return ValidationError(path, message, next(filter(None, lines), self.line))
 
     @property
     def domain(self) -> str | None:

@@ -264,4 +264,9 @@ def _build_service(name: str, service: Mapping[str, Any], tree: YamlDocument) ->
             values["schedule"] = replace(values["schedule"], timeout=values.pop("timeout"))
     values.setdefault("check", HealthCheck(kind=CheckKind.TTL if service.get("port") is None else CheckKind.TCP))
     values = routes.with_main_route(values)
-    return Service(name=name, line=tree.line(path), **{KEY_TO_FIELD[key].name: value for key, value in values.items()})
+    return Service(
+        name=name,
+        line=tree.line(path),
+        key_lines=tree.lines,
+        **{KEY_TO_FIELD[key].name: value for key, value in values.items()},
+    )

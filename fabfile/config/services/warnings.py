@@ -13,7 +13,6 @@ from ipaddress import ip_address
 
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.errors import ValidationError
 from ...common.secret_detection import looks_secret
 from ..model.cluster import Cluster
 from ..model.service import Published, Service, Services
@@ -37,7 +36,7 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
     """Return the warnings in file order, each formatted as `services.yml:LINE: services.NAME.KEY: …`."""
     source = services.source.name if services.source else "services.yml"
     return tuple(
-        ValidationError(("services", service.name, *key), message, service.line).render(source)
+        service.error_at(key, message).render(source)
         for service in services
         for key, message in (*_service_warnings(service, cluster), *_secret_file_warnings(service, services.contents))
     )
@@ -62,7 +61,7 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
             f"the image stores data in {', '.join(directories)}, which is lost on every restart; to keep it, set volumes: "
             f"[{service.name}:{directories[0]}]; to discard it, set tmpfs: [{directories[0]}]"
         )
-        warnings.append(ValidationError(("services", service.name, "image"), message, service.line).render(source))
+        warnings.append(service.error_at(("image",), message).render(source))
     return tuple(warnings)
 
 
@@ -275,7 +274,7 @@ def find_volume_owner_warnings(services: Services, published: Published | None) 
                 f"{user} may be unable to write to it; set `user` to the previous owner, or after the deploy run this "
                 f"on the volume's host: chown -R {owner} /var/lib/nexus-volumes/{volume}/"
             )
-            yield ValidationError(("services", service.name, "volumes"), message, service.line).render(source)
+            yield service.error_at(("volumes",), message).render(source)
 
 
 def _writable_volumes(spec: ServiceSpec) -> set[str]:

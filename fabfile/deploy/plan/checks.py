@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 
-from ...common.errors import HostError, InputError, MultipleErrors, RefusedError, ValidationError
+from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Services
@@ -78,7 +78,7 @@ def check_ssh_port_conflicts(cluster: Cluster, services: Services, facts: Mappin
     """Raise InputError if a service uses the SSH port of a host that can run it. Whichever started second would fail."""
     source = services.source.name if services.source else ""
     errors = [
-        ValidationError(("services", service.name, key), f"{number} is the SSH port of {host.name}", service.line)
+        service.error_at((key,), f"{number} is the SSH port of {host.name}")
         for service in services
         for host in cluster.hosts
         if host.name in facts and service.can_run_on(host)

@@ -13,7 +13,7 @@ from ...artifacts.binaries import cache_dir
 from ...artifacts.project_paths import ProjectPaths
 from ...artifacts.source_archive import SourceArchive, pack_source
 from ...artifacts.source_entries import check_executable, check_mount_point, check_static_directory
-from ...common.errors import InputError, NexusError, ValidationError
+from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, sanitize_line
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
@@ -89,7 +89,7 @@ class _Packer:
         return self._archives[key, path]
 
     def _with_location(self, service: Service, key: str, message: str) -> str:
-        return ValidationError(("services", service.name, key), message, service.line).render(self._file.name)
+        return service.error_at((key,), message).render(self._file.name)
 
     def _pack(self, key: str, path: str) -> SourceArchive:
         # If services.yml is a link, both its directory and that of its target are private.

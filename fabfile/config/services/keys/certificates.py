@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from ....common.errors import KeyPath, ValidationError
+from ....common.errors import KeyPath
 from ....common.formatting import quote_value
 from ...model.cluster import Cluster
 from ...model.routes import CustomCertificate
@@ -150,4 +150,4 @@ def _wildcards_without_certificate(service: Service) -> Iterator[tuple[KeyPath, 
 
 def _format_error(services: Services, service: Service, path: KeyPath, message: str) -> str:
     source = services.source.name if services.source else "services.yml"
-    return ValidationError(("services", service.name, *path), message, service.line).render(source)
+    return service.error_at(path, message).render(source)

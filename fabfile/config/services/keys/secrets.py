@@ -205,7 +205,7 @@ def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
         problems: list[tuple[KeyPath, str]] = [((key,), message) for key, message in _find_secret_errors(service, values)]
         problems += [(("env", name), message) for name, message in find_secret_env_errors(service.secret_env, values)]
         for path, message in problems:
-            errors.append(ValidationError(("services", service.name, *path), message, service.line).render(source))
+            errors.append(service.error_at(path, message).render(source))
         unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in stored)
     if errors:
         raise InputError(errors, "; ".join(f"inv secrets.set {name}" for name in unset) or "see docs/SERVICES.md, Secrets")

@@ -145,3 +145,9 @@ def test_env_file_next_to_services_yml_is_not_packed(project: Project) -> None:
     assert project.build(fields).service("web").source_sha256 == before
     (project.path / "dist/.env").write_text("A=b\n")
     assert project.build(fields).service("web").source_sha256 != before
+
+
+def test_error_has_the_line_of_the_key(project: Project) -> None:
+    with pytest.raises(InputError) as refused:
+        project.build("command: ./serve,\n  port: 8080,\n  source: ./nope")
+    assert refused.value.problems == ("services.yml:3: services.web.source: nope: does not exist",)
