@@ -159,7 +159,8 @@ class _TargetResolver:
     def _resolve_instance(self, name: str, host: str | None = None) -> Target:
         services = {s.name: s for s in self.services_health.services}
         if name not in services:
-            self._reject("service not found", did_you_mean(name, services))
+            known = f"services: {', '.join(services) or 'none'}"
+            self._reject("service not found", did_you_mean(name, services), choices=known)
         passing = {i.host for i in services[name].instances if i.passing}
         if self.fault.publishes_version:
             return self._pick_publisher(name, len(passing), host)
@@ -250,9 +251,11 @@ class _TargetResolver:
     def _suggestion(self) -> str:
         return did_you_mean(self.spec, [*(h.name for h in self.cluster.hosts), *_SINGLE_HOST_KINDS, *_GROUP_KINDS])
 
-    def _reject(self, reason: str | None, suggestion: str = "") -> NoReturn:
+    def _reject(self, reason: str | None, suggestion: str = "", choices: str = "") -> NoReturn:
+        """Raise InputError. The hint lists `choices`, or by default the eligible hosts."""
         forms = ", ".join(TARGET_FORMS.get(kind, kind) for kind in self.fault.target_kinds)
-        eligible = ", ".join(h.name for h in self.cluster.hosts if self._ineligible_reason(h) is None)
-        hosts = f"; eligible hosts: {eligible}" if "host" in self.fault.target_kinds else ""
+        if not choices and "host" in self.fault.target_kinds:
+            eligible = ", ".join(h.name for h in self.cluster.hosts if self._ineligible_reason(h) is None)
+            choices = f"eligible hosts: {eligible}"
         error = f"--target {quote_value(self.spec)}: {reason}" + (f"; {suggestion}" if suggestion else "")
-        raise InputError([error], f"valid targets for {self.fault.name}: {forms}{hosts}")
+        raise InputError([error], f"valid targets for {self.fault.name}: {forms}" + (f"; {choices}" if choices else ""))

@@ -216,3 +216,10 @@ def test_host_fault_affects_managers_but_service_fault_does_not() -> None:
     assert affects_managers(GAMEDAY_FAULTS["burn-cpu"], target_of("burn-cpu", "m1"), CLUSTER)
     assert not affects_managers(GAMEDAY_FAULTS["burn-cpu"], target_of("burn-cpu", "w1"), CLUSTER)
     assert not affects_managers(GAMEDAY_FAULTS["kill-service"], target_of("kill-service", "service:web@m1"), CLUSTER)
+
+
+def test_hint_for_unknown_service_lists_services_instead_of_hosts() -> None:
+    with pytest.raises(InputError, match="service not found") as raised:
+        target_of("kill-service", "service:nope")
+    assert raised.value.hint.endswith(f"; services: {', '.join(s.name for s in HEALTHY.services)}")
+    assert "eligible hosts" not in raised.value.hint
