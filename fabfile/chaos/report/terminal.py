@@ -26,6 +26,7 @@ from ..verdict.record import DrillRecord, count_verdicts, earlier_runs
 from .html import VERDICT_SYMBOLS
 
 _MAX_WIDTH = 100  # columns; longer lines are hard to read
+_MAX_LINES = 21  # a 24-line screen, minus two for the report's path and one for the prompt
 _NAME_WIDTH = 11
 _STYLES: dict[Verdict, str] = {
     "PASS": "bold green",
@@ -38,7 +39,7 @@ _STYLES: dict[Verdict, str] = {
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A labeled row of the summary. The text is truncated to `max_lines`, or never if that is None."""
+    """A labeled row of the summary. On a full screen, the text is truncated to `max_lines`, or never if that is None."""
 
     name: str
     text: str
@@ -48,15 +49,20 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class SummaryScreen:
-    """A renderable that wraps rows to the console's width and truncates each to its line limit."""
+    """A renderable that wraps rows to the console's width and truncates them only if the screen is full."""
 
     verdict: Verdict
     rows: tuple[Row, ...]
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         width = max(min(options.max_width, _MAX_WIDTH) - _NAME_WIDTH, 20)
-        for row in self.rows:
-            lines = _wrap_text(console, Text(row.text, row.style), width, row.max_lines)
+        heights = [len(Text(row.text).wrap(console, width, no_wrap=False)) for row in self.rows]
+        spare = _MAX_LINES - sum(min(height, row.max_lines or 0) for row, height in zip(self.rows, heights, strict=True))
+        for row, height in zip(self.rows, heights, strict=True):
+            limit = row.max_lines
+            if limit is not None and (extra := min(height - limit, spare)) > 0:
+                limit, spare = limit + extra, spare - extra
+            lines = _wrap_text(console, Text(row.text, row.style), width, limit)
             for number, line in enumerate(lines):
                 yield Text.assemble((f"{'' if number else row.name:<{_NAME_WIDTH}}", "dim"), line)
 

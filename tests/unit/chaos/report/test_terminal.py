@@ -130,3 +130,10 @@ def test_runs_table_has_row_per_record_and_totals() -> None:
 
 def test_empty_runs_table_prints_message_without_header() -> None:
     assert render(render_runs_table([])).strip() == "no drills have been run"
+
+
+def test_long_rows_wrap_while_the_screen_has_room() -> None:
+    reason = "the only instance of the service, and we want to see how long the outage lasts without it"
+    assert f"forced {reason}" in unwrap(render(render_summary(replace(drill_records.failed(), forced=reason), [], PAGE)))
+    narrow = unwrap(render(render_summary(drill_records.two_failovers(), [], PAGE), width=55))
+    assert "history one primary at a time: met (consistent history)" in narrow
