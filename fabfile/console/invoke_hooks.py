@@ -78,11 +78,9 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
     try:
         method(program)
         _reject_invoke_options(program, args)
+        _reject_unknown_topic(program, all_commands)
     except ParseError as error:
-        values = [str(a.value) for a in getattr(error.context, "positional_args", ())]
-        misread_options = [value for value in values if value.startswith("-")]
-        # Invoke took an option for a value.
-        message = f"No idea what {misread_options[0]!r} is!" if misread_options else str(error)
+        message = _describe_misread_argument(error, args) or str(error)
         options = [*getattr(error.context, "flags", ()), *program.initial_context.flags]
         commands = [word for name, aliases in all_commands().task_names.items() for word in (name, *aliases)]
         translated = translate_parse_error(message, getattr(error.context, "name", None), commands, options)
@@ -90,6 +88,29 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         if "--json" in args or "-j" in args:
             print_error_json(translated)
         raise Exit(code=1) from None
+
+
+def _describe_misread_argument(error: ParseError, args: list[str]) -> str:
+    """Return the parse error for a positional argument that starts with a hyphen, or "" if there is none."""
+    for argument in getattr(error.context, "positional_args", ()):
+        if (value := str(argument.value)).startswith("-"):
+            word = next((word for word in args if word.startswith(value)), value)  # Invoke splits -10 into -1 and -0
+            return describe_negative_number(argument.name, word) or f"No idea what {value!r} is!"
+    return ""
+
+
+def describe_negative_number(name: str, value: str) -> str:
+    """Return the error message if a positional argument is a negative number, or "" if it is not."""
+    return f"{name.upper()} {value}: must not be a negative number" if re.fullmatch(r"-[0-9][0-9.]*", value) else ""
+
+
+def _reject_unknown_topic(program: Program, all_commands: Callable[[], Collection]) -> None:
+    """Reject an unknown name after --help or --list. Invoke would report it later, in its own words."""
+    command, group = program.args["help"].value, program.args["list"].value
+    if command and isinstance(command, str) and command not in program.parser.contexts:
+        raise ParseError(f"No idea what {command!r} is!")
+    if group and isinstance(group, str) and group not in (groups := all_commands().collections):
+        raise ParseError(f"--list {quote_value(group)}: must be one of {', '.join(sorted(groups))}")
 
 
 def _reject_invoke_options(program: Program, args: list[str]) -> None:
@@ -185,8 +206,9 @@ def translate_parse_error(message: str, command: str | None, commands: Iterable[
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
         return InputError([f"{command or 'inv'} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):
-        names = match[1].replace("'", "").upper()
-        return InputError([f"{command}: {names} is required"], f"inv --help {command}")
+        *others, last = match[1].replace("'", "").upper().split(", ")
+        missing = f"{', '.join(others)} and {last} are" if others else f"{last} is"
+        return InputError([f"{command}: {missing} required"], f"inv --help {command}")
     return InputError([message], hint)
 
 

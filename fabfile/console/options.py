@@ -12,7 +12,7 @@ from invoke.tasks import Task
 
 from ..common.errors import InputError, MultipleErrors
 from ..common.formatting import quote_value
-from .invoke_hooks import suggest_option
+from .invoke_hooks import describe_negative_number, suggest_option
 
 MAX_NUMBER = 999_999_999
 # Invoke would assign the first free letter, so -d would mean --dry-run, --dead or --debug depending on the command.
@@ -71,6 +71,8 @@ def convert_options(
         is_number = isinstance(default, int) and not isinstance(default, bool)
         if not isinstance(value, RawOptionValue):
             converted[name] = value
+        elif default is Parameter.empty and (problem := describe_negative_number(name, value)):
+            errors.append(InputError([problem], f"{name.upper()}: {option_help[name]}" if name in option_help else ""))
         elif default is Parameter.empty and value.startswith("-") and len(value) > 1:
             suggestion = suggest_option(value, [_flag_name(parameter) for parameter in parameters])
             message = f"{quote_value(value)}: unknown option"

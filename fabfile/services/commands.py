@@ -74,7 +74,7 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
 def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Set a service's replicas in services.yml, apply the change, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
-        raise InputError([f"{quote_value(count)}: is not a valid number of instances"], f"inv service.scale {name} 3")
+        raise InputError([f"COUNT {quote_value(count)}: must be a number of instances"], f"inv service.scale {name} 3")
     cluster, _ = load_with_services(inventory_)
     _scale(cluster, name, int(count), yes)
 

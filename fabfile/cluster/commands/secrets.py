@@ -243,7 +243,9 @@ def _validate_secret_name(name: str) -> None:
         validate_variable_name(name)
     except Invalid as error:
         # Do not echo the name: the operator may have typed the value by mistake.
-        raise InputError([f"NAME: {error.msg}"], "inv secrets.set DB_PASSWORD, which prompts for the value") from None
+        raise InputError(
+            [f"the secret's name {error.msg}"], "inv secrets.set DB_PASSWORD, which prompts for the value"
+        ) from None
 
 
 def _read_secret_value(name: str, file: str) -> str:

@@ -208,6 +208,15 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ),
         ("promote", "promote: HOST is required", "inv --help promote"),
         ("service.scale web", "service.scale: COUNT is required", "inv --help service.scale"),
+        ("service.scale", "service.scale: NAME and COUNT are required", "inv --help service.scale"),
+        ("service.scale web abc", "COUNT abc: must be a number of instances", "inv service.scale web 3"),
+        (
+            "service.scale web -1",
+            "COUNT -1: must not be a negative number",
+            "COUNT: number of instances, at most one per host",
+        ),
+        ("service.scale web -10", "COUNT -10: must not be a negative number", "inv --help service.scale"),
+        ("--help depoly", "depoly: unknown command; did you mean deploy?", "inv --list"),
     ],
 )
 def test_usage_error_has_a_suggestion_and_a_hint(
@@ -292,6 +301,20 @@ def test_multiple_errors_are_listed_in_json(directory: Path, capsys: pytest.Capt
     error = json.loads(capsys.readouterr().out)
     assert [item["error"].partition(":")[0] for item in error["errors"]] == ["hosts.yml", "services.yml"]
     assert all(item["error"] in error["error"] for item in error["errors"])
+
+
+def test_unknown_group_after_list_is_rejected(run_command: Callable[..., tuple[int, list[str]]]) -> None:
+    code, output = run_command("--list", "nope")
+    assert code == 1
+    assert output[0].startswith("error: --list nope: must be one of ")
+    assert run_command("--list", "service")[0] == 0
+
+
+def test_invalid_secret_name_is_not_echoed(run_command: Callable[..., tuple[int, list[str]]]) -> None:
+    """The operator may have typed the value instead."""
+    _, output = run_command("secrets.set", "hunter 2")
+    assert output[0].startswith("error: the secret's name is not a valid variable name")
+    assert "hunter" not in "".join(output)
 
 
 def test_mistyped_secret_kind_gets_a_suggestion(run_command: Callable[..., tuple[int, list[str]]]) -> None:
