@@ -89,3 +89,14 @@ def test_node_id_conflict_is_reported_and_generated_id_is_adopted(restored_lab: 
     assert generated_id == node_id(lab, "m2")
     assert generated_id in lab.run("m2", "cat /etc/consul.d/consul.hcl")
     lab.wait_healthy()
+
+
+def test_restarts_during_a_drill_do_not_fail_the_recovery_unit(lab: Lab) -> None:
+    """Every start of an agent also starts nexus-recover.service, so a crash loop would exceed systemd's start limit."""
+    fault = "/var/lib/nexus/faults/test"
+    lab.run("w2", f"mkdir -p {fault} && : >{fault}/fault.sh")
+    try:
+        lab.run("w2", "for _ in $(seq 7); do systemctl restart nexus-metrics; done")
+    finally:
+        lab.run("w2", f"rm -r {fault}")
+    assert lab.run("w2", "systemctl show -P ActiveState nexus-recover").strip() == "inactive"
