@@ -21,7 +21,6 @@ unpack_zstd() {
 
 # `unpack_and_hash FILE...`: replaces each FILE.gz with its content, and prints `DIGEST  FILE` for all files. One pass with
 # Python's zlib is faster than gzip followed by a checksum. On failure it prints nothing, and no input is missing.
-# posix_fadvise starts writing each file to disk, so that the `sync` in `prepare` has little left to wait for.
 unpack_and_hash() {
   python3 -I -S -c '
 import hashlib, os, sys, zlib
@@ -41,10 +40,7 @@ def line(path):
     hasher, packed = hashlib.sha256(), path.endswith(".gz")
     for chunk in unpack(path) if packed else read(path):
         hasher.update(chunk)
-    plain = path[:-3] if packed else path
-    with open(plain, "rb") as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-    return hasher.hexdigest() + "  " + plain
+    return hasher.hexdigest() + "  " + (path[:-3] if packed else path)
 print("\n".join(map(line, sys.argv[1:])))' "$@" 2>/dev/null
 }
 
