@@ -37,6 +37,7 @@ class ServiceRollback:
     service: str
     changed_keys: tuple[str, ...]
     writes: tuple[Mapping[str, Any], ...]
+    undoes_rollback: bool  # the service is already rolled back, so this would restore the rejected version
 
 
 def save_previous_versions(servers: Iterable[Remote], services: Services) -> None:
@@ -101,20 +102,13 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
                 "Value": encode_txn_value(without_rollback_marker(current)),
             },
         )
-        return ServiceRollback(name, changed_version_keys(current, previous), writes)
+        return ServiceRollback(name, changed_version_keys(current, previous), writes, current.rolled_back_from is not None)
 
 
 def can_roll_back(servers: Iterable[Remote], name: str) -> bool:
     """Return whether a rollback would restore an older version. False if that cannot be determined."""
-
-    def check(consul: Consul) -> bool:
-        plan_service_rollback(consul, name)
-        desired = _read_key(consul, keys.DESIRED_SERVICES, DesiredServices)[0]
-        current = desired.services.get(name) if desired else None
-        return current is not None and current.rolled_back_from is None  # a second rollback restores the rejected version
-
     try:
-        return query_first_server(servers, check)
+        return not query_first_server(servers, lambda consul: plan_service_rollback(consul, name)).undoes_rollback
     except NexusError:
         return False
 
