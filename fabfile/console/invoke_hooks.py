@@ -25,6 +25,15 @@ from .terminal import flush_output
 
 Method = Callable[[Program], Any]
 
+
+class UnknownWordError(ParseError):
+    """A word on the command line is not a command, an option or an expected argument."""
+
+    def __init__(self, word: str, context: ParserContext | None = None) -> None:
+        super().__init__(word, context)
+        self.word = word
+
+
 # command -> (number of required positional arguments, the option that an extra argument stands for)
 OPTIONAL_POSITIONALS = {
     "host.replace": (1, "--address"),
@@ -80,23 +89,23 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         _reject_invoke_options(program, args)
         _reject_unknown_topic(program, all_commands)
     except ParseError as error:
-        message = _describe_misread_argument(error, args) or str(error)
         options = [*getattr(error.context, "flags", ()), *program.initial_context.flags]
         commands = [word for name, aliases in all_commands().task_names.items() for word in (name, *aliases)]
-        translated = translate_parse_error(message, getattr(error.context, "name", None), commands, options)
+        translated = _translate_parse_error(_find_misread_argument(error, args) or error, commands, options)
         print_errors(translated)
         if "--json" in args or "-j" in args:
             print_error_json(translated)
         raise Exit(code=1) from None
 
 
-def _describe_misread_argument(error: ParseError, args: list[str]) -> str:
-    """Return the parse error for a positional argument that starts with a hyphen, or "" if there is none."""
+def _find_misread_argument(error: ParseError, args: list[str]) -> ParseError | None:
+    """Return the parse error for a positional argument that starts with a hyphen, if there is one."""
     for argument in getattr(error.context, "positional_args", ()):
         if (value := str(argument.value)).startswith("-"):
             word = next((word for word in args if word.startswith(value)), value)  # Invoke splits -10 into -1 and -0
-            return describe_negative_number(argument.name, word) or f"No idea what {value!r} is!"
-    return ""
+            problem = describe_negative_number(argument.name, word)
+            return ParseError(problem, error.context) if problem else UnknownWordError(value, error.context)
+    return None
 
 
 def describe_negative_number(name: str, value: str) -> str:
@@ -108,7 +117,7 @@ def _reject_unknown_topic(program: Program, all_commands: Callable[[], Collectio
     """Reject an unknown name after --help or --list. Invoke would report it later, in its own words."""
     command, group = program.args["help"].value, program.args["list"].value
     if command and isinstance(command, str) and command not in program.parser.contexts:
-        raise ParseError(f"No idea what {command!r} is!")
+        raise UnknownWordError(command)
     if group and isinstance(group, str) and group not in (groups := all_commands().collections):
         raise ParseError(f"--list {quote_value(group)}: must be one of {', '.join(sorted(groups))}")
 
@@ -124,7 +133,7 @@ def _reject_invoke_options(program: Program, args: list[str]) -> None:
     for argument in program.core_via_tasks.args.values():
         for letter in argument.nicknames:
             if argument.got_value and any(re.match(f"-[a-zA-Z]*{letter}", word) for word in args):
-                raise ParseError(f"No idea what '-{letter}' is!", program.tasks[-1])
+                raise UnknownWordError(f"-{letter}", program.tasks[-1])
 
 
 def _move_help_first(program: Program) -> None:
@@ -182,27 +191,24 @@ def _complete_full_option(program: Program) -> None:
             args.insert(after, "all")
 
 
-def translate_parse_error(message: str, command: str | None, commands: Iterable[str], options: Iterable[str]) -> InputError:
+def _translate_parse_error(error: ParseError, commands: Iterable[str], options: Iterable[str]) -> InputError:
     """Convert one of Invoke's parse errors to an InputError.
 
     Args:
-        message: Invoke's error message.
-        command: The command that was being parsed, if any.
+        error: Invoke's errors have no fields other than the context, so their messages are matched.
         commands: All command names and aliases, for suggestions.
         options: The command's options and the global ones, for suggestions.
     """
     from ..config.yaml.schema import did_you_mean
 
+    message, command = str(error), getattr(error.context, "name", None)
     hint = f"inv --help {command}" if command else "inv --list"
-    if match := re.fullmatch(r"No idea what (.*) is!", message, re.DOTALL):
-        word = match[1][1:-1]
+    if (word := _unknown_word(error)) is not None:
         if word.startswith("-"):
             problem = f"{command or 'inv'} {quote_value(word)}: unknown option"
             return _error_with_suggestion(problem, suggest_option(word, options), hint)
         problem = f"unknown command, or unexpected argument for {command}" if command else "unknown command"
-        return _error_with_suggestion(
-            f"{quote_value(word)}: {problem}", did_you_mean(word, commands), "inv --list" if not command else hint
-        )
+        return _error_with_suggestion(f"{quote_value(word)}: {problem}", did_you_mean(word, commands), hint)
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
         return InputError([f"{command or 'inv'} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):
@@ -210,6 +216,13 @@ def translate_parse_error(message: str, command: str | None, commands: Iterable[
         missing = f"{', '.join(others)} and {last} are" if others else f"{last} is"
         return InputError([f"{command}: {missing} required"], f"inv --help {command}")
     return InputError([message], hint)
+
+
+def _unknown_word(error: ParseError) -> str | None:
+    if isinstance(error, UnknownWordError):
+        return error.word
+    match = re.fullmatch(r"No idea what (.*) is!", str(error), re.DOTALL)
+    return match[1][1:-1] if match else None
 
 
 def suggest_option(word: str, options: Iterable[str]) -> str:
