@@ -34,6 +34,7 @@ SSH_PORT = 2222
 HTTPS_PORT = 443  # drills send their load to this port of a load balancer's SSH address
 _QEMU = "qemu-system-x86_64"
 _BOOT_TIMEOUT = 300.0  # seconds without new console output; an emulated boot takes 35 s in total on an idle machine
+_KVM_OUTPUT_TIMEOUT = 15.0  # seconds until the kernel's first line; with a working KVM, it takes about one
 _STOP_TIMEOUT = 30.0  # seconds
 _INVENTORY = f"""\
 # The lab's virtual machine as a one-host cluster. Created by `inv lab.up --vm`, removed by `inv lab.down`.
@@ -105,14 +106,18 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
     with nodes.lab_lock(root.with_name(nodes.STATE_DIRECTORY.name), log):
         if (pid := running_pid(root)) is not None:
             log("removing the virtual machine")
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
-            deadline = time.monotonic() + _STOP_TIMEOUT
-            while running_pid(root) is not None:
-                if time.monotonic() > deadline:
-                    raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
-                time.sleep(0.05)
+            _kill(pid, root)
         shutil.rmtree(root, ignore_errors=True)
+
+
+def _kill(pid: int, root: Path) -> None:
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
+    deadline = time.monotonic() + _STOP_TIMEOUT
+    while running_pid(root) is not None:
+        if time.monotonic() > deadline:
+            raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
+        time.sleep(0.05)
 
 
 def status(root: Path = STATE_DIRECTORY) -> NodeStatus | None:
@@ -193,10 +198,14 @@ def _start(image: Path, root: Path, log: Log) -> None:
         command = qemu_command(image, root, accelerator)
         return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
 
-    # /dev/kvm can exist and still be unusable, for example while another hypervisor is running.
+    # /dev/kvm can exist and still be unusable. QEMU fails to start while another hypervisor is running, and inside some
+    # virtual machines it starts but never runs the guest.
     if os.access("/dev/kvm", os.R_OK | os.W_OK) and start("kvm").returncode == 0:
-        log("booting the virtual machine with KVM")
-        return
+        if _prints_to_console(root):
+            log("booting the virtual machine with KVM")
+            return
+        if (pid := running_pid(root)) is not None:
+            _kill(pid, root)
     result = start("tcg")
     if result.returncode != 0:
         raise NexusError(
@@ -204,6 +213,15 @@ def _start(image: Path, root: Path, log: Log) -> None:
             f"check that ports {SSH_PORT} and {HTTPS_PORT} of {ADDRESS} are free: ss -ltnp",
         )
     log("booting the virtual machine (about a minute: KVM is not available, so the CPU is emulated)")
+
+
+def _prints_to_console(root: Path) -> bool:
+    deadline = time.monotonic() + _KVM_OUTPUT_TIMEOUT
+    while not console_log(root).stat().st_size:
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.1)
+    return True
 
 
 def _wait_for_ssh(root: Path) -> None:
