@@ -97,6 +97,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         # node. SYS_RESOURCE is the capability that a machine may lack, and the nodes do not need it.
         "cap_add": ["ALL"],
         "cap_drop": ["SYS_RESOURCE"],
+        "device_cgroup_rules": ["c 10:200 rwm"],  # /dev/net/tun, which init.sh creates
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
         # Docker mounts the private cgroup tree read-only (v1 and v2); init.sh makes it writable.
         "cgroup": "private",

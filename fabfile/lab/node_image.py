@@ -43,6 +43,8 @@ PACKAGES = (
     "xz-utils",
     "gzip",
     "redis-server",
+    "wireguard-tools",
+    "wireguard-go",
 )
 # Since Debian 13, the Docker client is a separate package. On older releases this pattern matches nothing.
 _DOCKER_CLI_PACKAGE = "?exact-name(docker-cli)"

@@ -12,6 +12,10 @@ main() {
     esac
   done </proc/self/mounts
   if mount --bind /proc/sys/net /proc/sys/net; then mount -o remount,rw,bind /proc/sys/net; fi
+  if [ ! -e /dev/net/tun ]; then   # for wireguard-go, on a machine whose kernel has no WireGuard
+    mkdir -p /dev/net
+    mknod /dev/net/tun c 10 200 || :
+  fi
   exec /lib/systemd/systemd "$@"
 }
 
