@@ -122,5 +122,6 @@ class Refusal(Enum):
     WORLD_WRITABLE = auto()
     CHMOD_FAILED = auto()
     OS_MISMATCH = auto()
+    TOPOLOGY_MISMATCH = auto()
     ROOT_REQUIRED = auto()
     NOT_A_LAB = auto()

@@ -23,14 +23,21 @@ def _log(text: str) -> None:
     help={
         "debian": "Debian release of all nodes: 12 or 13 (default: unchanged; a new lab uses this machine's OS)",
         "spare_debian": "Debian release of the spare node only; changing it erases the node",
+        "clouds": "put the nodes on three networks joined by a router, one of them behind NAT (default: unchanged)",
         "vm": "also start a virtual machine with its own kernel (requires root and Debian on amd64)",
     }
 )
 def up(
-    c: Context, debian: str = "", spare_debian: str = "", vm: bool = False, yes: bool = False, debug: bool = False
+    c: Context,
+    debian: str = "",
+    spare_debian: str = "",
+    clouds: bool = False,
+    vm: bool = False,
+    yes: bool = False,
+    debug: bool = False,
 ) -> None:
     """Start or repair the lab. Changes nothing if the lab is already up."""
-    from . import apt, demo_services, nodes, os_releases
+    from . import apt, compose, demo_services, nodes, os_releases
     from . import vm as lab_vm
 
     if vm:
@@ -46,9 +53,17 @@ def up(
             f"the lab's nodes run {os_releases.describe_os_release(current.nodes)} and may hold a cluster",
             f"remove them with inv lab.down, then run inv lab.up --debian {debian}",
         )
+    has_clouds = nodes.has_clouds()
+    if current and clouds and not has_clouds:
+        raise RefusedError(
+            Refusal.TOPOLOGY_MISMATCH,
+            "the lab's nodes are on one network and may hold a cluster",
+            "remove them with inv lab.down, then run inv lab.up --clouds",
+        )
+    clouds = clouds or has_clouds
     if current and current.spare != desired.spare:
         confirm(f"Replace the spare, which runs {os_releases.describe_os_release(current.spare)}, and erase its data?", yes)
-    nodes.up(_log, desired=desired)
+    nodes.up(_log, desired=desired, clouds=clouds)
     try:
         demo_services.ensure_demo_image(demo_services.worker_nodes())
     except NexusError as error:  # not fatal: the nodes are up, and only one example service needs the image
@@ -61,6 +76,10 @@ def up(
         _log(f"warning: the secret {demo_services.DEMO_SECRET_NAME} is not set; the example services.yml requires it")
     spare_release = "" if desired.spare == desired.nodes else f", {os_releases.describe_os_release(desired.spare)},"
     _log(f"up: m1 m2 m3 w1 w2 lb1, and spare (127.0.7.7){spare_release} for adding a host")
+    if clouds:
+        for cloud in compose.CLOUDS:
+            _log(f"{cloud.name} ({cloud.subnet}{', behind NAT' if cloud.behind_nat else ''}): {' '.join(cloud.nodes)}")
+        _log(f"{compose.ORACLE_NODE} has Oracle Cloud's firewall rules: set firewall_coexist: true for it in hosts.yml")
     if vm:
         lab_vm.up(_log)
         _log(f"up: {lab_vm.NAME} ({lab_vm.ADDRESS}:{lab_vm.SSH_PORT}), a separate one-host cluster with all roles")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,9 @@ PROJECT = "nexus-lab"
 # Part of 198.18.0.0/15, which is reserved for testing (RFC 2544) and so cannot shadow a real network.
 SUBNET = "198.18.7.0/24"
 SPARE = "spare"
+ROUTER = "router"  # the container that joins the clouds
+ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
+_SCRIPT_DIRECTORY = Path(__file__).parent / "node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,43 @@ NODES = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class Cloud:
+    """One of the separate networks of `lab.up --clouds`.
+
+    Attributes:
+        prefix: The first three octets of its /24 subnet.
+        nodes: The names of its nodes.
+        behind_nat: Whether the router masquerades its outgoing connections and drops incoming ones.
+    """
+
+    name: str
+    prefix: str
+    nodes: tuple[str, ...]
+    behind_nat: bool = False
+
+    @property
+    def subnet(self) -> str:
+        return f"{self.prefix}.0/24"
+
+    @property
+    def router(self) -> str:
+        """The router's address in this cloud. Docker's gateway has the first address."""
+        return f"{self.prefix}.254"
+
+
+CLOUDS = (
+    Cloud("cloud-a", "198.18.11", ("m1", "w1", "lb1")),
+    Cloud("cloud-b", "198.18.12", ("m2", SPARE)),
+    Cloud("cloud-c", "198.18.13", ("m3", "w2"), behind_nat=True),
+)
+_CLOUD_BY_NODE = {name: cloud for cloud in CLOUDS for name in cloud.nodes}
+# The same nodes with their addresses in the clouds. Each keeps its last octet.
+CLOUD_NODES = tuple(
+    replace(node, cluster=f"{_CLOUD_BY_NODE[node.name].prefix}.{node.cluster.rpartition('.')[2]}") for node in NODES
+)
+
+
 def container_name(name: str) -> str:
     """Return the name of a node's container."""
     return f"{PROJECT}-{name}"
@@ -55,17 +95,25 @@ def compose_file(root: Path) -> Path:
     return root / "compose.yml"
 
 
-def render_compose(image: str, spare: str = "") -> str:
+def render_compose(image: str, spare: str = "", *, clouds: bool = False) -> str:
     """Render the Compose file: all nodes on one network, each with SSH published on its own loopback address.
 
     Args:
         spare: The spare node's image, if it differs from `image`.
+        clouds: Put the nodes on the networks of CLOUDS instead, and add the router.
     """
     images = {node.name: image for node in NODES} | ({SPARE: spare} if spare else {})
+    if clouds:
+        services = {node.name: _cloud_service(node, images[node.name]) for node in CLOUD_NODES}
+        services[ROUTER] = _router_service(image)
+        subnets = {cloud.name: cloud.subnet for cloud in CLOUDS}
+    else:
+        services = {node.name: _compose_service(node, images[node.name]) for node in NODES}
+        subnets = {"nodes": SUBNET}
     document = {
         "name": PROJECT,
-        "services": {node.name: _compose_service(node, images[node.name]) for node in NODES},
-        "networks": {"nodes": {"ipam": {"config": [{"subnet": SUBNET}]}}},
+        "services": services,
+        "networks": {name: {"ipam": {"config": [{"subnet": subnet}]}} for name, subnet in subnets.items()},
         "volumes": {_docker_volume(node, images[node.name]): {} for node in NODES},
     }
     return yaml.safe_dump(document, sort_keys=False)
@@ -110,3 +158,45 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         "ports": [f"{node.ssh}:{port}:{port}" for port in (22, *node.publish)],
         "networks": {"nodes": {"ipv4_address": node.cluster}},
     }
+
+
+def _cloud_service(node: Node, image: str) -> dict[str, Any]:
+    cloud = _CLOUD_BY_NODE[node.name]
+    # Includes the subnet behind NAT: the router drops those packets, whereas Docker's gateway might deliver them.
+    other_subnets = [other.subnet for other in CLOUDS if other != cloud]
+    firewall = "oracle" if node.name == ORACLE_NODE else "none"
+    return _compose_service(node, image) | {
+        "networks": {cloud.name: {"ipv4_address": node.cluster}},
+        "command": _script_command("cloud-node.sh", cloud.router, firewall, *other_subnets),
+    }
+
+
+def _router_service(image: str) -> dict[str, Any]:
+    """Return the router's service.
+
+    Docker's rules on the machine also see bridged frames, but leave routed traffic alone. Its isolation rules match only
+    packets that change bridges on the machine. Its masquerade rule is evaluated only for a connection's first frame,
+    which is still on the sender's own bridge.
+    """
+    public = ",".join(cloud.subnet for cloud in CLOUDS if not cloud.behind_nat)
+    private = ",".join(cloud.subnet for cloud in CLOUDS if cloud.behind_nat)
+    return {
+        "image": image,
+        "pull_policy": "never",
+        "container_name": container_name(ROUTER),
+        "hostname": ROUTER,
+        "command": _script_command("cloud-router.sh", public, private),
+        "cap_add": ["NET_ADMIN"],
+        "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
+        "cgroup": "private",
+        "sysctls": {"net.ipv4.ip_forward": "1"},
+        "stop_signal": "SIGKILL",  # as PID 1, sleep ignores SIGTERM
+        "restart": "no",
+        "networks": {cloud.name: {"ipv4_address": cloud.router} for cloud in CLOUDS},
+    }
+
+
+def _script_command(name: str, *arguments: str) -> list[str]:
+    """Return a Compose command that runs a script from node/. It is inlined, so that every lab uses the same image."""
+    script = (_SCRIPT_DIRECTORY / name).read_text().replace("$", "$$")  # Compose would substitute variables
+    return ["/bin/sh", "-c", script, name, *arguments]

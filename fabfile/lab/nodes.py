@@ -16,7 +16,7 @@ from ..common.errors import NexusError
 from ..common.file_lock import wait_for_lock
 from . import compose, engine, keys, node_image
 from .apt import Log
-from .compose import NODES, PROJECT, Node
+from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, ROUTER, Node
 from .engine import Engine
 from .os_releases import OsReleases
 from .paths import lab_directory
@@ -37,7 +37,9 @@ class NodeStatus:
     cluster: str
 
 
-def up(log: Log, root: Path = STATE_DIRECTORY, desired: OsReleases | None = None) -> tuple[NodeStatus, ...]:
+def up(
+    log: Log, root: Path = STATE_DIRECTORY, desired: OsReleases | None = None, clouds: bool | None = None
+) -> tuple[NodeStatus, ...]:
     """Start all nodes as the lab's hosts.yml expects them, and wait until they accept SSH connections.
 
     Installs and starts whatever is missing, and repairs stopped or removed nodes. Changes nothing if the lab is up.
@@ -45,25 +47,33 @@ def up(log: Log, root: Path = STATE_DIRECTORY, desired: OsReleases | None = None
     Args:
         desired: The Debian releases to run, or None to keep the current ones. A node that runs another release is
             replaced and loses its data.
+        clouds: Whether to use three networks joined by a router, or None to keep the current topology. Changing the
+            topology replaces all nodes.
     """
     with lab_lock(root, log):
         docker = engine.ensure_engine(root, log)
         engine.ensure_compose_plugin(docker, root, log)
         desired = desired or current_os_releases(root) or OsReleases()
+        clouds = has_clouds(root) if clouds is None else clouds
         node = node_image.ensure_node_image(docker, root, log, desired.nodes)
         spare = node if desired.spare == desired.nodes else node_image.ensure_node_image(docker, root, log, desired.spare)
         states = _container_states(docker)
-        keys.write_if_changed(compose.compose_file(root), compose.render_compose(node, spare))
-        _start_nodes(docker, root, states, log)
+        keys.write_if_changed(compose.compose_file(root), compose.render_compose(node, spare, clouds=clouds))
+        _start_nodes(docker, root, states, clouds, log)
         host_keys = _wait_and_authorize(docker, keys.ensure_key(root), log)
         # The host keys come from `docker exec`, not from the network, so they cannot be spoofed.
         keys.write_if_changed(keys.known_hosts_file(root), keys.render_known_hosts(host_keys, keys.read_known_hosts(root)))
         node_image.prune_images(docker)
-        return _node_statuses(_container_states(docker))
+        states = _container_states(docker)
+        if clouds and states.get(ROUTER) != "running":
+            raise NexusError(
+                "the lab's router failed to start", f"read its log: docker logs {compose.container_name(ROUTER)}"
+            )
+        return _node_statuses(states, clouds)
 
 
 def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
-    """Remove the nodes, volumes, network and known_hosts, and stop the engine if `up` started it. Keeps the image."""
+    """Remove the nodes, volumes, networks and known_hosts, and stop the engine if `up` started it. Keeps the image."""
     with lab_lock(root, log):
         for path in (keys.known_hosts_file(root), compose.compose_file(root)):
             path.unlink(missing_ok=True)
@@ -76,9 +86,17 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
 
 
 def status(root: Path = STATE_DIRECTORY) -> tuple[NodeStatus, ...]:
-    """Return the status of each node, in the order of NODES. Does not start anything."""
+    """Return the status of each node, in the order of NODES, and then of the router if any. Does not start anything."""
     docker = engine.find_engine(root)
-    return _node_statuses(_container_states(docker) if docker else {})
+    return _node_statuses(_container_states(docker) if docker else {}, has_clouds(root))
+
+
+def has_clouds(root: Path = STATE_DIRECTORY) -> bool:
+    """Return whether the lab has the three-cloud topology according to the Compose file. False if there is no lab."""
+    try:
+        return ROUTER in compose.parse_node_images(compose.compose_file(root).read_text())
+    except (OSError, UnicodeError):
+        return False
 
 
 def current_os_releases(root: Path = STATE_DIRECTORY) -> OsReleases | None:
@@ -112,12 +130,15 @@ def _container_states(docker: Engine) -> dict[str, str]:
     return {str(row["Names"]).removeprefix(f"{PROJECT}-"): str(row["State"]) for row in rows}
 
 
-def _node_statuses(states: dict[str, str]) -> tuple[NodeStatus, ...]:
-    return tuple(NodeStatus(n.name, states.get(n.name, "absent"), n.ssh, n.cluster) for n in NODES)
+def _node_statuses(states: dict[str, str], clouds: bool) -> tuple[NodeStatus, ...]:
+    rows = [(node.name, node.ssh, node.cluster) for node in (CLOUD_NODES if clouds else NODES)]
+    if clouds:
+        rows.append((ROUTER, "", ",".join(cloud.router for cloud in CLOUDS)))
+    return tuple(NodeStatus(name, states.get(name, "absent"), ssh, cluster) for name, ssh, cluster in rows)
 
 
-def _start_nodes(docker: Engine, root: Path, states: dict[str, str], log: Log) -> None:
-    missing = [node.name for node in NODES if states.get(node.name) != "running"]
+def _start_nodes(docker: Engine, root: Path, states: dict[str, str], clouds: bool, log: Log) -> None:
+    missing = [node.name for node in _node_statuses(states, clouds) if node.state != "running"]
     if missing:
         log(f"starting {', '.join(missing)}")
     for name in missing:

@@ -144,7 +144,7 @@ def image_uploads(monkeypatch: pytest.MonkeyPatch) -> list[list[str]]:
 def up_calls(monkeypatch: pytest.MonkeyPatch, image_uploads: list[list[str]]) -> list[OsReleases]:
     """Record the releases that `lab.up` would start, on a Debian 12 machine with a Debian 12 lab."""
     calls: list[OsReleases] = []
-    monkeypatch.setattr(nodes, "up", lambda _, desired: calls.append(desired))
+    monkeypatch.setattr(nodes, "up", lambda _, **options: calls.append(options["desired"]))
     monkeypatch.setattr(nodes, "current_os_releases", OsReleases)
     monkeypatch.setattr(demo_services, "ensure_demo_secret", lambda: None)
     monkeypatch.setattr("sys.stdin", io.StringIO())  # a terminal would get a prompt
