@@ -73,16 +73,16 @@ class Baseline:
         """Make the next module start from new nodes."""
         self._contents = None
 
-    def new_nodes(self) -> Lab:
-        """Replace all nodes and the operator's files. Nothing is deployed."""
+    def new_nodes(self, *, clouds: bool = False) -> Lab:
+        """Replace all nodes and the operator's files. Nothing is deployed. `clouds` is the option of `lab.up`."""
         self.discard()
-        if self._used:
+        if self._used or clouds:
             down = [*nodes.compose_command(), "down", "--volumes", "--timeout", "0"]
             subprocess.run(down, check=True, capture_output=True)
         self._used, self.destroyed = True, False
         shutil.rmtree(self.lab.inventory.parent)
         self.lab.inventory.parent.mkdir(mode=0o700)
-        self._start_nodes()
+        self._start_nodes(clouds=clouds)
         return self.lab
 
     def cluster(self, feature: str, *, services: bool) -> Lab:
@@ -112,9 +112,9 @@ class Baseline:
             self.lab.deploy()
             self.lab.wait_healthy()
 
-    def _start_nodes(self) -> None:
+    def _start_nodes(self, *, clouds: bool = False) -> None:
         """Start any stopped node, and write the original hosts.yml and known_hosts."""
-        nodes.up(log, desired=RELEASES)
+        nodes.up(log, desired=RELEASES, clouds=clouds)
         shutil.copy(known_hosts_file(nodes.STATE_DIRECTORY), self.lab.inventory.with_name("known_hosts"))
         text = (ROOT / "hosts.yml").read_text().replace(".nexus/lab-nodes/known_hosts", "known_hosts")
         self.lab.inventory.write_text(
