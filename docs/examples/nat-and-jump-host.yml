@@ -9,14 +9,14 @@ defaults:
   gateway: ops@jump.example.org:2222     # the jump host for the private hosts
 
 hosts:
-  # These hosts are in the private network behind the jump host. SSH and the cluster use the same address.
+  # These hosts are in the private network behind the jump host. SSH and the mesh use the same address.
   m1: {ssh: 10.20.0.11, roles: [manager], address: 10.20.0.11}
   m2: {ssh: 10.20.0.12, roles: [manager], address: 10.20.0.12}
   m3: {ssh: 10.20.0.13, roles: [manager], address: 10.20.0.13}
   w1: {ssh: 10.20.0.21, roles: [worker], address: 10.20.0.21}
 
-  # This host's provider maps the public address 203.0.113.7 to 172.31.5.7. Consul binds to the private address
-  # and advertises the public one. SSH connects directly, on a custom port.
+  # This host's provider maps the public address 203.0.113.7 to 172.31.5.7. The other hosts reach
+  # its mesh port, 8302/udp, at the public one. SSH connects directly, on a custom port.
   w2:
     ssh: 203.0.113.7
     port: 2200
@@ -25,5 +25,5 @@ hosts:
     address: 172.31.5.7
     advertise: 203.0.113.7
 
-  # The cluster uses the private address. Clients and SSH use the public one.
+  # The mesh uses the private address. Clients and SSH use the public one.
   lb1: {ssh: 203.0.113.10, roles: [loadbalancer], address: 10.20.0.31, gateway: none}

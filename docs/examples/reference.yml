@@ -21,6 +21,9 @@ consul:
 caddy:
   binary: downloads/caddy      # relative to this file; ~/ is your home directory
 
+# The range of the cluster network, in which each host gets a /24. It cannot change after the first deploy.
+network_range: 10.77.0.0/16
+
 # Manage the hosts' firewall in a dedicated nftables table. Set it to `false` to manage the firewall yourself.
 firewall: true
 
@@ -101,9 +104,9 @@ hosts:
     # Required. A list of one or more of manager, worker and loadbalancer.
     # Use an odd number of managers. At least one is required, and three tolerate the loss of one.
     roles: [manager, worker]
-    # The host's address in the cluster; not a loopback address. Default: the address of its default route.
+    # The host's own IPv4 address, which the other hosts try for the mesh. Default: the address of its default route.
     address: 10.0.0.1
-    # The address that other hosts use to reach it, if it is behind NAT. Default: address.
+    # The address that other hosts use to reach it, if it is behind NAT or uses IPv6. Default: address.
     advertise: 198.51.100.1
     # These four keys override the defaults for this host. `gateway: none` connects directly.
     user: root

@@ -10,7 +10,7 @@ consul:
   version: "1.17.0"                # quoted, because YAML would read 1.20 as the number 1.2
 
 hosts:
-  # The cloud provider maps the public address to a private one. The cluster uses the private address, which is
+  # The cloud provider maps the public address to a private one. The mesh uses the private address, which is
   # detected automatically. Only SSH needs the public one.
   m1:
     ssh: 64.181.212.50

@@ -94,10 +94,10 @@ def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> No
     names = {name for host in orphaned for name, spec in (hosts[host].services or {}).items() if not spec.is_job_run}
     if names:  # left alone, the workers would retry their old servers only twice a minute
         addresses = StateDirectory(fleet.cluster.state).addresses()
-        _join_members(servers[:1], [address.advertise for address in addresses.values()])
+        _join_members(servers[:1], [address.cluster for address in addresses.values()])
         # The workers still gossip that managers with these names are dead. Each manager must hear that and refute it.
         # Otherwise the other members would send it nothing for up to a minute, even if it is the leader.
-        _join_members(servers, [addresses[s.host.name].advertise for s in servers if s.host.name in addresses])
+        _join_members(servers, [addresses[s.host.name].cluster for s in servers if s.host.name in addresses])
     deadline = time.monotonic() + REGISTRATION_TIMEOUT
     while missing := names - query_first_server(servers, lambda consul: set(consul.catalog.services()[1])):
         if time.monotonic() > deadline:

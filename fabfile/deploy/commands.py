@@ -107,6 +107,7 @@ def plan(
     """Show what deploy would change, as diffs. Exit code 2 if there are changes, 1 on error."""
     from ..consul_client.secrets_version import check_vault_current
     from ..facts.managers import running_managers
+    from ..network.packages import require_available
     from ..ssh.fleet import Fleet
     from ..workspace.vault.service_secrets import require_secrets
     from . import plan_file
@@ -142,6 +143,7 @@ def plan(
         refuse_orphans_and_duplicates(fleet, facts, selected)
         if deploy_plan.has_changes:
             refuse_unlisted_members(fleet, facts, print_message)
+        require_available(fleet, deploy_plan.packages)
         check_consul_upgrade(fleet, deploy_plan, print_message)
     if json:
         print_json(plan_json(deploy_plan, not brief))

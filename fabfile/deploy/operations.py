@@ -20,11 +20,11 @@ from ..config.model.service import Published, Service, Services, startup_allowan
 from ..console.output import confirm, print_message
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
 from ..facts.managers import running_managers
+from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.sync import needs_sync, shared_file_path
-from .plan.address_changes import AddressPhase
 from .plan.observe import (
     check_consul_upgrade,
     fetch_acl_drift,
@@ -172,6 +172,7 @@ def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], optio
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
+    require_available(fleet, plan.packages)
     options.check(fleet, plan)
     upgrade = check_consul_upgrade(fleet, plan, print_message) or options.upgrade
     return _PreparedDeploy(plan, selected, services, published, running, ReleaseCommandRetry(running, services), upgrade)
@@ -211,44 +212,51 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
 
 def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
-    """Roll out pass by pass. Each pass changes the hosts, so with several passes each one probes and plans again."""
+    """Roll out pass by pass: the network if it has new links, then each security level."""
+    from .mesh_migration import migrate
     from .plan.planner import plan_deploy
-    from .rollout.execute import allow_new_addresses, roll_out
+    from .rollout.execute import roll_out
+    from .rollout.network import connect_hosts
 
-    cluster, initial_plan, selected = fleet.cluster, prepared.plan, prepared.selected
-    facts, errors, published, images = initial_plan.facts, initial_plan.unreachable, prepared.published, initial_plan.images
-    passes = _plan_passes(initial_plan)
-    for level, phase in passes:
-        if len(initial_plan.levels) > 1:
-            print_message(f"security level {level} of {initial_plan.levels[-1]}")
-        if len(passes) > 1:
+    cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
+    images, is_first_pass = initial.images, True
+
+    def plan_pass(level: int, old_ports_open: bool = False) -> DeployPlan:
+        """Plan the next pass. The hosts are probed again if an earlier one has changed them."""
+        nonlocal is_first_pass
+        facts, errors, published = initial.facts, initial.unreachable, prepared.published
+        if not is_first_pass:
             facts, errors = probe_hosts(fleet, selected)
-            published = fetch_published_services(fleet, facts, prepared.services)
-        pass_plan = plan_deploy(
-            cluster,
-            prepared.services,
-            selected,
-            facts,
-            errors,
-            print_message,
-            options.adopt,
-            level,
-            published,
-            initial_plan.acl_drift or None,
-            phase,
+            published = fetch_published_services(fleet, facts, services)
+        is_first_pass, drift = False, initial.acl_drift or None
+        return plan_deploy(
+            cluster, services, selected, facts, errors, print_message, options.adopt, level, published, drift, old_ports_open
         )
-        if phase is AddressPhase.ALLOW:
-            allow_new_addresses(fleet, pass_plan, options.command, progress)
-        else:
-            roll_out(
-                fleet,
-                replace(pass_plan, images=images),
-                options.command,
-                progress,
-                _volume_discovery_hook(fleet, pass_plan, progress),
-            )
+
+    def deploy_levels(levels: Sequence[int], old_ports_open: bool = False) -> None:
+        nonlocal images
+        for level in levels:
+            if len(levels) > 1:
+                print_message(f"security level {level} of {levels[-1]}")
+            plan = replace(plan_pass(level, old_ports_open), images=images)
+            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
             images = ImagePlan()  # already uploaded
-    record_secrets_version(fleet.select(initial_plan.reachable_managers()), cluster)
+
+    levels = initial.levels
+    if initial.moves_to_mesh:
+        migrate(
+            fleet,
+            initial,
+            options.command,
+            progress,
+            replan=partial(plan_pass, levels[0], old_ports_open=True),
+            deploy=partial(deploy_levels, levels, old_ports_open=True),
+        )
+        levels = levels[-1:]
+    elif initial.new_links and initial.running_managers():
+        connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
+    deploy_levels(levels)
+    record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 
 
 def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> Callable[[Sequence[Remote]], None]:
@@ -259,18 +267,6 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
         record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.step)
 
     return discover
-
-
-def _plan_passes(plan: DeployPlan) -> list[tuple[int, AddressPhase]]:
-    """Return the security level and address phase of each pass.
-
-    An address change takes three phases. A manager that must join before the others restart takes two.
-    """
-    if not (plan.address_changes and plan.cluster.firewall):
-        allow_pass = [(plan.levels[0], AddressPhase.ALLOW)] if plan.joining_first() and plan.cluster.firewall else []
-        return [*allow_pass, *((level, AddressPhase.FINALIZE) for level in plan.levels)]
-    moves = [(level, AddressPhase.MOVE) for level in plan.levels]
-    return [(plan.levels[0], AddressPhase.ALLOW), *moves, (plan.levels[-1], AddressPhase.FINALIZE)]
 
 
 def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None:

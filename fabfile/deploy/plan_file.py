@@ -128,6 +128,7 @@ def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
 def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
     if plan.acl_stale:  # no details: they depend on tokens that planning itself adds to the vault
         yield "~ Consul's ACL policies and tokens"
+    yield from (f"{name}: + package {package}" for name, packages in plan.packages.items() for package in packages)
     yield from (f"{name}: + a container engine" for name in plan.docker_installs)
     yield from (
         f"{name}: + source of {upload.service} {upload.sha256[:12]}"

@@ -10,6 +10,7 @@ from threading import Lock
 from typing import TYPE_CHECKING
 
 from ..common.formatting import format_bytes
+from ..config.model.network import MESH_PORT
 from ..console.terminal import create_console
 from .plan.diff import describe_host_plan
 
@@ -39,6 +40,10 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
         yield "  ~ Consul's ACL policies and tokens"
         yield from (f"    {line}" for line in plan.acl_drift)
         yield ""
+    if plan.packages:
+        yield "packages"
+        yield from (f"  + {' '.join(packages)} on {name}" for name, packages in plan.packages.items())
+        yield ""
     if plan.docker_installs:
         yield "container engine"
         yield from (f"  {line}" for line in engine_lines(plan))
@@ -57,10 +62,12 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
         yield ""
     if len(plan.levels) > 1:
         yield f"security is enabled in {len(plan.levels)} passes over all hosts, so that no host is disconnected"
-    for name, former in plan.address_changes.items():
-        old = f" from {' and '.join(former)}" if former else ""
-        note = ": the firewalls allow both during the move" if plan.cluster.firewall and former else ""
-        yield f"{name} moves to {plan.addresses[name].advertise}{old}{note}"
+    if plan.moves_to_mesh:
+        from .mesh_migration import SUMMARY
+
+        yield SUMMARY
+    if plan.new_links:
+        yield f"one host of each pair must be reachable on UDP port {MESH_PORT}; the deploy tests the new links first"
     if unchanged:
         yield f"nothing to do: {', '.join(unchanged)}"
 
@@ -117,6 +124,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "acl": plan.acl_stale,
         "acl_drift": list(plan.acl_drift),
         "services": list(plan.service_changes),
+        "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
         "images": list(image_lines(plan)),

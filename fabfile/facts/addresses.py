@@ -1,22 +1,50 @@
-"""Resolve the cluster address of each host."""
+"""Resolve the addresses of each host."""
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
+from ..config.model.network import BRIDGE_DEVICE
 from .model import Facts
+
+UNSPECIFIED = "0.0.0.0"  # noqa: S104  compared and rendered, not bound here
+_MAX_OTHER_ADDRESSES = 3  # each one can delay the first handshake by 6 s
 
 
 @dataclass(frozen=True, slots=True)
 class HostAddress:
-    """The address that a host binds to, and the one it advertises to other hosts. They differ only behind NAT."""
+    """The addresses of one host.
+
+    Attributes:
+        bind: Its own IPv4 address, or UNSPECIFIED if it has none.
+        advertise: The address at which other hosts reach it. It differs from `bind` behind NAT, and can be IPv6.
+        mesh: Its address in the cluster network, or an empty string if it has none yet.
+        others: Further addresses at which other hosts may reach it.
+    """
 
     bind: str
     advertise: str
+    mesh: str = ""
+    others: tuple[str, ...] = ()
+
+    @property
+    def cluster(self) -> str:
+        """The address that Consul and the services use."""
+        return self.mesh or self.advertise
+
+    def to_list(self) -> list[str]:
+        """Return the form that addresses.json stores."""
+        return [self.bind, self.advertise, self.cluster, *self.others]
+
+    @classmethod
+    def from_list(cls, items: Sequence[str]) -> HostAddress:
+        """Parse the output of `to_list`. Release 0.2.0 stored only the first two items."""
+        bind, advertise, *rest = items
+        return cls(bind, advertise, rest[0] if rest and rest[0] != advertise else "", tuple(rest[1:]))
 
 
 def resolve_addresses(
@@ -36,7 +64,7 @@ def resolve_addresses(
     for host in cluster.hosts:
         address = _resolve_address(host, facts.get(host.name), saved.get(host.name))
         if address is None:
-            problems.append(f"hosts.{host.name}.address: is required because the probe found no usable IPv4 address")
+            problems.append(f"hosts.{host.name}.address: is required because the probe found no usable address")
         else:
             by_host[host.name] = address
     problems += _find_duplicate_addresses(by_host)
@@ -46,10 +74,24 @@ def resolve_addresses(
 
 
 def _resolve_address(host: Host, facts: Facts | None, saved: HostAddress | None) -> HostAddress | None:
-    bind = host.address or _probed_address(host, facts) or (saved and saved.bind)
-    if bind is None and host.advertise is None:
-        return None
-    return HostAddress(bind or "0.0.0.0", host.advertise or bind or "")  # noqa: S104  rendered, not bound here
+    bind = host.address or _probed_address(host, facts) or (saved.bind if saved else UNSPECIFIED)
+    if facts is None:
+        mesh, others = (saved.mesh, saved.others) if saved else ("", ())
+    else:
+        mesh = next((ip for device, ip in facts.addresses if device == BRIDGE_DEVICE), "")
+        # At many clouds, the public address is on no interface, and is only known as the SSH destination.
+        candidates = dict.fromkeys((*_public_ssh_address(host), *facts.external_addresses()))
+        others = tuple(address for address in candidates if address != bind)[:_MAX_OTHER_ADDRESSES]
+    advertise = host.advertise or (bind if bind != UNSPECIFIED else next(iter(others), None))
+    return HostAddress(bind, advertise, mesh, others) if advertise else None
+
+
+def _public_ssh_address(host: Host) -> tuple[str, ...]:
+    try:
+        address = ipaddress.ip_address(host.ssh)
+    except ValueError:
+        return ()
+    return (str(address),) if address.is_global else ()
 
 
 def _probed_address(host: Host, facts: Facts | None) -> str | None:
@@ -65,10 +107,13 @@ def _probed_address(host: Host, facts: Facts | None) -> str | None:
 
 
 def _find_duplicate_addresses(by_host: Mapping[str, HostAddress]) -> list[str]:
-    first_host: dict[str, str] = {}  # advertised address -> the first host that has it
+    """Hosts at different clouds can have the same private address, if a public address tells them apart."""
+    first_host: dict[tuple[str, ...], str] = {}
     problems = []
     for name, address in by_host.items():
-        other = first_host.setdefault(address.advertise, name)
+        public = [other for other in address.others if ipaddress.ip_address(other).is_global]
+        is_private = not ipaddress.ip_address(address.advertise).is_global
+        other = first_host.setdefault((address.advertise, *(public if is_private else ())), name)
         if other != name:
             problems.append(f"hosts.{name}: has the same cluster address as {other} ({address.advertise})")
     return problems

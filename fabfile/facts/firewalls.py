@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
+from ..config.model.network import MESH_DEVICE, MESH_PORT
 from .model import Facts, UnmanagedChain, UnmanagedFirewall
 
 UFW = "ufw"
@@ -239,3 +240,11 @@ def _evaluate_chain(chains: Mapping[str, _Chain], name: str, cache: dict[str, _C
             partial_effect = "some"
     cache[name] = "all" if chains[name].default_deny else partial_effect
     return cache[name]
+
+
+def firewalld_commands() -> str:
+    """Return the shell commands that permanently admit the mesh in firewalld."""
+    return (
+        f"firewall-cmd --permanent --add-port={MESH_PORT}/udp; "
+        f"firewall-cmd --permanent --zone=trusted --add-interface={MESH_DEVICE}"
+    )

@@ -25,6 +25,7 @@ from .manifest import Manifest
 from .model import Facts
 from .paths import CONSUL_CONFIG_FILE, IDENTITY_FILE, NODE_ID_FILE
 
+_ADDRESS_SETTING = re.compile(rb'^(?:bind|advertise)_addr\s*=\s*"([0-9.]+)"', re.MULTILINE)
 _NODE_ID_SETTING = re.compile(rb'^node_id\s*=\s*"([^"]*)"', re.MULTILINE)
 
 
@@ -38,6 +39,7 @@ class HostIdentity:
         secrets_serial: The serial number of the secrets that the host has.
         roles: The deployed roles, or None if the file does not list them.
         host: The name that the host was deployed under, or an empty string if the file does not record it.
+        network: The range of the cluster network, or an empty string if the host has not finished joining it.
     """
 
     cluster: str
@@ -46,6 +48,7 @@ class HostIdentity:
     secrets_serial: int = 0
     roles: tuple[str, ...] | None = None
     host: str = ""
+    network: str = ""
 
     def had_role(self, role: Role) -> bool:
         """Return whether the role was deployed. Assume so if the file does not list roles."""
@@ -54,21 +57,31 @@ class HostIdentity:
 
 def read_identities(facts: Mapping[str, Facts]) -> dict[str, HostIdentity]:
     """Return the identity of each deployed host, by host name. Hosts with an unreadable identity file are omitted."""
-    identities = {}
-    for name, host_facts in facts.items():
-        file = host_facts.files.get(IDENTITY_FILE)
-        if file and file.content:
-            try:
-                fields = json.loads(file.content)
-                security, serial = _security_and_serial(fields)
-                roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
-                deployed_name = str(fields.get("host", ""))
-                identities[name] = HostIdentity(
-                    str(fields["cluster"]), str(fields["id"]), security, serial, roles, deployed_name
-                )
-            except (ValueError, KeyError, TypeError, AttributeError):
-                continue
-    return identities
+    files = {name: host_facts.files.get(IDENTITY_FILE) for name, host_facts in facts.items()}
+    return {name: identity for name, file in files.items() if (identity := parse_identity(file.content if file else None))}
+
+
+def parse_identity(content: bytes | None) -> HostIdentity | None:
+    """Parse an identity file. Returns None if it is missing or unreadable."""
+    try:
+        fields = json.loads(content or b"")
+        security, serial = _security_and_serial(fields)
+        roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
+        name, network = str(fields.get("host", "")), str(fields.get("network", ""))
+        return HostIdentity(str(fields["cluster"]), str(fields["id"]), security, serial, roles, name, network)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return None
+
+
+def consul_addresses(facts: Facts) -> list[str]:
+    """Return the addresses in the host's Consul configuration: the one it binds to, and any other that it advertises."""
+    config = facts.files.get(CONSUL_CONFIG_FILE)
+    return [match.decode() for match in _ADDRESS_SETTING.findall(config.content or b"" if config else b"")]
+
+
+def consul_address(facts: Facts) -> str | None:
+    """Return the address that the host's Consul is configured to bind to, if any."""
+    return next(iter(consul_addresses(facts)), None)
 
 
 def hosts_losing_role(role: Role, cluster: Cluster, identities: Mapping[str, HostIdentity]) -> list[Host]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from ipaddress import IPv4Network
 from typing import Literal
 
 from ..config.model.cluster import Arch
@@ -23,7 +24,7 @@ _ARCHES: Mapping[str, Arch] = {
     "armv8l": "armv7",
 }
 # Bridges and tunnels of container engines and VPNs. Their addresses are never chosen as the cluster address by default.
-_VIRTUAL_DEVICE = re.compile(r"^(docker|br-|veth|virbr|cni|flannel|cali|lxc|lxd|podman|wg|tun|tap|dummy)")
+_VIRTUAL_DEVICE = re.compile(r"^(docker|br-|veth|virbr|cni|flannel|cali|lxc|lxd|podman|wg|tun|tap|dummy|nexus)")
 
 # clientless: dockerd is installed, but the Docker CLI, which the services' units call, is not
 # no-apparmor-parser: the kernel enforces AppArmor and apparmor_parser is missing, so no container can start
@@ -176,6 +177,19 @@ class UnmanagedChain:
 
 
 @dataclass(frozen=True, slots=True)
+class Route:
+    """An IPv4 route to a specific network."""
+
+    network: IPv4Network
+    device: str
+
+    @property
+    def is_external(self) -> bool:
+        """Whether it leads to other machines, rather than to local containers or into a VPN."""
+        return not _VIRTUAL_DEVICE.match(self.device)
+
+
+@dataclass(frozen=True, slots=True)
 class LockFact:
     """The cluster lock as stored on one manager. Times are Unix seconds on that host's clock."""
 
@@ -220,6 +234,10 @@ class Facts:
         firewall_rollback_armed: Whether the host will revert its firewall rules because no deploy has confirmed them.
         status_errnos: The error code that each agent reports in systemd's StatusErrno, by unit. Zeros are omitted.
         unpacks_zstd: Whether the host can unpack Zstandard files.
+        routes: The routes of the main table, except for default routes and those of the cluster network.
+        ipv6_addresses: The permanent global IPv6 addresses.
+        lacks: What the cluster network needs and the host does not have: the programs `ip` and `wg`, and `wireguard` if
+            there is neither the kernel module nor wireguard-go.
     """
 
     machine: str
@@ -262,6 +280,9 @@ class Facts:
     firewall_rollback_armed: bool = False
     status_errnos: Mapping[str, int] = field(default_factory=dict)
     unpacks_zstd: bool = False
+    routes: tuple[Route, ...] = ()
+    ipv6_addresses: tuple[str, ...] = ()
+    lacks: frozenset[str] = frozenset()
 
     @property
     def arch(self) -> Arch | None:
@@ -270,6 +291,10 @@ class Facts:
         if self.bits == 32:
             return None if arch == "amd64" else "armv7" if arch else None
         return arch
+
+    def external_addresses(self) -> list[str]:
+        """Return the IPv4 and IPv6 addresses at which other machines may reach the host."""
+        return [*(ip for device, ip in self.addresses if not _VIRTUAL_DEVICE.match(device)), *self.ipv6_addresses]
 
     def default_address(self) -> str | None:
         """Return the IPv4 address that peers most likely reach: the default route's, or else the first non-virtual one."""

@@ -51,6 +51,20 @@ FIREWALL_PATHS = (
     *XTABLES_DROP_INS,
 )
 
+# Cluster network
+NETWORK_UNIT = "nexus-network.service"
+MESH_UNIT = "nexus-mesh.service"
+NETWORK_SCRIPT = "/usr/local/lib/nexus/network.sh"
+MESH_PEERS_FILE = "/etc/nexus/mesh.peers"
+MESH_KEY_FILE = "/etc/nexus/secret-mesh-key"
+NETWORK_PATHS = (
+    NETWORK_SCRIPT,
+    MESH_PEERS_FILE,
+    MESH_KEY_FILE,
+    SYSTEMD_DIRECTORY + NETWORK_UNIT,
+    SYSTEMD_DIRECTORY + MESH_UNIT,
+)
+
 # Agents
 AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
 AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values())
@@ -110,6 +124,8 @@ CHECK_PATHS = (CHECK_TOKEN_FILE, f"{SYSTEMD_DIRECTORY}nexus-check.service", SYST
 MANAGED_TIMERS = (SNAPSHOT_TIMER, DRILL_TIMER, CHECK_TIMER)
 MANAGED_SERVICE_UNITS = (
     FIREWALL_UNIT,
+    NETWORK_UNIT,
+    MESH_UNIT,
     "consul.service",
     "caddy.service",
     *AGENT_UNITS,
@@ -121,7 +137,7 @@ MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
-_COMPONENT_PATHS = (*SNAPSHOT_PATHS, *DRILL_PATHS, *CHECK_PATHS, *ALERTS_PATHS, *METRICS_PATHS)
+_COMPONENT_PATHS = (*SNAPSHOT_PATHS, *DRILL_PATHS, *CHECK_PATHS, *ALERTS_PATHS, *METRICS_PATHS, *NETWORK_PATHS)
 MANAGED_PATHS = (
     CONSUL_BINARY,
     CADDY_BINARY,
@@ -141,9 +157,18 @@ MANAGED_PATHS = (
 )
 
 
-def expected_units(host: Host, firewall: bool = True, alerts: bool = False) -> tuple[str, ...]:
+def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
     firewall_unit = (FIREWALL_UNIT,) if firewall else ()
     caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
     agent_units = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
-    return (*firewall_unit, "consul.service", *caddy, *agent_units, METRICS_UNIT, *((ALERTS_UNIT,) if alerts else ()))
+    network = (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
+    return (
+        *firewall_unit,
+        *network,
+        "consul.service",
+        *caddy,
+        *agent_units,
+        METRICS_UNIT,
+        *((ALERTS_UNIT,) if alerts else ()),
+    )

@@ -13,14 +13,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import get_args
 
 from ..common.errors import HostError
-from ..common.formatting import quote_value
+from ..common.formatting import quote_value, sanitize_line
+from ..config.model.network import BRIDGE_DEVICE, MESH_DEVICE, MIN_RANGE_PREFIX
 from .firewalls import detect_unmanaged_firewalls, find_default_deny_chains
 from .manifest import Manifest, parse_manifest
-from .model import DockerState, Facts, FileFact, FirewallRulesFact, LockFact, UnitFact, parse_leftover_faults
+from .model import DockerState, Facts, FileFact, FirewallRulesFact, LockFact, Route, UnitFact, parse_leftover_faults
 from .paths import FIREWALLD_UNIT
 from .tar_reader import read_tar_files
 
 _ADDRESS = re.compile(r"\d+: (\S+) +inet ([0-9.]+)")  # a line of `ip -o addr`
+_IPV6_ADDRESS = re.compile(r"\d+: \S+ +inet6 ([0-9a-f:]+)/(?!.*\b(?:temporary|deprecated|tentative|dadfailed)\b)")
 _MAX_TIMESTAMP = 253_000_000_000  # Unix seconds in the year 9987, just below the limit of datetime
 _UNIT = re.compile(r"(\S+\.(?:service|timer)) +(\S+) +(\S+) +(\S+)")  # a line of `systemctl list-units --plain`
 
@@ -123,6 +125,9 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         unpacks_zstd="zstd" in values,
         source_archives=frozenset(row[0] for row in _rows("release", lines)),
         firewall_rollback_armed="armed" in values,
+        routes=tuple(_parse_routes(lines)),
+        ipv6_addresses=tuple(_parse_ipv6_addresses(lines)),
+        lacks=frozenset(row[0] for row in _rows("lacks", lines)),
     )
 
 
@@ -135,6 +140,23 @@ def _parse_addresses(lines: Iterable[str]) -> Iterator[tuple[str, str]]:
     for line in lines:
         if match := _ADDRESS.match(line):
             yield match[1], str(ipaddress.IPv4Address(match[2]))
+
+
+def _parse_ipv6_addresses(lines: Iterable[str]) -> list[str]:
+    addresses = (ipaddress.IPv6Address(match[1]) for line in lines if (match := _IPV6_ADDRESS.match(line)))
+    return [str(address) for address in sorted(addresses) if address.is_global]
+
+
+def _parse_routes(lines: Iterable[str]) -> Iterator[Route]:
+    """Parse `net DEVICE DESTINATION MASK` lines, which have the little-endian hexadecimal of /proc/net/route.
+
+    The device `*` marks an unreachable route. VPNs replace the default route with two routes of length 1.
+    """
+    for device, *numbers in _rows("net", lines):
+        destination, mask = (ipaddress.IPv4Address(bytes.fromhex(number)[::-1]) for number in numbers)
+        network = ipaddress.IPv4Network(f"{destination}/{int(mask).bit_count()}", strict=False)
+        if device not in ("*", BRIDGE_DEVICE, MESH_DEVICE) and network.prefixlen >= MIN_RANGE_PREFIX:
+            yield Route(network, sanitize_line(device))
 
 
 def _parse_ssh_connection(text: str) -> tuple[str | None, int | None]:

@@ -11,7 +11,7 @@ from nexus_agents.protocol.monitoring import ConsulAccess
 from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import METRICS_UNIT, expected_units
+from ..facts.paths import MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, expected_units
 from .drift import detect_drift, drift_report_lines
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth, ServicesHealth, maintenance_lines
@@ -190,7 +190,10 @@ def evaluate_health(
         errors: The `HostError.reason` of each other host, by name.
         consul: The status reported by a Consul server.
     """
-    units = {host.name: expected_units(host, cluster.firewall, cluster.alerts is not None) for host in cluster.hosts}
+    units = {
+        host.name: expected_units(host, cluster.firewall, cluster.alerts is not None, cluster.has_mesh)
+        for host in cluster.hosts
+    }
     hosts = (
         _host_health(host, facts.get(host.name), errors.get(host.name, ""), consul, units[host.name])
         for host in cluster.hosts
@@ -204,9 +207,12 @@ def _host_health(
     membership = _membership(host, consul)
     if facts is None:
         return HostHealth(host, False, None, membership, dict.fromkeys(unit_names, "unknown"), error)
-    # A host last deployed by an earlier release has no metrics unit.
-    if METRICS_UNIT not in {*facts.units, *(unit.name for unit in facts.manifest.units)}:
+    # A host last deployed by an earlier release has no metrics unit, or no cluster network.
+    known = {*facts.units, *(unit.name for unit in facts.manifest.units)}
+    if METRICS_UNIT not in known:
         unit_names = tuple(name for name in unit_names if name != METRICS_UNIT)
+    if NETWORK_UNIT not in known:
+        unit_names = tuple(name for name in unit_names if name not in (NETWORK_UNIT, MESH_UNIT))
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
     agent_errors = {name: facts.status_texts.get(name, "") for name in unit_names if name in failures}

@@ -289,7 +289,7 @@ def check_reachability(remotes: Mapping[str, Remote], health: ClusterHealth) -> 
     """Probe over TCP the ports that each host must reach. `remotes` has the hosts that are reachable over SSH, by name."""
     errors: list[str] = []
     instances: list[Endpoint] = []
-    addresses = {name: address.advertise for name, address in StateDirectory(health.cluster.state).addresses().items()}
+    addresses = {name: address.cluster for name, address in StateDirectory(health.cluster.state).addresses().items()}
     if unknown := [h.name for h in health.cluster.hosts_with_role("manager") if h.name not in addresses]:
         errors.append(f"the address of {', '.join(unknown)} is unknown: run inv plan to detect it")
     if health.cluster.hosts_with_role("loadbalancer"):

@@ -124,7 +124,7 @@ def _trust_and_deploy(
     if host.has_role("manager"):
         next_step = "; next: inv host.add ADDRESS --roles manager" if managers % 2 == 0 else ""
         print_message(f"{managers} managers with {host.name}: {describe_fault_tolerance(managers)}{next_step}")
-    # Deploy all hosts, because their firewalls must admit the new one.
+    # Deploy all hosts, because each needs the new one as a mesh peer.
     options = DeployOptions(f"{command} {host.ssh}", yes, required_hosts=(host,), check=check, on_confirmed=on_confirmed)
     run_deploy(cluster, services, cluster.hosts, options)
     print_message(f"{host.name} ({host.ssh}) is a {' and '.join(host.roles)} of {cluster.name}")

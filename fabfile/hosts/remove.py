@@ -118,7 +118,7 @@ def remove_from_cluster(
     if removal.dead:
         addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
         with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead"):
-            remove_dead_member(name, (addresses.bind, addresses.advertise) if addresses else (), others, is_replaced)
+            remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
         return
     state, primary = evacuate(fleet, removal.host)
     if state.remaining and {service.name for service in state.remaining} <= {

@@ -132,10 +132,10 @@ class StateDirectory:
 
     def addresses(self) -> dict[str, HostAddress]:
         """Return each host's last known addresses, including hosts that are not currently in hosts.yml."""
-        return {name: HostAddress(*pair) for name, pair in self.read("addresses.json").items()}
+        return {name: HostAddress.from_list(items) for name, items in self.read("addresses.json").items()}
 
     def save_addresses(self, addresses: Mapping[str, HostAddress]) -> None:
-        self._merge("addresses.json", {name: [a.bind, a.advertise] for name, a in addresses.items()})
+        self._merge("addresses.json", {name: a.to_list() for name, a in addresses.items()})
 
     def acl_digest(self) -> str | None:
         """Return the digest of the ACL policies and tokens that were last synced to the cluster."""
@@ -199,12 +199,12 @@ def _check_version(_: str, value: object) -> str:
     return "" if valid else "must be a version like 1.22.7"
 
 
-def _check_address_pair(_: str, value: object) -> str:
+def _check_addresses(_: str, value: object) -> str:
     try:
-        valid = isinstance(value, list) and len(value) == 2 and all(isinstance(v, str) and ip_address(v) for v in value)
+        valid = isinstance(value, list) and len(value) >= 2 and all(isinstance(v, str) and ip_address(v) for v in value)
     except ValueError:
         valid = False
-    return "" if valid else "must be a pair of IP addresses"
+    return "" if valid else "must be a list of at least two IP addresses"
 
 
 def _check_timestamp(value: object) -> str:
@@ -216,7 +216,7 @@ def _check_timestamp(value: object) -> str:
 _FIELD_CHECKS: Mapping[str, Callable[[str, Any], str]] = {
     "cluster.json": lambda key, value: _check_string(value) if key == "id" else "",
     "versions.json": _check_version,
-    "addresses.json": _check_address_pair,
+    "addresses.json": _check_addresses,
     "acl.json": lambda key, value: _check_string(value) if key == "digest" else "",
     "verified.json": lambda key, value: _check_timestamp(value) if key == "at" else "",
     "upkeep.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),

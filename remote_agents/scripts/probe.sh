@@ -44,6 +44,7 @@ machine() {
     FILENAME ~ /cpuinfo$/ && $1 == "processor" { cpus++ }
     # The default route has the destination 00000000.
     FILENAME ~ /route$/ && $2 == "00000000" { print "route dev", $1 }
+    FILENAME ~ /route$/ && FNR > 1 && FNR <= 500 && $2 != "00000000" { print "net", $1, $2, $8 }
     FILENAME ~ /passwd$/ { sub(/:.*/, ""); users = users " " $0 }
     # The items that the last deploy installed. The plan compares them and removes those that are no longer desired.
     FILENAME ~ /manifest$/ { print "current-manifest " $0 }
@@ -57,7 +58,11 @@ machine() {
 }
 
 network() {
-  if command -v ip >/dev/null 2>&1; then ip -4 -o addr show scope global 2>/dev/null || :; fi
+  if command -v ip >/dev/null 2>&1; then ip -o addr show scope global 2>/dev/null || :; else say "lacks ip"; fi
+  command -v wg >/dev/null 2>&1 || say "lacks wg"
+  # Some releases install wireguard-go as `wireguard`.
+  [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
+    modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"
 }
 
 # Read `path|inode|size|mtime|ctime|mode|owner|group` lines and print `checksum|path|size|mode|owner|group`. The checksum is

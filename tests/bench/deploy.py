@@ -6,7 +6,7 @@ import os
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fabfile.config.model.cluster import Cluster
@@ -24,7 +24,7 @@ Samples = Mapping[str, Sequence[Sample]]
 COLD, NO_OP = "cold", "no-op"
 _PAUSE = 2.0  # seconds before each run, so that the previous run's processes can exit
 
-NOTES = """Each tool deploys the same bytes: the Consul binary, its configuration and `consul.service` as Nexus Ops renders
+NOTES = """Each tool deploys the same files: the Consul binary, its configuration and `consul.service` as Nexus Ops renders
 them, and the `consul` user, with the unit enabled and running. *cold*: the hosts are wiped before every run, outside the
 measured time. *no-op*: each tool starts from the state that a Nexus Ops deploy has left, and a run counts only if the tool
 reports no changes.
@@ -34,6 +34,8 @@ reports no changes.
   sets up ACLs (bootstrap, policies, a token per host and role), waits for each host to join the cluster, and verifies
   with a second probe that nothing is left to do. The other tools start all hosts at once and finish when systemd has
   started the unit. With `default_policy = "deny"` and no tokens in Consul, their cluster does not work yet.
+- Nexus Ops also sets up its WireGuard mesh, tests every link, and runs Consul on the mesh. The other tools create no mesh,
+  so in a cold run their `consul.hcl` has the hosts' own addresses instead. The lab's hosts have WireGuard preinstalled.
 - The firewall (`firewall: false`) and `services.yml` are disabled, because the other tools deploy nothing comparable.
 - Nexus Ops uploads the binary compressed, as it always does. The other tools get the plain file, their usual input.
 - Ansible: pipelining, 50 forks, ControlPersist, no fact gathering; the previous run's connections are closed first.
@@ -92,6 +94,8 @@ def _nexus(cluster: Cluster, expected: str) -> Tool:
 
 def _tools(setup: Setup, cold: bool) -> list[Tool]:
     targets, state, binaries = setup.targets, setup.state, setup.binaries
+    if cold:  # a wiped host has no mesh address that Consul could bind to
+        targets = tuple(replace(t, files=state.meshless_directory / t.name) for t in targets)
     return [
         _nexus(setup.cluster, "deployed: " if cold else "nothing changed: "),
         tools.pyinfra(targets, state, binaries, WORK, changing=cold),

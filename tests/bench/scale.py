@@ -29,9 +29,10 @@ sessions end.
 
 - Nexus Ops runs `inv plan --json --brief`: it probes every endpoint, renders every host's files, and prints the
   differences. `inv deploy` does the same before it reports that nothing changed. Here there is slightly more work: one
-  machine can match only one host, so the other N - 1 endpoints differ in about six small files, including certificates.
-  These are listed without diffs, because pyinfra prints none either. A run counts only if exactly N - 1 endpoints differ.
-  The firewall is disabled (`firewall: false`): its rules list every host, so the first endpoint would also differ.
+  machine can match only one host, so the other N - 1 endpoints differ in about a dozen small files, including certificates.
+  The node is deployed as a single host, so for N > 1 every endpoint also lacks the mesh's key, peer list and unit.
+  These are listed without diffs, because pyinfra prints none either. A run counts only if all N endpoints differ, or none
+  for N = 1. The firewall is disabled (`firewall: false`), because pyinfra deploys nothing comparable.
 - pyinfra runs the operations for Consul (user, directory, binary, configuration, unit, service) with `-y`, its default
   parallelism, and the same files for all endpoints. A run counts only if no operation changed anything. pyinfra hashes
   the binary on every endpoint in every run (68 MB for Consul 1.8.7). With Nexus Ops, the host reads the ledger of the
@@ -83,7 +84,8 @@ def _deploy(node: Target, work: Path, progress: Progress) -> EndState:
 def _measure_size(
     size: int, count: int, node: Target, state: EndState, binaries: Path, work: Path, progress: Progress
 ) -> dict[str, list[Sample]]:
-    check = tools.output_check(f'"changes": {size - 1},', codes=(0,) if size == 1 else (2,))
+    changes = size if size > 1 else 0  # with peers, the real node lacks the mesh too
+    check = tools.output_check(f'"changes": {changes},', codes=(2,) if changes else (0,))
     arguments = ("plan", "--hosts", "all", "--json", "--brief")
     nexus = tools.inv(NEXUS, arguments, _inventory(size, node, work), check, work / "state")
     run(nexus, work)  # certificates of new hosts are created once, outside the measured runs

@@ -30,7 +30,13 @@ _UNIT_PATHS = ("tests/sim", "tests/shell", "tests/unit")  # the slowest files fi
 # Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
 _PARALLEL = ("-n", str(min(2 * (os.cpu_count() or 1), 8)), "--dist", "loadfile", "--no-loadscope-reorder")
 # Programs without which some tests are skipped, and their Debian packages.
-_TEST_PROGRAMS = {"nft": "nftables", "chromium": "chromium", "chromedriver": "chromium-driver"}
+_TEST_PROGRAMS = {
+    "nft": "nftables",
+    "chromium": "chromium",
+    "chromedriver": "chromium-driver",
+    "wg": "wireguard-tools",
+    "wireguard-go": "wireguard-go",
+}
 _SIMULATION_SECONDS = 1200
 _NO_TESTS_SELECTED = 5  # pytest's exit code
 

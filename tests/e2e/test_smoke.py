@@ -25,6 +25,10 @@ from tests.e2e.support.cluster_state import (
     history_violations,
     is_settled,
     member_address,
+    member_node,
+    mesh_key,
+    mesh_peers,
+    network_leftovers,
     other_primary,
     primary,
     processes,
@@ -82,6 +86,7 @@ def test_first_deploy_creates_a_healthy_cluster(cluster: Lab, baseline: Baseline
     assert len([line for line in peers if "true" in line.split()]) == 3
     members = cluster.run("m2", "consul members").splitlines()[1:]
     assert len([line for line in members if line.split()[2] == "alive"]) == 6
+    assert [member_address(cluster, host) for host in HOSTS] == [cluster.mesh_address(host) for host in HOSTS]
     status = cluster.status()
     assert {"cluster", "healthy", "primary", "raft_leader", "hosts", "services"} <= set(status)
     assert status["healthy"], status["problems"]
@@ -241,16 +246,18 @@ def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
 
 
 def test_replaced_worker_keeps_its_name_and_loses_no_request(cluster: Lab) -> None:
-    """Only the address changes in hosts.yml. The old machine is cleaned, and its token is revoked."""
+    """Only the address changes in hosts.yml. The old machine is cleaned, and its token and mesh key are revoked."""
     before = cluster.inventory.read_text()
     token = cluster.secrets()["tokens"]["worker/w1"]["accessor"]
+    address, old_key = cluster.mesh_address("w1"), mesh_key(cluster, "w1")
     with no_failed_request():
         assert "ssh: 127.0.7.4 becomes 127.0.7.7" in cluster.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
         replace_w1(cluster, "spare", "127.0.7.7")
     assert cluster.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
-    assert member_address(cluster, "w1") == "198.18.7.17"
+    assert (member_node(cluster, "w1"), member_address(cluster, "w1")) == ("spare", address)
     assert cluster.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
-    assert "198.18.7.14" not in cluster.run("m1", "nft list table inet nexus")
+    assert network_leftovers(cluster, "w1") == []
+    assert old_key not in mesh_peers(cluster, "m1")
     assert token not in cluster.consul("m1", "acl token list")
     assert "there is nothing to replace" in cluster.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
 
@@ -263,4 +270,5 @@ def test_destroy_removes_everything_and_saves_the_secrets(services_lab: Lab, bas
         leftovers = services_lab.run(host, f"bash -c 'ls -d {managed}'", check=False).split()
         assert [path for path in leftovers if "nexus-lab-" not in path] == []  # the node image has a unit of its own
         assert "nexus" not in services_lab.run(host, "nft list tables; cut -d: -f1 /etc/passwd")
+        assert network_leftovers(services_lab, host) == []
     assert list(services_lab.state.glob("before-destroy-*/secrets.json"))

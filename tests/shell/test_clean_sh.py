@@ -17,6 +17,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.common.scripts import load_shell_script
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.facts.manifest import Account, Directory, Manifest, Unit
+from fabfile.facts.paths import MESH_UNIT, NETWORK_UNIT, SYSTEMD_DIRECTORY
 from fabfile.hosts.clean import fallback_manifest, parse_footprint
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.script_host import (
@@ -35,6 +36,7 @@ from tests.support.hosts.script_host import (
     tree,
     unpack,
 )
+from tests.support.samples.cluster import desired_manifest
 
 ID = "0123456789abcdef"
 IDENTITY = f'{{"cluster": "lab", "id": "{ID}", "host": "w1"}}\n'.encode()
@@ -505,6 +507,52 @@ def test_preexisting_docker_data_prevents_purge(shell: str, root: Path) -> None:
     assert "/var/lib/docker may predate the cluster" in run(shell, root, "clean", "keep").lines_with_prefix("left")[0]
     assert (root / "var/lib/docker/volumes").is_dir()
     assert "dpkg" not in log.read_text()
+
+
+@pytest.mark.usefixtures("deployed")
+def test_network_is_removed_after_consul_has_stopped(shell: str, root: Path) -> None:
+    """The range of the route is read from the real unit file. Packages that the host already had remain."""
+    for unit in desired_manifest("w1").files:
+        if unit.path in (SYSTEMD_DIRECTORY + NETWORK_UNIT, SYSTEMD_DIRECTORY + MESH_UNIT):
+            (root / unit.path.lstrip("/")).write_bytes(unit.content or b"")
+    (root / "var/lib/nexus-mesh").mkdir()
+    log = install_fakes(root, ip="", wg="", dpkg="")
+    assert run(shell, root, "clean", "keep").code == 0
+    calls = [
+        call for call in log.read_text().splitlines() if re.search(r"^(ip|dpkg) |--now (consul|nexus-(mesh|net))", call)
+    ]
+    assert calls == [
+        "systemctl disable --quiet --now consul.service",
+        "systemctl disable --quiet --now nexus-mesh.service",
+        "systemctl disable --quiet --now nexus-network.service",
+        "ip link delete dev nexus-wg",
+        "ip link delete dev nexus0",
+        "ip route delete unreachable 10.77.0.0/16 metric 1000",
+    ]
+    assert not (root / "var/lib/nexus-mesh").exists()
+
+
+@pytest.mark.usefixtures("deployed")
+def test_host_from_before_the_mesh_has_no_network_to_remove(shell: str, root: Path) -> None:
+    log = install_fakes(root, ip="exit 1")
+    result = run(shell, root, "clean", "keep")
+    assert (result.code, result.err) == (0, "")
+    assert not any("interface" in line for line in result.lines)
+    assert "ip route" not in log.read_text()
+
+
+@pytest.mark.parametrize("interfaces", ["", "wg0"])
+@pytest.mark.usefixtures("deployed")
+def test_installed_wireguard_is_purged_unless_another_interface_uses_it(shell: str, interfaces: str, root: Path) -> None:
+    (state_dir(root) / "packages").write_text("wireguard-tools\nwireguard-go\nwireguard-tools\n")
+    log = install_fakes(root, wg=f"echo {interfaces}", dpkg="")
+    left = run(shell, root, "clean", "keep").lines_with_prefix("left")
+    purged = [line for line in log.read_text().splitlines() if "--purge" in line]
+    if interfaces:
+        assert purged == []
+        assert "another WireGuard interface" in left[0]
+    else:
+        assert (purged, left) == (["dpkg --purge wireguard-go wireguard-tools"], [])
 
 
 @pytest.mark.usefixtures("deployed")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -23,7 +24,8 @@ RECORD = "run/nexus-firewall.loaded"
 def rule_files(port: int, ufw: bool = False) -> dict[str, bytes]:
     """Return the rule files, by path, of a worker that has a service on `port`."""
     addresses = cluster_addresses(ADDRESSES.values())
-    manifest = firewall_manifest(firewall_view(CLUSTER, CLUSTER.host("w1"), addresses, (22,), ufw, (OpenPort(port),)))
+    cluster = replace(CLUSTER, admin_from=("198.51.100.0/24",))  # otherwise the rules have no sets
+    manifest = firewall_manifest(firewall_view(cluster, cluster.host("w1"), addresses, (22,), ufw, (OpenPort(port),)))
     return {
         f.path: f.content or b""
         for f in manifest.files

@@ -11,6 +11,7 @@ import pytest
 
 from fabfile.facts.manifest import Account, Directory, File, Manifest, Unit
 from fabfile.facts.model import Facts, LeftoverFault, UnitFact
+from fabfile.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import PATH, script_with_fakes
 from tests.support.hosts.script_host import (
     GROUP,
@@ -29,6 +30,7 @@ from tests.support.hosts.script_host import (
 pytestmark = pytest.mark.parametrize("shell", SHELLS)
 HCL = "/etc/consul.d/consul.hcl"
 LIMIT = 65536
+PROGRAMS = "awk cat cut date find getconf grep head python3 readlink sed sha256sum stat systemctl tar tr uname xargs"
 
 
 @pytest.fixture
@@ -311,9 +313,8 @@ def test_probe_starts_a_bounded_number_of_processes(shell: str, root: Path, tmp_
         add_ledger_entry(root, path, sha256_hex(b"x"))
     for unit in units:
         put(root, f"/etc/systemd/system/{unit}", b"[Service]\n")
-    programs = "awk cat cut date find getconf grep head python3 readlink sed sha256sum stat systemctl tar tr uname xargs"
     log = tmp_path / "started"
-    for name in programs.split():
+    for name in PROGRAMS.split():
         real = shutil.which(name, path=f"{tmp_path / 'real'}:{PATH}")
         put(
             tmp_path, f"bin/{name}", f'#!/bin/sh\necho {name} "${{1%%[!a-z-]*}}" >>{log}\nexec {real} "$@"\n'.encode(), 0o755
@@ -407,3 +408,22 @@ def test_probe_changes_nothing(shell: str, root: Path) -> None:
 
 def test_output_starts_with_format_version(shell: str, root: Path) -> None:
     assert probe_output(shell, root).startswith(b"nexus-probe 1\n")
+
+
+def test_missing_network_programs_are_reported(shell: str, root: Path, tmp_path: Path) -> None:
+    """wireguard-go is missing only if the kernel has no module either."""
+    programs = tmp_path / "bin"
+    put(programs, "systemctl", b"#!/bin/sh\necho systemd 252\n", 0o755)
+    for name in PROGRAMS.split():
+        if name != "systemctl":
+            (programs / name).symlink_to(shutil.which(name, path=PATH) or name)
+
+    def lacks() -> frozenset[str]:
+        script = script_with_fakes("probe", programs, alone=True).encode()
+        result = subprocess.run([shell, "-s", "--", root, "consul.service"], input=script, capture_output=True, check=True)
+        return parse_probe_output("h1", result.stdout).lacks
+
+    assert lacks() == {"ip", "wg"} | (set() if Path("/sys/module/wireguard").is_dir() else {"wireguard"})
+    for name in ("ip", "wg", "wireguard-go"):
+        put(programs, name, b"#!/bin/sh\n", 0o755)
+    assert lacks() == set()

@@ -37,11 +37,12 @@ OTHER_PURE_MODULES = {
     "common": "deadline errors formatting resources secret_detection strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
-    "deploy/plan": "address_changes compatibility diff saved service_requirements waves",
+    "deploy/plan": "compatibility diff mesh_migration network saved service_requirements waves",
     "doctor": "diagnose outdated",
     "health": "drift guarantees history log_errors maintenance problems reachability services",
     "importers": "builds convert mounts ports secrets values writer",
     "monitoring": "prometheus",
+    "network": "peers",
     "ssh": "settings",
     "workspace/vault": "credentials merge redaction serialization",
 }

@@ -64,10 +64,7 @@ def peer_addresses(
     if fault.peers == "none":
         return ()
     same_side = {host, *(target.hosts if fault.peers == "outside" else ())}
-    excluded = {addresses[name].bind for name in same_side} | {addresses[name].advertise for name in same_side}
-    others = [addresses[h.name] for h in cluster.hosts if h.name not in same_side and h.name in addresses]
-    candidates = dict.fromkeys(address for other in others for address in (other.bind, other.advertise))
-    return tuple(a for a in candidates if a not in excluded and a != "0.0.0.0")  # noqa: S104  compared, not bound
+    return tuple(addresses[h.name].cluster for h in cluster.hosts if h.name not in same_side and h.name in addresses)
 
 
 def affects_managers(fault: Fault, target: Target, cluster: Cluster) -> bool:

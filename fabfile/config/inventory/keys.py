@@ -6,6 +6,7 @@ docs/schema/hosts.schema.json.
 
 from __future__ import annotations
 
+import ipaddress
 import re
 
 from voluptuous import Invalid, MultipleInvalid
@@ -13,6 +14,7 @@ from voluptuous import Invalid, MultipleInvalid
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS
 
 from ..model.cluster import ROLES
+from ..model.network import DEFAULT_RANGE, LAB_RANGE, MAX_RANGE_PREFIX, MIN_RANGE_PREFIX
 from ..yaml import validators
 from ..yaml.schema import ANY_NAME, Key, MessageOnlyError, did_you_mean, entry_name_validator, schema_for_keys, validator
 from ..yaml.validators import duration_validator, number_validator
@@ -24,6 +26,7 @@ MIN_CONSUL_VERSION = (1, 8, 7)
 MIN_CADDY_VERSION = (2, 6, 2)
 SCHEDULABLE_DRILLS = tuple(SCHEDULED_FAULTS)
 
+_PRIVATE_BLOCKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15")
 _WEEKDAY_PATTERN = "(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)"
 _DRILL_TIME_PATTERN = rf"(?:({_WEEKDAY_PATTERN}(?:(?:\.\.|,){_WEEKDAY_PATTERN})*) )?([01][0-9]|2[0-3]):([0-5][0-9])"
 
@@ -92,6 +95,19 @@ def _validate_ipv4_networks(value: object) -> list[str]:
     return networks
 
 
+@validator({"type": "string"}, f"a private IPv4 network from /{MIN_RANGE_PREFIX} to /{MAX_RANGE_PREFIX}")
+def _validate_network_range(value: object) -> str:
+    try:
+        network = ipaddress.IPv4Network(validators.validate_string(value))
+    except ValueError:
+        raise Invalid(f"is not an IPv4 network such as {DEFAULT_RANGE}") from None
+    if not any(network.subnet_of(ipaddress.IPv4Network(block)) for block in _PRIVATE_BLOCKS):
+        raise Invalid(f"is not inside a private range ({', '.join(_PRIVATE_BLOCKS)})")
+    if network.prefixlen > MAX_RANGE_PREFIX:
+        raise Invalid(f"is too small: each host gets a /24, so use /{MAX_RANGE_PREFIX} or larger")
+    return str(network)
+
+
 @validator({"type": "number", "minimum": 0, "exclusiveMaximum": 1e6}, "a non-negative number")
 def _validate_guarantee(value: object) -> float:
     """Accept a limit in seconds or requests. The `chaos` package validates the names of the drill and the limit."""
@@ -144,13 +160,13 @@ HOST_KEYS = (
     Key(
         "address",
         validators.validate_cluster_address,
-        "the address that the host binds to for cluster traffic",
+        "the host's own address, at which the other hosts reach its mesh port",
         "the address of its default route",
     ),
     Key(
         "advertise",
-        validators.validate_cluster_address,
-        "the address that other hosts use to reach it, if that differs (NAT)",
+        validators.validate_endpoint_address,
+        "the public address at which the other hosts reach its mesh port, if that differs (NAT) or is IPv6",
         "`address`",
     ),
     *SSH_KEYS,
@@ -279,6 +295,12 @@ INVENTORY_KEYS = (
         "default SSH settings for all hosts",
         "none",
         keys=HOST_DEFAULTS_KEYS,
+    ),
+    Key(
+        "network_range",
+        _validate_network_range,
+        "the address range of the cluster network, in which each host gets a /24; it cannot change after the first deploy",
+        f"`{DEFAULT_RANGE}`, which holds 239 hosts; `{LAB_RANGE}` in the lab",
     ),
     Key("firewall", validators.validate_boolean, "whether Nexus Ops manages the hosts' firewall", "`true`"),
     Key(

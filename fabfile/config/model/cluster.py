@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from .network import DEFAULT_RANGE, LAB_RANGE
+
 Role = Literal["manager", "worker", "loadbalancer"]
 ROLES: tuple[Role, ...] = get_args(Role)
 
@@ -28,7 +30,7 @@ class Host:
     Attributes:
         ssh: The SSH destination: an address, a DNS name or an ssh_config alias.
         gateway: The jump host, `[user@]host[:port]`.
-        address: The IPv4 address that the host binds to for cluster traffic.
+        address: The host's own IPv4 address, which the other hosts try for the mesh.
         advertise: The address that other hosts use to reach it, if that differs (NAT).
         firewall_coexist: Whether to insert accept rules ahead of the rules of another firewall on the host.
     """
@@ -131,6 +133,7 @@ class Cluster:
         trusted_proxies: The networks of proxies in front of the load balancers whose X-Forwarded-* headers are trusted.
         drills: The drill schedule, or None if scheduled drills are disabled.
         metrics_from: The networks from which Prometheus may scrape the hosts. Empty allows none.
+        network_range: The configured range of the cluster network. `network` applies the default.
     """
 
     name: str
@@ -154,6 +157,17 @@ class Cluster:
     drills: DrillSchedule | None = None
     alerts: AlertSettings | None = None
     metrics_from: tuple[str, ...] = ()
+    network_range: str | None = None
+
+    @property
+    def network(self) -> str:
+        """The range of the cluster network, in CIDR notation."""
+        return self.network_range or (LAB_RANGE if self.is_lab else DEFAULT_RANGE)
+
+    @property
+    def has_mesh(self) -> bool:
+        """Whether the hosts run WireGuard. A single host has no peer to connect to."""
+        return len(self.hosts) > 1
 
     @property
     def is_lab(self) -> bool:

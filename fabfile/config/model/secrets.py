@@ -6,6 +6,8 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from .network import MeshNode
+
 SCRAPE_CERT = "scrape/metrics"  # key in `Secrets.certs`; the slash prevents a collision with a host name
 SCRAPE_NAME = "nexus-metrics"  # the only DNS name in that certificate, the same on all hosts
 
@@ -79,6 +81,7 @@ class Secrets:
         spare: Certificates that hosts.yml no longer needs, by their first DNS name. They remain until the next deploy.
         services: The secrets that services.yml refers to. None until the first one is set.
         snapshots: The `age` identity that decrypts snapshots. It never changes, and is None in vaults of early versions.
+        mesh: The subnet and the WireGuard keys of each host, by name.
     """
 
     gossip: str = field(repr=False)
@@ -93,6 +96,7 @@ class Secrets:
     spare: Mapping[str, KeyPair] = field(default_factory=dict)
     services: ServiceSecrets | None = None
     snapshots: str | None = field(default=None, repr=False)
+    mesh: Mapping[str, MeshNode] = field(default_factory=dict)
 
     @property
     def trust_bundle(self) -> str:

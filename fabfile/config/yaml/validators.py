@@ -160,12 +160,21 @@ def normalize_ip(value: str) -> str | None:
 
 @validator(STRING_JSON_SCHEMA, "an IPv4 address; not loopback, multicast or 0.0.0.0")
 def validate_cluster_address(value: object) -> str:
-    """Accept an IPv4 address that other hosts can reach. Fact gathering and the Consul agents use only IPv4."""
+    """Accept an IPv4 address that other hosts can reach."""
     normalized = normalize_ip(validate_string(value).removeprefix("[").removesuffix("]"))
     if normalized is None:
         raise Invalid("is not an IPv4 address")
     if ":" in normalized:
-        raise Invalid("is an IPv6 address; the cluster network requires IPv4 (only ssh may be IPv6)")
+        raise Invalid("is an IPv6 address; set it as advertise instead")
+    return validate_endpoint_address(normalized)  # type: ignore[no-any-return]
+
+
+@validator(STRING_JSON_SCHEMA, "an IPv4 or IPv6 address; not loopback, multicast or 0.0.0.0")
+def validate_endpoint_address(value: object) -> str:
+    """Accept an IPv4 or IPv6 address that other hosts can reach."""
+    normalized = normalize_ip(validate_string(value).removeprefix("[").removesuffix("]"))
+    if normalized is None or "%" in normalized:
+        raise Invalid("is not an IP address")
     parsed = ipaddress.ip_address(normalized)
     kind = next((name for name in ("loopback", "unspecified", "multicast") if getattr(parsed, f"is_{name}")), "special")
     if kind != "special" or normalized == "255.255.255.255" or getattr(parsed, "ipv4_mapped", None):

@@ -101,7 +101,7 @@ def _agent_settings(
         directories = {"state": "/var/lib/nexus-orchestrator", "runtime": "/run/nexus-orchestrator"}
         return {"host": host.name, "preferred": preferred, **directories}
     if agent == "worker":
-        return {"host": host.name, "address": address.bind, "advertise": address.advertise, "state": "/var/lib/nexus-worker"}
+        return {"host": host.name, "address": address.mesh, "advertise": address.mesh, "state": "/var/lib/nexus-worker"}
     return {
         "state": "/var/lib/nexus-balancer",
         "runtime": "/run/nexus-balancer",
@@ -142,7 +142,7 @@ def metrics_manifest(
     settings: dict[str, object] = {
         "token": METRICS_TOKEN_FILE,
         "host": host.name,
-        "address": address.bind,
+        "address": address.mesh,
         "told": STATS_DIRECTORY,
         "socket": METRICS_SOCKET,
         "agents": [AGENT_BY_ROLE[role] for role in host.roles],
@@ -152,6 +152,7 @@ def metrics_manifest(
         pair = secrets.certs[SCRAPE_CERT]
         token_digest = hashlib.sha256(scrape_token(secrets).encode()).hexdigest()
         settings["scrape"] = {
+            "address": address.bind,
             "port": METRICS_PORT,
             "from": list(cluster.metrics_from),
             "token_sha256": token_digest,
@@ -162,7 +163,7 @@ def metrics_manifest(
             text_file(METRICS_CERT_FILE, pair.cert),
             text_file(METRICS_KEY_FILE, pair.key, "0600", _METRICS_USER, _METRICS_USER),
         )
-    view = MetricsView(cluster.name, (address.bind, *_CONTAINER_NETWORKS, *cluster.metrics_from))
+    view = MetricsView(cluster.name, (address.mesh, *_CONTAINER_NETWORKS, *cluster.metrics_from))
     files = (
         text_file(METRICS_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
         text_file(
@@ -209,7 +210,7 @@ def alerts_manifest(
         "host": host.name,
         "hosts": {other.name: other.roles for other in cluster.hosts},
         "order": _sender_order(cluster),
-        "balancers": {b.name: addresses[b.name].advertise for b in cluster.hosts_with_role("loadbalancer")},
+        "balancers": {b.name: addresses[b.name].mesh for b in cluster.hosts_with_role("loadbalancer")},
         "units": _monitored_units(host),
         "snapshots": host.has_role("manager"),
         "certificate": secrets.certs[host.name].cert,

@@ -23,7 +23,6 @@ from ...common.refusals import Refusal
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...facts.addresses import HostAddress
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.paths import CONSUL_BINARY, CONSUL_CONFIG_DIRECTORY, CONSUL_TLS_DIRECTORY, CONSUL_UNIT_FILE
 
@@ -38,9 +37,8 @@ class ConsulView:
     """Template context of Consul's configuration and unit.
 
     Attributes:
-        address: The address that Consul binds to.
-        advertise: The address that other hosts connect to.
-        managers: The advertised addresses of all managers.
+        address: The host's address in the cluster network.
+        managers: The addresses of all managers in the cluster network.
         ui_config, grpc_tls, tls_block: Whether this version supports the key. Consul fails to start on an unknown key.
         level: The security level.
     """
@@ -54,7 +52,6 @@ class ConsulView:
     roles: tuple[str, ...]
     labels: tuple[tuple[str, str], ...]
     address: str
-    advertise: str
     server: bool
     managers: tuple[str, ...]
     ui_config: bool
@@ -76,7 +73,7 @@ def consul_view(
     cluster_id: str,
     host: Host,
     node_id: str,
-    address: HostAddress,
+    address: str,
     managers: tuple[str, ...],
     version: tuple[int, int, int],
     level: int,
@@ -91,8 +88,7 @@ def consul_view(
         datacenter=cluster.datacenter,
         roles=host.roles,
         labels=tuple(sorted(host.labels.items())),
-        address=address.bind,
-        advertise=address.advertise,
+        address=address,
         server=host.has_role("manager"),
         managers=managers,
         ui_config=version >= (1, 9, 0),

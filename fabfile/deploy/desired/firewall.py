@@ -20,6 +20,7 @@ from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
+from ...config.model.network import MESH_PORT
 from ...config.model.ports import port_ranges_by_protocol
 from ...facts.addresses import HostAddress
 from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
@@ -37,7 +38,7 @@ from ...facts.paths import (
 )
 from .services import VolumeHosts, can_run_on
 
-_BALANCER_PORTS = {80, 443}  # public, but not ports of a service
+_PUBLIC_PORTS = {80, 443, MESH_PORT}  # public, but not ports of a service
 _CLUSTER_PORTS = {8300, 8301, 8303}  # Consul and metrics
 _UFW_MAX_PORTS = 15  # iptables limit for one rule; a range counts as two ports
 # Traffic that enters through these bridges comes from local containers. It reaches other hosts from the host's address.
@@ -46,8 +47,10 @@ _CONTAINER_BRIDGES = ("docker0", "br-*")
 _CHAIN_LINE = re.compile(r"^into (\S+) (.+)$", re.MULTILINE)
 # Starts the services' rules in the nftables file. Deployed files are parsed by it, so it must not change.
 _NFT_SERVICES_MARKER = "# Services"
-_NFT_RULE = re.compile(r"^\s*(ip saddr @cluster )?(tcp|udp) dport \{ ([\d, -]+) \} accept$", re.MULTILINE)
-_UFW_RULE = re.compile(r"^proto (tcp|udp) from ([\d.]+|any) to any port ([\d,:]+)$", re.MULTILINE)
+_NFT_RULE = re.compile(
+    r'^\s*(ip saddr @cluster |iifname "nexus-wg" )?(tcp|udp) dport \{ ([\d, -]+) \} accept$', re.MULTILINE
+)
+_UFW_RULE = re.compile(r"^(in on nexus-wg )?proto (tcp|udp) from ([\d.]+|any) to any port ([\d,:]+)$", re.MULTILINE)
 PortRanges = tuple[tuple[PortProtocol, tuple[str, ...]], ...]  # (tcp, (8080, 6000-6010)), (udp, …)
 
 
@@ -104,8 +107,12 @@ def parse_nft_ports(rules: str) -> set[OpenPort]:
 def parse_ufw_ports(rules: str) -> set[OpenPort]:
     """Return the service ports that a managed ufw file opens."""
     matches = _UFW_RULE.findall(rules)
-    ports = {port for protocol, source, ports in matches for port in _parse_ports(ports, protocol, public=source == "any")}
-    return {port for port in ports if port.number not in (_BALANCER_PORTS if port.public else _CLUSTER_PORTS)}
+    ports = {
+        port
+        for device, protocol, source, ports in matches
+        for port in _parse_ports(ports, protocol, public=source == "any" and not device)
+    }
+    return {port for port in ports if port.number not in (_PUBLIC_PORTS if port.public else _CLUSTER_PORTS)}
 
 
 def _parse_ports(ports: str, protocol: str, public: bool) -> Iterator[OpenPort]:
@@ -119,7 +126,10 @@ class FirewallView:
     """Template context of the firewall files. Addresses and ports are sorted so that the output is deterministic.
 
     Attributes:
-        cluster_addresses: The bind and advertised addresses of all hosts.
+        cluster_addresses: The hosts' own IPv4 addresses. Empty if no rule needs them.
+        mesh_port: The mesh's UDP port, or None on a single host. It is open to everyone, because the address of a peer
+            behind NAT is unknown. WireGuard does not answer a packet without a peer's key.
+        old_ports_open: Whether cluster traffic is also accepted outside the mesh, from `cluster_addresses`.
         admin4, admin6: The networks in `admin_from`, by IP version.
         public_ports: The load balancer's ports, open to everyone.
         service_ports: The ports of services, open to the cluster or to everyone.
@@ -135,12 +145,17 @@ class FirewallView:
     ssh_ports: tuple[int, ...]
     public_ports: tuple[int, ...]
     service_ports: tuple[OpenPort, ...]
-    server: bool
+    mesh_port: int | None
     worker: bool
     bridges: tuple[str, ...]
     ufw: bool
     others: tuple[UnmanagedChain, ...] = ()
     metrics_from: tuple[str, ...] = ()
+    old_ports_open: bool = False
+
+    @property
+    def old_addresses(self) -> tuple[str, ...]:
+        return self.cluster_addresses if self.old_ports_open else ()
 
     @property
     def cluster_services(self) -> PortRanges:
@@ -153,18 +168,17 @@ class FirewallView:
     @property
     def all_cluster_ports(self) -> PortRanges:
         """The ports that only the cluster can reach, including Consul's."""
-        consul_ports: list[tuple[PortProtocol, int]] = [(PortProtocol.TCP, 8301), (PortProtocol.UDP, 8301)]
-        if self.server:
-            consul_ports.append((PortProtocol.TCP, 8300))
+        consul_ports = [(PortProtocol.TCP, 8300), (PortProtocol.TCP, 8301), (PortProtocol.UDP, 8301)]
         return port_ranges_by_protocol(
             [*consul_ports, *((port.protocol, port.number) for port in self.service_ports if not port.public)]
         )
 
     @property
     def all_public_ports(self) -> PortRanges:
-        """The ports that everyone can reach, including the load balancer's."""
+        """The ports that everyone can reach, including the load balancer's and the mesh's."""
         services = ((port.protocol, port.number) for port in self.service_ports if port.public)
-        return port_ranges_by_protocol([*((PortProtocol.TCP, port) for port in self.public_ports), *services])
+        mesh = [(PortProtocol.UDP, self.mesh_port)] if self.mesh_port else []
+        return port_ranges_by_protocol([*((PortProtocol.TCP, port) for port in self.public_ports), *mesh, *services])
 
     @property
     def ways(self) -> frozenset[str]:
@@ -177,7 +191,7 @@ class FirewallView:
 
 
 def cluster_addresses(addresses: Iterable[HostAddress], former: Iterable[str] = ()) -> tuple[str, ...]:
-    """Return the sorted addresses that every firewall allows. Call it once per run: 1,000 addresses take milliseconds.
+    """Return the hosts' own IPv4 addresses, sorted. Call it once per run: 1,000 addresses take milliseconds.
 
     Args:
         addresses: The desired addresses of all hosts.
@@ -185,7 +199,7 @@ def cluster_addresses(addresses: Iterable[HostAddress], former: Iterable[str] = 
     """
     unique = {*former, *(a for address in addresses for a in (address.bind, address.advertise))}
     parsed = ((ipaddress.ip_address(a), a) for a in unique)
-    return tuple(a for _, a in sorted((int(ip), a) for ip, a in parsed if not ip.is_unspecified))
+    return tuple(a for _, a in sorted((int(ip), a) for ip, a in parsed if ip.version == 4 and not ip.is_unspecified))
 
 
 def firewall_view(
@@ -196,6 +210,7 @@ def firewall_view(
     ufw: bool,
     service_ports: Iterable[OpenPort] = (),
     unmanaged_chains: Iterable[UnmanagedChain] = (),
+    old_ports_open: bool = False,
 ) -> FirewallView:
     """Return the template context for one host.
 
@@ -206,16 +221,17 @@ def firewall_view(
             has a public port.
     """
     ports = tuple(sorted(set(service_ports)))
-    public = host.has_role("loadbalancer") or any(port.public for port in ports)
+    public = cluster.has_mesh or host.has_role("loadbalancer") or any(port.public for port in ports)
     return FirewallView(
         cluster=cluster.name,
-        cluster_addresses=allowed_addresses,
+        cluster_addresses=allowed_addresses if cluster.admin_from or old_ports_open else (),
+        old_ports_open=old_ports_open,
         admin4=_collapse_networks(cluster.admin_from, 4),
         admin6=_collapse_networks(cluster.admin_from, 6),
         ssh_ports=tuple(sorted(set(ssh_ports))),
         public_ports=(80, 443) if host.has_role("loadbalancer") else (),
         service_ports=ports,
-        server=host.has_role("manager"),
+        mesh_port=MESH_PORT if cluster.has_mesh else None,
         worker=host.has_role("worker"),
         bridges=_CONTAINER_BRIDGES,
         ufw=ufw,

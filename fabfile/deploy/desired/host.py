@@ -15,12 +15,14 @@ from ...facts.addresses import HostAddress
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
-from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, SYSTEMD_DIRECTORY
+from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY
+from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
 from .firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
+from .network import NetworkView, network_manifest
 from .services import certificates_manifest, service_files_manifest
 from .timers import drift_check_manifest, scheduled_drills_manifest, snapshots_manifest
 
@@ -31,7 +33,8 @@ class ClusterContext:
 
     Attributes:
         addresses: The addresses of all hosts in the inventory.
-        former_addresses: Old addresses that some hosts still use. The firewalls allow them too.
+        old_addresses: While the cluster moves to the mesh, the addresses from which the firewalls also accept its traffic.
+        vantages: How each host reaches its peers.
         service_ports: The service ports to open on each worker.
         levels: Security levels (see `consul`). A missing host gets the full level.
         ssh_ports: The ports on which each host's sshd listens.
@@ -40,8 +43,9 @@ class ClusterContext:
         unmanaged_chains: Chains of other firewalls that block traffic by default.
         placements: Volume name -> the host that stores it.
         existing_service_files: The service files on each host. They are retained if there is no services.yml.
-        allowed_addresses: The addresses that every firewall allows. Derived.
+        allowed_addresses: The hosts' own addresses, from which every firewall allows SSH. Derived.
         managers: The addresses that every Consul agent joins. Derived.
+        network: The range of the cluster network. Derived.
     """
 
     cluster: Cluster
@@ -49,7 +53,8 @@ class ClusterContext:
     addresses: Mapping[str, HostAddress]
     secrets: Secrets
     agents: AgentProgram
-    former_addresses: tuple[str, ...] = ()
+    old_addresses: tuple[str, ...] = ()
+    vantages: Mapping[str, Vantage] = field(default_factory=dict)
     service_ports: Mapping[str, tuple[OpenPort, ...]] = field(default_factory=dict)
     levels: Mapping[str, int] = field(default_factory=dict)
     ssh_ports: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
@@ -61,11 +66,22 @@ class ClusterContext:
     existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
     managers: tuple[str, ...] = field(init=False, compare=False, repr=False)
+    network: str = field(init=False, compare=False, repr=False)
+    _peer_lists: dict[Vantage, File] = field(init=False, compare=False, repr=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        managers = tuple(self.addresses[m.name].advertise for m in self.cluster.hosts_with_role("manager"))
-        object.__setattr__(self, "allowed_addresses", cluster_addresses(self.addresses.values(), self.former_addresses))
+        managers = tuple(self.addresses[m.name].mesh for m in self.cluster.hosts_with_role("manager"))
+        object.__setattr__(self, "allowed_addresses", cluster_addresses(self.addresses.values(), self.old_addresses))
         object.__setattr__(self, "managers", managers)
+        object.__setattr__(self, "network", self.cluster.network)
+
+    def peer_list(self, host: Host) -> File:
+        """Return a host's peer list. It is rendered once for all hosts that have the same vantage."""
+        vantage = self.vantages.get(host.name, Vantage())
+        if vantage not in self._peer_lists:
+            peers = list_peers(self.addresses, self.secrets.mesh, vantage)
+            self._peer_lists[vantage] = text_file(MESH_PEERS_FILE, render_peers(peers))
+        return self._peer_lists[vantage]
 
 
 def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Program, Artifact]) -> Manifest:
@@ -74,6 +90,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     parts = [_base_manifest(context, host, level)]
     if context.cluster.firewall:
         parts.append(_host_firewall_manifest(context, host))
+    parts.append(_host_network_manifest(context, host))
     parts.append(_host_consul_manifest(context, host, binaries["consul"], level))
     if host.has_role("loadbalancer"):
         parts.append(_caddy_manifest(context, binaries["caddy"]))
@@ -81,7 +98,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(certificates_manifest(context.services, context.secrets.services, existing))
     caddy = binaries["caddy"].version if host.has_role("loadbalancer") else None
     address = context.addresses[host.name]
-    peers = tuple(context.addresses[h.name].advertise for h in context.cluster.hosts_with_role("loadbalancer") if h != host)
+    peers = tuple(context.addresses[h.name].mesh for h in context.cluster.hosts_with_role("loadbalancer") if h != host)
     parts.append(agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers))
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
@@ -113,6 +130,7 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         "security": level,
         "secrets": context.secrets.serial,
         "specs": SPEC_FORMAT,
+        **({} if context.old_addresses else {"network": context.network}),
     }
     recover = text_file(
         SYSTEMD_DIRECTORY + "nexus-recover.service", render_template("systemd/nexus-recover.service.j2", None)
@@ -129,12 +147,27 @@ def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
     service_ports = context.service_ports.get(host.name, ()) if host.has_role("worker") else ()
     unmanaged_chains = context.unmanaged_chains.get(host.name, ()) if host.firewall_coexist else ()
     return firewall_manifest(
-        firewall_view(context.cluster, host, context.allowed_addresses, ssh_ports, ufw, service_ports, unmanaged_chains)
+        firewall_view(
+            context.cluster,
+            host,
+            context.allowed_addresses,
+            ssh_ports,
+            ufw,
+            service_ports,
+            unmanaged_chains,
+            bool(context.old_addresses),
+        )
     )
 
 
+def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
+    view = NetworkView(context.cluster.name, host.name, context.addresses[host.name].mesh, context.network)
+    peers = context.peer_list(host) if context.cluster.has_mesh else None
+    return network_manifest(view, context.secrets.mesh[host.name].private_key or "", peers)
+
+
 def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
-    address = context.addresses[host.name]
+    address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
     view = consul_view(
         context.cluster, context.cluster_id, host, node_id, address, context.managers, artifact.version, level

@@ -16,13 +16,13 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Services
 from ...facts.addresses import HostAddress
-from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls
+from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ...facts.manifest import Manifest
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_CONFIG_DIRECTORY, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
+from ...network.peers import deployed_peers
 from ..desired.firewall import OpenPort, parse_nft_ports, parse_ufw_ports
 
-_IPV4_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)
 MIN_SYSTEMD_VERSION = 245  # Debian 11 has 247, Ubuntu 20.04 has 245
@@ -109,69 +109,20 @@ def check_admin_access(cluster: Cluster, facts: Mapping[str, Facts], addresses: 
             )
 
 
-def check_peer_firewalls(
-    cluster: Cluster, facts: Mapping[str, Facts], addresses: Mapping[str, HostAddress], selected: Collection[str]
-) -> None:
-    """Raise RefusedError if the firewall of an unselected host would block a selected host.
-
-    This happens when a host was added to hosts.yml after the others were deployed.
-    """
-    unselected = facts.keys() - set(selected)
-    blocked_by_rules: dict[bytes, list[str]] = {}  # rules -> the hosts that they block; most hosts have the same rules
-    for name, fact in facts.items():
-        rules = fact.files.get(FIREWALL_RULES_FILE)
-        if name not in unselected or not cluster.firewall or rules is None or rules.content is None:
-            continue
-        if rules.content not in blocked_by_rules:
-            allowed = set(_IPV4_PATTERN.findall(rules.content.decode("utf-8", "replace")))
-            blocked_by_rules[rules.content] = [n for n in selected if addresses[n].advertise not in allowed]
-        if missing := blocked_by_rules[rules.content]:
-            raise RefusedError(
-                Refusal.FIREWALL_BLOCKS_PEER,
-                f"the firewall of {name} does not allow {', '.join(missing)} yet",
-                "deploy all hosts: inv deploy --hosts all",
-            )
-
-
-def check_rollback_peer_firewalls(
-    previous: Mapping[str, Manifest], deployed: Collection[str], addresses: Mapping[str, HostAddress]
-) -> None:
-    """Raise RefusedError if a rollback would block hosts that were added or replaced since. That could break the quorum.
-
-    Args:
-        previous: Host name -> the generation to restore.
-        deployed: Names of all deployed hosts.
-    """
-    for name, manifest in previous.items():
-        rules = next((file.content for file in manifest.files if file.path == FIREWALL_RULES_FILE), None)
-        if rules is None:
-            continue
-        allowed = set(_IPV4_PATTERN.findall(rules.decode("utf-8", "replace")))
-        if blocked := sorted(n for n in deployed if n != name and addresses[n].advertise not in allowed):
-            raise RefusedError(
-                Refusal.FIREWALL_BLOCKS_PEER,
-                f"{name}: the firewall of the previous generation would block {', '.join(blocked)}",
-                "change hosts.yml and deploy instead",
-            )
-
-
-def check_firewall_coexistence(
-    selected: Collection[Host], facts: Mapping[str, Facts], addresses: Mapping[str, HostAddress]
-) -> None:
+def check_firewall_coexistence(selected: Collection[Host], facts: Mapping[str, Facts]) -> None:
     """Raise RefusedError if `firewall_coexist` is set on a host that runs firewalld.
 
     firewalld drops foreign rules when it reloads, and newer versions lock their table. It must be configured directly.
     """
     for host in selected:
         if host.firewall_coexist and FIREWALLD_NAME in blocking_firewalls(facts[host.name].unmanaged_firewalls):
-            sources = sorted({a for address in addresses.values() for a in (address.bind, address.advertise)} - {"0.0.0.0"})  # noqa: S104
             web_commands = (
                 "firewall-cmd --permanent --add-service=http --add-service=https; " if host.has_role("loadbalancer") else ""
             )
             raise RefusedError(
                 Refusal.FIREWALLD_UNSUPPORTED,
                 f"{host.name}: firewall_coexist does not support firewalld, which drops foreign rules when it reloads",
-                f"on the host: firewall-cmd --permanent --zone=trusted {' '.join(f'--add-source={a}' for a in sources)}; "
+                f"on the host: {firewalld_commands()}; "
                 f"{web_commands}firewall-cmd --reload; "
                 f"then set firewall_coexist: false for {host.name} in hosts.yml; nothing was changed",
             )
@@ -223,8 +174,14 @@ def check_former_worker_volumes(former: Collection[Host], placements: Mapping[st
 def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts], alive: Mapping[str, str]) -> None:
     """Raise RefusedError if another machine is alive under a new host's name. `alive` maps member names to addresses."""
     for host in new_hosts:
-        host_addresses = {ip for _, ip in facts[host.name].addresses} | {host.advertise}
-        if (address := alive.get(host.name)) and address not in host_addresses:
+        host_addresses = {
+            host.advertise,
+            *facts[host.name].external_addresses(),
+            *(ip for _, ip in facts[host.name].addresses),
+        }
+        # A machine that was just reinstalled has lost its mesh address, but is still at an endpoint that its peers know.
+        known = (peer for other in facts.values() if (peer := (deployed_peers(other) or {}).get(host.name)))
+        if (address := alive.get(host.name)) and not host_addresses & {address, *next((p.addresses for p in known), ())}:
             raise RefusedError(
                 Refusal.DUPLICATE_HOST_NAME,
                 f"{host.name} is alive at {address}, but {host.ssh} is a different machine: both would have the same name",

@@ -8,13 +8,14 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Cluster, Host
 from ...config.model.image import ImagePlan
+from ...config.model.network import host_address
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Services, desired_routes
 from ...config.model.service_diff import diff_services
@@ -32,6 +33,8 @@ from ...facts.managers import (
     stopped_managers,
 )
 from ...facts.model import Facts
+from ...network import checks as network_checks
+from ...network.peers import vantage_of
 from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -42,11 +45,11 @@ from ..desired.host import ClusterContext, desired_manifest
 from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
 from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_versions
 from ..uploads.sources import plan_source_uploads
-from . import checks
-from .address_changes import AddressPhase, allowed_former_addresses, firewall_only_plan, former_addresses
+from . import checks, mesh_migration
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
 from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
+from .network import links_to_test
 from .service_requirements import check_ports_vacated, hosts_without_engine, required_service_ports
 from .waves import managers_joining_first
 
@@ -64,7 +67,9 @@ class DeployPlan:
         service_changes: Lines that describe how the desired services differ from the published ones.
         docker_installs: The hosts on which Docker or a missing part of it is installed first.
         acl_drift: Lines that describe how the ACLs differ, if Consul could be queried.
-        address_changes: The addresses that each moving host gives up.
+        packages: The packages that each host needs for the cluster network.
+        new_links: The peers whose links each host tests before anything depends on them.
+        moves_to_mesh: Whether the cluster is from an older release and must first move to the mesh.
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
     """
@@ -83,13 +88,15 @@ class DeployPlan:
     service_changes: tuple[str, ...] = ()
     docker_installs: tuple[str, ...] = ()
     acl_drift: tuple[str, ...] = ()
-    address_changes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     source_uploads: Mapping[str, tuple[SourceUpload, ...]] = field(default_factory=dict)
     images: ImagePlan = field(default_factory=ImagePlan)
+    packages: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    new_links: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    moves_to_mesh: bool = False
 
     def addresses_of(self, host: Host) -> tuple[str, ...]:
-        """Return the host's desired and former addresses. Other hosts may know it by any of them."""
-        return (self.addresses[host.name].advertise, *self.address_changes.get(host.name, ()))
+        """Return the host's addresses. Raft can list a server from before the mesh under its own address."""
+        return (self.addresses[host.name].cluster, self.addresses[host.name].advertise)
 
     @property
     def changed_hosts(self) -> list[str]:
@@ -97,7 +104,7 @@ class DeployPlan:
         return [
             name
             for name, plan in self.host_plans.items()
-            if not plan.is_empty or name in (*self.docker_installs, *self.source_uploads)
+            if not plan.is_empty or name in (*self.docker_installs, *self.source_uploads, *self.packages)
         ]
 
     @property
@@ -133,7 +140,7 @@ def plan_deploy(
     level: int | None = None,
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
-    phase: AddressPhase = AddressPhase.FINALIZE,
+    old_ports_open: bool = False,
 ) -> DeployPlan:
     """Check the preconditions, and compute the desired state and the changes of each selected host.
 
@@ -147,7 +154,7 @@ def plan_deploy(
         level: The security level to plan for. None plans for the final level and also reports warnings.
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
-        phase: The phase of an address change to plan for.
+        old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
     """
     check_ports_vacated(services, published or Published())
     state = StateDirectory(cluster.state)
@@ -157,17 +164,26 @@ def plan_deploy(
     checks.check_former_worker_volumes(former_workers, (published or Published()).volume_hosts)
     if cluster_id is None or cluster_id != state.cluster_id:
         cluster_id = state.ensure_cluster_id(cluster_id)
-    host_addresses, former = _resolve_addresses(cluster, facts, state)
-    moving = {h.name: former[h.name] for h in selected if h.name in former}
+    if moves_to_mesh := mesh_migration.is_pending(cluster, identities):
+        mesh_migration.require_all_hosts(cluster, selected, errors)
+        mesh_migration.require_same_managers(cluster, identities)
+    host_addresses = resolve_addresses(cluster, facts, state.addresses())
+    network_checks.check_range_unchanged(cluster, identities)
+    joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
+    network_checks.check_range_unused(cluster, joining, host_addresses)
     checks.check_ssh_port_conflicts(cluster, services, facts)
     check_quorum_preserved(cluster, facts, selected)
     checks.check_admin_access(cluster, facts, host_addresses)
-    checks.check_peer_firewalls(cluster, facts, host_addresses, [h.name for h in selected])
-    docker_installs = () if phase is AddressPhase.ALLOW else hosts_without_engine(services, selected, facts)
+    docker_installs = hosts_without_engine(services, selected, facts)
     checks.check_docker_installable(docker_installs, facts)
-    checks.check_firewall_coexistence(selected, facts, host_addresses)
+    checks.check_firewall_coexistence(selected, facts)
     builds = resolve_binaries(cluster, selected, facts, state, report)
     secrets = Vault(cluster.state).ensure(cluster)
+    host_addresses = _with_mesh_addresses(cluster, host_addresses, secrets)
+    if not moves_to_mesh or old_ports_open:  # other commands must not use the mesh addresses of a mere plan
+        state.save_addresses(host_addresses)
+    nodes = {h.name: secrets.mesh[h.name] for h in selected}
+    network_checks.check_peers_known({name: facts[name] for name in identities if name not in nodes}, nodes)
     ports = required_service_ports(services, published, cluster.hosts)
     if ports is None:  # the services are unknown, so each host keeps its open ports
         ports = {name: deployed_service_ports(fact.files) for name, fact in facts.items()}
@@ -181,11 +197,16 @@ def plan_deploy(
         )
         known = {h.name: formats[h.name] for h in unselected if h.has_role("loadbalancer")}
         check_balancers(specs, desired_routes(services).routes, known, hint)
-    source_uploads = {} if phase is AddressPhase.ALLOW else plan_source_uploads(services, selected, facts, published, report)
+    source_uploads = plan_source_uploads(services, selected, facts, published, report)
     if level is None:
         for line in (
             *vulnerability_warnings(builds),
             *rollback_warnings(services),
+            *(
+                mesh_migration.find_old_address_warnings([s.spec() for s in services], host_addresses)
+                if moves_to_mesh
+                else ()
+            ),
             *find_volume_owner_warnings(services, published),
         ):
             report(f"warning: {line}")
@@ -212,7 +233,8 @@ def plan_deploy(
         host_addresses,
         secrets,
         agents.build_agents(binaries.cache_dir(os.environ)),
-        former_addresses=allowed_former_addresses(former, moving, phase),
+        old_addresses=mesh_migration.old_addresses(host_addresses, facts) if old_ports_open else (),
+        vantages={h.name: vantage_of(facts[h.name]) for h in selected},
         service_ports=ports,
         levels={h.name: consul.level_after_step(h.name, deployed, level or levels[-1]) for h in selected},
         ssh_ports={name: (fact.ssh_port,) for name, fact in facts.items() if fact.ssh_port},
@@ -223,7 +245,7 @@ def plan_deploy(
         placements=(published or Published()).volume_hosts,
         existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
     )
-    plans = _plan_hosts(context, selected, builds, facts, phase)
+    plans = _plan_hosts(context, selected, builds, facts)
     if level is None:
         coexist = [h.name for h in selected if h.firewall_coexist]
         for warning in firewalls.firewall_warnings(
@@ -251,8 +273,12 @@ def plan_deploy(
         changes,
         docker_installs,
         drift or (),
-        moving,
         source_uploads,
+        packages={
+            h.name: names for h in selected if (names := network_checks.missing_packages(facts[h.name], cluster.has_mesh))
+        },
+        new_links=links_to_test(plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None),
+        moves_to_mesh=moves_to_mesh,
     )
 
 
@@ -278,23 +304,14 @@ def _check_identity(
     return identities, cluster_id
 
 
-def _resolve_addresses(
-    cluster: Cluster, facts: Mapping[str, Facts], state: StateDirectory
-) -> tuple[dict[str, HostAddress], dict[str, tuple[str, ...]]]:
-    """Return the desired address of each host, and the addresses that moving hosts give up.
-
-    Also saves each host's actual address, which is the old one if the host is unreachable or has not moved yet.
-    """
-    last_known = state.addresses()
-    addresses = resolve_addresses(cluster, facts, last_known)
-    former = former_addresses(addresses, facts, last_known)
-    in_place = facts.keys() - former.keys()
-    state.save_addresses({n: a if n in in_place else last_known.get(n, a) for n, a in addresses.items()})
-    return addresses, former
+def _with_mesh_addresses(cluster: Cluster, addresses: Mapping[str, HostAddress], secrets: Secrets) -> dict[str, HostAddress]:
+    """Return the addresses with the mesh address that the vault assigns to each host."""
+    network = cluster.network
+    return {name: replace(a, mesh=host_address(network, secrets.mesh[name].subnet)) for name, a in addresses.items()}
 
 
 def _plan_hosts(
-    context: ClusterContext, selected: Collection[Host], builds: Binaries, facts: Mapping[str, Facts], phase: AddressPhase
+    context: ClusterContext, selected: Collection[Host], builds: Binaries, facts: Mapping[str, Facts]
 ) -> dict[str, HostPlan]:
     plans = {}
     for host in selected:
@@ -304,13 +321,7 @@ def _plan_hosts(
         desired = desired_manifest(
             context, host, {program: by_arch[arch] for program, by_arch in builds.items() if arch in by_arch}
         )
-        plan = (
-            firewall_only_plan(host.name, desired, fact)
-            if phase is AddressPhase.ALLOW
-            else diff_host(host.name, desired, fact)
-        )
-        if plan is not None:
-            plans[host.name] = plan
+        plans[host.name] = diff_host(host.name, desired, fact)
     return plans
 
 
@@ -341,7 +352,10 @@ def plan_rollback(
     for host in selected:
         previous = facts[host.name].previous
         if previous is not None:
+            previous_identity = next((f.content for f in previous.files if f.path == paths.IDENTITY_FILE), None)
+            mesh_migration.check_rollback(host.name, identity.parse_identity(previous_identity), facts[host.name])
             identity.check_rollback(host.name, previous, identities.get(host.name))
+            network_checks.check_rollback_peers(host.name, previous, facts[host.name])
             needed = deployed_service_ports(facts[host.name].files) if ports is None else ports[host.name]
             checks.check_rollback_ports(host.name, previous, needed)
             checks.check_rollback_tokens(host.name, previous, facts[host.name].manifest)
@@ -349,7 +363,6 @@ def plan_rollback(
                 checks.check_rollback_consul_version(
                     host.name, previous, [facts[h.name] for h in running_managers(cluster, facts)]
                 )
-            previous_identity = next((f.content for f in previous.files if f.path == paths.IDENTITY_FILE), None)
             hint = "the previous generation contains those agents; change hosts.yml and deploy instead"
             check_agent_compatibility(
                 (published or Published()).services, {host.name: supported_spec_format(previous_identity)}, hint
@@ -358,7 +371,5 @@ def plan_rollback(
                 host.name, with_current_service_files(previous, facts[host.name].manifest), facts[host.name]
             )
     host_addresses = resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses())
-    restored = {name: plan.desired for name, plan in plans.items()}
-    checks.check_rollback_peer_firewalls(restored, identities.keys(), host_addresses)
     secrets = Vault(cluster.state).ensure(cluster)
     return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, {}, (), False)

@@ -17,8 +17,7 @@ def managers_joining_first(cluster: Cluster, facts: Mapping[str, Facts], plans: 
     """Return the new managers that must become voters before the running ones restart.
 
     This applies when exactly two managers run, as during a replacement, because restarting either would lose the quorum.
-    Otherwise the running managers go first, which also opens their firewalls to the new ones. A demoted manager counts as
-    a third voter until its own wave, and must keep a server's firewall rules until then.
+    Otherwise the running managers go first. A demoted manager counts as a third voter until its own wave.
     """
     running = running_managers(cluster, facts)
     if demoted_managers(cluster, facts):
@@ -48,10 +47,9 @@ def plan_waves(
 ) -> list[Wave]:
     """Order the hosts that have changes into waves.
 
-    1. Managers in `first`. A manager with a new address may be down until it is deployed, and would block the health gates
-       of the others. A new manager may be needed to keep the quorum while the others restart.
+    1. Managers in `first`. A new manager may be needed to keep the quorum while the others restart.
     2. Running managers, one at a time, with the Raft leader last.
-    3. New managers, one at a time, now that the other managers' firewalls allow them.
+    3. New managers, one at a time.
     4. Former managers, one at a time.
     5. Workers, in batches.
     6. Load balancers, one at a time, with new ones last. An ACME challenge for a new load balancer may reach an existing
@@ -62,7 +60,7 @@ def plan_waves(
     Args:
         running: The managers on which Consul is running as a server.
         leader: The Raft leader, or None if it is unknown.
-        first: The managers that go first. All firewalls must already allow them.
+        first: The managers that go first.
         former: The hosts that lose the manager role.
         joining: The hosts that gain the load balancer role.
     """

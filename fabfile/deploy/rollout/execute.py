@@ -13,17 +13,20 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from nexus_agents.protocol.monitoring import ConsulAccess
 
 from ...common.errors import ApplyError, HostError, MultipleErrors, parsing_host_data
+from ...common.formatting import pluralize
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
-from ...consul_client.api import Consul, ConsulApiError
+from ...consul_client.api import Consul
 from ...consul_client.published_services import publish_services
 from ...facts.identity import hosts_gaining_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts
 from ...health.model import agent_failures
 from ...health.primary import find_primary
+from ...network.links import require_links
+from ...network.packages import install_packages
 from ...ssh.errors import command_error
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
@@ -33,7 +36,7 @@ from ..plan.binaries import record_caddy_version, record_versions
 from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan
 from ..plan.planner import DeployPlan
-from ..plan.waves import Wave, plan_waves
+from ..plan.waves import plan_waves
 from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, prune_images, upload_images
@@ -47,7 +50,6 @@ DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a s
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
 _ORCHESTRATOR_UNIT, _ORCHESTRATOR_SERVICE = "nexus-orchestrator.service", "nexus-orchestrator"
-_STOP_CONSUL = ["systemctl", "stop", "consul.service"]
 
 
 def refuse_unlisted_primary(fleet: Fleet, plan: DeployPlan) -> None:
@@ -76,7 +78,7 @@ def roll_out(
     leader = None
     if running and any(not p.is_empty for n, p in plan.host_plans.items() if plan.cluster.host(n).has_role("manager")):
         leader = find_leader(plan.cluster, plan.addresses_of, fleet.select(running))
-    with lock.cluster_lock(_hosts_to_lock(fleet, plan), command) as holder:
+    with lock.cluster_lock(hosts_to_lock(fleet, plan), command) as holder:
         record_versions(
             StateDirectory(plan.cluster.state), {name: build for name, build in plan.binaries.items() if name == "consul"}
         )
@@ -84,6 +86,7 @@ def roll_out(
             _save_snapshot(fleet.select(running), plan, progress)
         elif epoch := seed_epoch(fleet.select(plan.reachable_managers()), (fleet[name] for name in plan.facts)):
             progress.step("managers", f"starting at epoch {epoch}: the workers have seen earlier ones")
+        install_network_packages(fleet, plan, progress)
         if plan.docker_installs:
             install_docker([fleet[name] for name in plan.docker_installs], progress)
         acl_sync = AclSync(fleet, plan, progress)
@@ -92,16 +95,20 @@ def roll_out(
         acl_sync.before_waves()
         demoted = [h.name for h in demoted_managers(plan.cluster, plan.facts)]
         new_balancers = [h.name for h in hosts_gaining_role("loadbalancer", plan.cluster, read_identities(plan.facts))]
-        first = (*plan.address_changes, *plan.joining_first())
+        first = plan.joining_first()
         for wave in plan_waves(
             plan.cluster, plan.host_plans, [h.name for h in running], leader, first, demoted, new_balancers
         ):
             progress.wave(wave.title, wave.hosts)
             gates.before(wave)
-            lock.acquire_lock(_hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
-            _apply_wave(fleet, plan, wave, f"{holder.owner} {command}", progress)
+            lock.acquire_lock(hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
+            apply_on_hosts(fleet, {n: plan.host_plans[n] for n in wave.hosts}, f"{holder.owner} {command}", progress)
+            if not running:  # there is no cluster to protect yet, so the first start includes the network
+                require_new_links(fleet, plan, progress)
             gates.after(wave)
         verified = _verify_hosts(fleet, plan)
+        if plan.levels and len(plan.host_plans) == len(plan.cluster.hosts):  # a rollback has no levels
+            Vault(plan.cluster.state).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         if plan.images.uploads:
@@ -148,46 +155,57 @@ def _save_snapshot(servers: Sequence[Remote], plan: DeployPlan, progress: Progre
         progress.step(copy_error.host, f"failed to store snapshot {name}: {copy_error.first_line}")
 
 
-def allow_new_addresses(fleet: Fleet, plan: DeployPlan, command: str, progress: ProgressListener) -> None:
-    """Apply a plan for `AddressPhase.ALLOW` on all hosts at once. This is safe because it only adds firewall rules."""
-    wave = Wave("allowing the new addresses in the firewalls", tuple(plan.changed_hosts))
-    if wave.hosts:
-        with lock.cluster_lock(_hosts_to_lock(fleet, plan), command) as holder:
-            progress.wave(wave.title, wave.hosts)
-            _apply_wave(fleet, plan, wave, f"{holder.owner} {command}", progress)
+def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+    """Install the packages that the hosts lack for the cluster network. Raises MultipleErrors if any host fails."""
+
+    def work(remote: Remote) -> str:
+        install_packages(remote, plan.packages[remote.host.name])
+        return f"installed {' '.join(plan.packages[remote.host.name])}"
+
+    if plan.packages:
+        progress.wave("packages", list(plan.packages))
+        run_with_progress([fleet[name] for name in plan.packages], work, progress)
 
 
-def _hosts_to_lock(fleet: Fleet, plan: DeployPlan) -> list[Remote]:
+def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+    """Wait until the plan's new links work. Raises MultipleErrors with the pairs of hosts that cannot connect."""
+    if plan.new_links:
+        count = sum(map(len, plan.new_links.values())) // 2
+        progress.step("mesh", f"testing {pluralize(count, 'link')}")
+        require_links(fleet, plan.new_links, {name: a.mesh for name, a in plan.addresses.items()}, plan.facts)
+
+
+def hosts_to_lock(fleet: Fleet, plan: DeployPlan) -> list[Remote]:
     """Return every reachable manager and every host that changes."""
     changing = {name for name, host_plan in plan.host_plans.items() if not host_plan.is_empty}
     managers = plan.reachable_managers()
     return fleet.select(managers + [h for h in plan.cluster.hosts if h.name in changing and h not in managers])
 
 
-def _apply_wave(fleet: Fleet, plan: DeployPlan, wave: Wave, actor: str, progress: ProgressListener) -> None:
+def apply_on_hosts(fleet: Fleet, host_plans: Mapping[str, HostPlan], actor: str, progress: ProgressListener) -> None:
+    """Apply plans in parallel, by host name. The caller holds the cluster lock. Raises MultipleErrors if any host fails."""
+
     def work(remote: Remote) -> None:
-        name, host_plan = remote.host.name, plan.host_plans[remote.host.name]
+        name, host_plan = remote.host.name, host_plans[remote.host.name]
         if (size := upload_size(host_plan)) > 100_000:
             progress.step(name, f"uploading {size / 1e6:.1f} MB")
-        if name in plan.address_changes and host_plan.restarts("consul.service"):
-            leave_old_address(remote, lambda text: progress.step(name, text))
-        with apply.extend_firewall_undo(plan.cluster, remote) as notify_undo:
+        with apply.extend_firewall_undo(fleet.cluster, remote) as notify_undo:
 
             def on_step(text: str) -> None:
                 notify_undo(text)
                 progress.step(name, text)
 
             apply_plan(remote, host_plan, actor, on_step)
-        apply.disarm_firewall_undo(plan.cluster, remote, host_plan)
+        apply.disarm_firewall_undo(fleet.cluster, remote, host_plan)
 
     def on_result(remote: Remote, result: HostError | None) -> None:
         name = remote.host.name
         if result is None:
-            progress.done(name, summarize_host_plan(plan.host_plans[name]))
+            progress.done(name, summarize_host_plan(host_plans[name]))
         else:
             progress.failed(name, result.reason)
 
-    _, errors = for_each_host([fleet[n] for n in wave.hosts], work, on_result, MAX_PARALLEL_UPLOADS)
+    _, errors = for_each_host([fleet[n] for n in host_plans], work, on_result, MAX_PARALLEL_UPLOADS)
     if errors:
         raise MultipleErrors(errors)
 
@@ -294,25 +312,6 @@ def _retire_orchestrator(remote: Remote) -> None:
                 consul.request("PUT", f"/v1/agent/service/deregister/{_ORCHESTRATOR_SERVICE}")
     except HostError:
         return  # its Consul agent is down, so there is nothing to deregister
-
-
-def leave_old_address(remote: Remote, report: Callable[[str], None]) -> None:
-    """Make the host's Consul agent leave the cluster, and stop it before systemd restarts it. The next apply starts it.
-
-    An agent that merely restarts at a new address finds its own name alive at the old one. It either loses the name conflict
-    and leaves the gossip pool permanently while its process keeps running, or is only accepted after the old address has
-    been dead for 30 s (measured on 1.8.7). That delay is unavoidable if Consul is down or has no leader.
-    """
-    report("leaving the cluster at its old address")
-    try:
-        Consul(remote).request("PUT", "/v1/agent/leave")
-    except ConsulApiError as error:
-        report(f"failed to leave, so the address change takes a minute: {error.first_line}")
-    except HostError:
-        pass  # Consul is down, or it has left and takes longer than the timeout to finish its open requests
-    result = remote.run(_STOP_CONSUL)
-    if result.code != 0:
-        raise command_error(remote.host, result)
 
 
 def wait_for_tokens(fleet: Fleet, facts: Mapping[str, Facts], progress: ProgressListener) -> None:

@@ -20,9 +20,9 @@ from ..plan.waves import Wave
 from ..progress import ProgressListener
 
 HEALTHY_TIMEOUT = 60.0  # seconds; an election takes 3 and a client joins in 1 (measured)
-# When a manager changes its address, the members mark the old one as dead after 3 s and reserve its name for another 30 s
-# (Consul's DeadNodeReclaimTime). It becomes a voter again 10 to 20 s later (measured on 1.8.7).
-ADDRESS_CHANGE_TIMEOUT = 120.0
+# Consul reserves the name of a dead member for 30 s (DeadNodeReclaimTime). A server that reuses it becomes a voter another
+# 10 to 20 s later (measured on 1.8.7).
+REJOIN_TIMEOUT = 120.0
 NEW_LEADER_TIMEOUT = 10.0  # seconds for a new leader to check the servers' health, which it does every 2 s
 _CATCH_UP_TIMEOUT = 6.0  # seconds: three of those health checks
 _ACL_PROPAGATION_TIMEOUT = 2.0  # seconds for agents to detect the ACLs without a restart, which takes about 1 s
@@ -300,11 +300,8 @@ class WaveGates:
             if self._first_start:
                 wait_for_first_start(remote, len(self._running))
                 continue
-            if name in self._plan.address_changes:
-                self._progress.step(name, "waiting to become a voter at its new address")
-            # A new manager can be just as slow, because it may reuse the name of one that was just removed.
-            is_rejoining = name in self._plan.address_changes or name not in self._running_before
-            wait_for_quorum(remote, self._healthy, ADDRESS_CHANGE_TIMEOUT if is_rejoining else HEALTHY_TIMEOUT)
+            # A new manager may reuse the name of one that was just removed.
+            wait_for_quorum(remote, self._healthy, HEALTHY_TIMEOUT if name in self._running_before else REJOIN_TIMEOUT)
 
 
 def _restart_clients_without_acls(fleet: Fleet, server: Remote, progress: ProgressListener) -> None:

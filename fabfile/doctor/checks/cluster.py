@@ -66,7 +66,7 @@ def _check_name_resolution(diagnostics: Diagnostics) -> Iterator[Issue]:
     for service in diagnostics.health.consul.services_health.services:
         for instance in service.instances:
             if instance.passing and (address := diagnostics.addresses.get(instance.host)):
-                passing[service.name] |= {address.bind, address.advertise}
+                passing[service.name] |= {address.cluster}
     for host, vitals in diagnostics.vitals.items():
         for instances, names in vitals.resolved_names.items():
             unresolved = [

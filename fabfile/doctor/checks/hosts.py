@@ -290,7 +290,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         "Consul agents reach each other over UDP",
         Severity.SOON,
         "Consul reaches {others} only over TCP and may mark healthy hosts as failed",
-        host_exec_steps("nft list ruleset") + "\nallow UDP port 8301 between the hosts",
+        host_exec_steps("nft list ruleset") + "\nallow UDP port 8301 on the interface nexus-wg",
         _check_udp_gossip,
     ),
     Check(

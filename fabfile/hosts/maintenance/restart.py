@@ -90,9 +90,7 @@ def _host_to_restart_last(fleet: Fleet, managers: list[Remote], unit: str) -> st
     if unit != CONSUL_UNIT:
         return None
     addresses = StateDirectory(fleet.cluster.state).addresses()
-    return gates.find_leader(
-        fleet.cluster, lambda h: (addresses[h.name].advertise,) if h.name in addresses else (), managers
-    )
+    return gates.find_leader(fleet.cluster, lambda h: (addresses[h.name].cluster,) if h.name in addresses else (), managers)
 
 
 def run_restart(fleet: Fleet, plan: RestartPlan, command: str, on_healthy: Callable[[str, float], None]) -> None:

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal, TypeVar
 
 from ...config.model.secrets import KeyPair, Secrets, ServiceSecret, ServiceSecrets
+from .mesh import without_duplicate_subnets
 
 T = TypeVar("T")
 Side = Literal["mine", "file"]
@@ -79,10 +80,12 @@ def merge_secrets(mine: VaultCopy, theirs: VaultCopy, base: Mapping[str, str], p
         _prefix_keys("certificate", local.certs), _prefix_keys("certificate", remote.certs), repr, winner="file"
     )
     tokens = merger.merge(_prefix_keys("token", local.tokens), _prefix_keys("token", remote.tokens), repr, winner="file")
+    mesh = merger.merge(_prefix_keys("mesh", local.mesh), _prefix_keys("mesh", remote.mesh), repr, winner="file")
     merged = replace(
         keys,
         certs={n: c for n, c in _strip_key_prefixes(certs).items() if c.issuer in trusted},
         tokens=_strip_key_prefixes(tokens),
+        mesh=without_duplicate_subnets(_strip_key_prefixes(mesh), remote.mesh),
         spare={},
         services=_merge_service_secrets(merger, local.services, remote.services),
         snapshots=remote.snapshots
@@ -98,6 +101,7 @@ def secret_digests(secrets: Secrets) -> dict[str, str]:
         CLUSTER_KEYS_LABEL: _sha256(repr(_cluster_keys(secrets))),
         **{name: _sha256(repr(cert)) for name, cert in _prefix_keys("certificate", secrets.certs).items()},
         **{name: _sha256(repr(token)) for name, token in _prefix_keys("token", secrets.tokens).items()},
+        **{name: _sha256(repr(node)) for name, node in _prefix_keys("mesh", secrets.mesh).items()},
         **{name: _sha256(_secret_value(value)) for name, value in _prefix_keys("secret", values).items()},
     }
 

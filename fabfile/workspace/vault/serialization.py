@@ -7,19 +7,21 @@ part, or written back without the fields that were not understood.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, fields
 from typing import Any, TypeVar
 
 from ...common.errors import format_key_path
 from ...common.strict_json import JsonError, parse_json_object
+from ...config.model.network import MeshNode
 from ...config.model.secrets import KeyPair, Secrets, ServiceSecret, ServiceSecrets, Token
 from ...config.services.keys.secrets import validate_secret_value
 
 T = TypeVar("T")
 FieldPath = tuple[str | int, ...]
 _OPTIONAL_FIELDS: Mapping[type, tuple[str, ...]] = {  # absent in files of early versions
-    Secrets: ("serial", "spare", "services", "snapshots"),
+    Secrets: ("serial", "spare", "services", "snapshots", "mesh"),
     KeyPair: ("issuer",),
 }
 
@@ -44,6 +46,7 @@ def parse_secrets(data: bytes) -> Secrets:
         spare=_parse_mapping(raw.get("spare", {}), ("spare",), _parse_key_pair),
         services=None if raw.get("services") is None else _parse_service_secrets(raw["services"], ("services",)),
         snapshots=_parse_optional_string(raw.get("snapshots"), ("snapshots",)),
+        mesh=_parse_mapping(raw.get("mesh", {}), ("mesh",), _parse_mesh_node),
     )
 
 
@@ -84,6 +87,15 @@ def _parse_key_pair(raw: Any, path: FieldPath) -> KeyPair:
 def _parse_token(raw: Any, path: FieldPath) -> Token:
     data = _check_fields(raw, Token, path)
     return Token(_parse_string(data["accessor"], (*path, "accessor")), _parse_string(data["secret"], (*path, "secret")))
+
+
+def _parse_mesh_node(raw: Any, path: FieldPath) -> MeshNode:
+    data = _check_fields(raw, MeshNode, path)
+    public, private = (_parse_optional_string(data[name], (*path, name)) for name in ("public_key", "private_key"))
+    for name, key in (("public_key", public), ("private_key", private)):
+        if (public or private) and not re.fullmatch(r"[A-Za-z0-9+/]{43}=", key or ""):
+            raise _field_error((*path, name), "must be a WireGuard key")
+    return MeshNode(_parse_positive_int(data["subnet"], (*path, "subnet")), public, private)
 
 
 def _parse_service_secrets(raw: Any, path: FieldPath) -> ServiceSecrets:

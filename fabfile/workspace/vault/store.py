@@ -27,6 +27,7 @@ from ..state import SECRETS_FILE, StateDirectory
 from . import serialization
 from .credentials import token_names
 from .merge import secrets_version_id
+from .mesh import add_missing_nodes, without_keys
 
 T = TypeVar("T")
 _RESTORE_HINT = "restore it from a backup, or run inv secrets.import FILE --replace"
@@ -82,12 +83,23 @@ class Vault:
             return changed
 
     def prune_unused(self, cluster: Cluster) -> None:
-        """Remove unused tokens and certificates. Call this after a deploy has revoked the tokens."""
+        """Remove unused tokens, certificates and mesh keys. Call this after a deploy has revoked the tokens."""
         needed = {name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None)}
-        self.update(lambda s: replace(s, tokens={n: t for n, t in s.tokens.items() if n in needed}, spare={}))
+        hosts = {host.name for host in cluster.hosts}
+
+        def prune(secrets: Secrets) -> Secrets:
+            tokens = {name: token for name, token in secrets.tokens.items() if name in needed}
+            return replace(secrets, tokens=tokens, spare={}, mesh=without_keys(secrets.mesh, lambda n: n not in hosts))
+
+        self.update(prune)
+
+    def release_subnets(self, cluster: Cluster) -> None:
+        """Free the subnets of removed hosts. Call this only once every host has the current peer list."""
+        hosts = {host.name for host in cluster.hosts}
+        self.update(lambda secrets: replace(secrets, mesh={n: node for n, node in secrets.mesh.items() if n in hosts}))
 
     def reset_host_credentials(self, host: str) -> None:
-        """Remove a host's tokens and certificate, so that the next deploy issues new ones.
+        """Remove a host's tokens, certificate and mesh keys, so that the next deploy issues new ones.
 
         That deploy revokes the old tokens. The old certificate remains valid until `secrets.rotate certs`.
         """
@@ -96,7 +108,8 @@ class Vault:
             tokens = {name: token for name, token in secrets.tokens.items() if name.partition("/")[2] != host}
             certs = {name: pair for name, pair in secrets.certs.items() if name != host}
             spare = {name: pair for name, pair in secrets.spare.items() if name.partition(".")[0] != host}
-            return replace(secrets, tokens=tokens, certs=certs, spare=spare)
+            mesh = without_keys(secrets.mesh, lambda name: name == host)
+            return replace(secrets, tokens=tokens, certs=certs, spare=spare, mesh=mesh)
 
         if self.load() is not None:
             self.update(remove_credentials)
@@ -132,7 +145,7 @@ def generate_gossip_key() -> str:
 
 
 def add_missing_secrets(secrets: Secrets, cluster: Cluster) -> Secrets:
-    """Add certificates and tokens for new hosts and roles. Certificates that are no longer needed move to `spare`."""
+    """Add certificates, tokens and mesh nodes for new hosts and roles. Unneeded certificates move to `spare`."""
     names = {h.name: certificate_dns_names(h.name, h.has_role("manager"), cluster.datacenter) for h in cluster.hosts}
     if cluster.metrics_from:
         names[SCRAPE_CERT] = (SCRAPE_NAME,)
@@ -151,7 +164,12 @@ def add_missing_secrets(secrets: Secrets, cluster: Cluster) -> Secrets:
     tokens = {**secrets.tokens, **{t: generate_token() for t in needed if t not in secrets.tokens}}
     snapshots = secrets.snapshots or _generate_age_identity()
     return replace(
-        secrets, certs=_sort_by_key(certs), tokens=_sort_by_key(tokens), spare=_sort_by_key(spare), snapshots=snapshots
+        secrets,
+        certs=_sort_by_key(certs),
+        tokens=_sort_by_key(tokens),
+        spare=_sort_by_key(spare),
+        snapshots=snapshots,
+        mesh=add_missing_nodes(secrets.mesh, cluster),
     )
 
 

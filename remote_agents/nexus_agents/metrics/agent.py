@@ -165,7 +165,8 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     recorder = HistoryRecorder(consul, settings["host"], host_samples)
     Thread(target=LocalServer(settings["socket"], metrics.render).serve_forever, name="local", daemon=True).start()
     metrics.check_times.start()
-    listener = ScrapeListener(settings["address"], settings["scrape"], metrics.render) if "scrape" in settings else None
+    scrape = settings.get("scrape")
+    listener = ScrapeListener(scrape["address"], scrape, metrics.render) if scrape else None
     if listener:
         listener.start()
     notify("READY=1")

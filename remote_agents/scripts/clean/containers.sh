@@ -109,7 +109,7 @@ remove_docker() {
   live systemctl stop docker.socket docker.service 2>/dev/null || :
   if installed_by_deploy 'package containerd'; then live systemctl stop containerd.service 2>/dev/null || :; fi
   # shellcheck disable=SC2046  # package names
-  purge $(sed -n 's/^package //p' "$engine" | sort -u)
+  purge Docker $(sed -n 's/^package //p' "$engine" | sort -u)
   remove /var/lib/docker
   if installed_by_deploy 'package containerd'; then remove /var/lib/containerd; fi
   if installed_by_deploy 'folder /etc/docker' && exists /etc/docker; then
@@ -122,8 +122,11 @@ remove_docker() {
 
 kernel_state_notice='left the bridge, rules and forwarding that Docker set in the kernel: the next reboot clears them'
 
-# Unlike apt, dpkg keeps a package that others depend on instead of removing them too. Retry while dpkg is locked.
+# `purge TITLE PACKAGE...`: unlike apt, dpkg keeps a package that others depend on instead of removing them too.
+# Retry while dpkg is locked.
 purge() {
+  title=$1
+  shift
   tries=60
   until output=$(live dpkg --purge "$@" 2>&1); do
     tries=$((tries - 1))
@@ -133,10 +136,10 @@ purge() {
       *) break ;;
     esac
   done
-  say "step remove Docker"
+  say "step remove $title"
   for package; do
     if live dpkg --status "$package" 2>/dev/null | grep -qx 'Status: install ok installed'; then
-      say "left the package $package, which was installed with Docker: other packages depend on it"
+      say "left the package $package, which was installed with $title: other packages depend on it"
     fi
   done
 }

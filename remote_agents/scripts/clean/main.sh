@@ -57,6 +57,7 @@ clean() {
   stop_units
   remove_containers
   remove_docker
+  remove_network
   remove_firewall
   remove_files
   restore_other_files

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +14,9 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.plan.observe import probe_hosts
 from fabfile.deploy.plan.planner import plan_deploy
+from fabfile.facts.addresses import HostAddress
 from fabfile.facts.manifest import Directory, File, Manifest
+from fabfile.facts.paths import CONSUL_CONFIG_FILE
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace import services_file
 from tests.bench.harness.measure import Progress
@@ -26,9 +28,16 @@ CONFIG = "/etc/consul.d"
 
 @dataclass(frozen=True, slots=True)
 class EndState:
-    """The files to deploy. `directory` has one subdirectory per host, and `binary` is the unpacked Consul."""
+    """The files to deploy. Both directories have one subdirectory per host.
+
+    Attributes:
+        directory: The files exactly as Nexus Ops deploys them, with Consul on the mesh.
+        meshless_directory: The same files with Consul on the hosts' own addresses, for a tool that creates no mesh.
+        binary: The unpacked Consul.
+    """
 
     directory: Path
+    meshless_directory: Path
     binary: Path
     version: str
     host_files: Mapping[str, HostFiles]
@@ -43,11 +52,23 @@ def prepare(cluster: Cluster, work: Path, progress: Progress) -> EndState:
     consul = plan.binaries["consul"]
     if len(consul) != 1:
         raise NexusError(f"the hosts have different architectures: {', '.join(consul)}")
-    directory = work / "files"
-    shutil.rmtree(directory, ignore_errors=True)
+    directory, meshless = work / "files", work / "files-meshless"
+    for stale in (directory, meshless):
+        shutil.rmtree(stale, ignore_errors=True)
     host_files = {name: _write(host_plan.desired, directory / name) for name, host_plan in plan.host_plans.items()}
+    shutil.copytree(directory, meshless)
+    for name in host_files:
+        config = meshless / name / source_name(CONSUL_CONFIG_FILE)
+        config.write_bytes(with_own_addresses(config.read_bytes(), plan.addresses.values()))
     artifact = next(iter(consul.values()))
-    return EndState(directory, unpack(artifact, work), artifact.version_text, host_files)
+    return EndState(directory, meshless, unpack(artifact, work), artifact.version_text, host_files)
+
+
+def with_own_addresses(config: bytes, addresses: Iterable[HostAddress]) -> bytes:
+    """Replace each mesh address in a Consul configuration with the host's own address."""
+    for address in addresses:
+        config = config.replace(f'"{address.mesh}"'.encode(), f'"{address.bind}"'.encode())
+    return config
 
 
 def _write(manifest: Manifest, directory: Path) -> HostFiles:

@@ -81,6 +81,8 @@ def nexus_inventory(cluster: Cluster, targets: Sequence[Target], firewall: bool 
     }
     defaults = {"known_hosts": str(targets[0].known_hosts), "ssh_config": "none"}
     inventory: dict[str, Any] = {"cluster": cluster.name, "firewall": firewall, "defaults": defaults, "hosts": hosts}
+    if cluster.network_range:
+        inventory["network_range"] = cluster.network_range
     if cluster.consul.file:
         inventory["consul"] = {"binary": str(cluster.consul.file)}
     elif cluster.consul.version:

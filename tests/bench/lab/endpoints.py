@@ -22,6 +22,7 @@ from tests.bench.lab.forwarder import MAX_ADDRESSES, address
 
 PORT = 2222  # unprivileged
 CLUSTER = "bench-scale"
+NETWORK_RANGE = "10.72.0.0/13"  # the default range holds only 239 hosts
 MAX_ROUND_TRIP_MS = 1000
 _FORWARDER, _SSH_SERVER = (Path(__file__).with_name(name) for name in ("forwarder.py", "ssh_server.py"))
 
@@ -45,7 +46,7 @@ def _parse_numbers(text: str, option: str, minimum: int, maximum: int, example: 
 
 
 def inventory(count: int, key: Path, known_hosts: Path) -> str:
-    """Return a hosts.yml with one manager, which is the real node, and `count` - 1 workers with fake cluster addresses."""
+    """Return a hosts.yml with one manager, which is the real node, and `count` - 1 workers with fake addresses."""
     hosts: dict[str, Any] = {"e1": {"ssh": address(1), "roles": ["manager"]}}
     for number in range(2, count + 1):
         # from the range reserved for tests (RFC 2544); nothing connects to it
@@ -58,8 +59,8 @@ def inventory(count: int, key: Path, known_hosts: Path) -> str:
         "ssh_config": "none",
         "port": PORT,
     }
-    # The firewall rules list every host, so the node's files would differ for each fleet size.
-    document = {"cluster": CLUSTER, "firewall": False, "defaults": defaults, "hosts": hosts}
+    # The firewall is disabled because pyinfra deploys nothing comparable.
+    document = {"cluster": CLUSTER, "firewall": False, "network_range": NETWORK_RANGE, "defaults": defaults, "hosts": hosts}
     return yaml.safe_dump(document, sort_keys=False)
 
 

@@ -117,5 +117,5 @@ def test_arm64_worker_joins_and_runs_a_service(arm64_lab: Lab) -> None:
     services.write_text(services.read_text() + f"\n  on-arm: {{{command}, labels: {{cpu: arm}}}}\n")
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=900)
     eventually(lambda: service_hosts(lab, "on-arm") == ["a1"], 120)
-    assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 http://{NODE.cluster}:8092/")
+    assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 http://{lab.mesh_address('a1')}:8092/")
     assert lab.inv("plan", timeout=300).returncode == 0

@@ -27,14 +27,14 @@ from fabfile.chaos.faults.targets import Target
 from fabfile.chaos.runner.drivers import AutoRevertDriver, FaultUnsupportedError
 from fabfile.common.errors import NexusError
 from fabfile.facts.addresses import HostAddress
-from fabfile.lab.compose import NODES
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.hosts_file import load_hosts_file
 from nexus_agents.protocol import keys
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
+from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
 from tests.e2e.support.timings import Timings
 
-ADDRESSES = {node.name: HostAddress(node.cluster, node.cluster) for node in NODES if node.name in HOSTS}
+ADDRESSES = {host: HostAddress(ADDRESS[host], ADDRESS[host], MESH_ADDRESS[host]) for host in HOSTS}
 
 # Everything that a fault could leave behind: nftables rules, qdiscs, units and timers, files and processes.
 # The rules are sorted because Docker reorders its own when it starts.
@@ -149,8 +149,9 @@ def steady_lab(services_lab: Lab) -> Iterator[Lab]:
     assert leftover_faults(services_lab) == []
 
 
+_M1 = MESH_ADDRESS["m1"]
 # Succeeds if the host can connect to Consul's RPC port on m1.
-_CONNECT_TO_M1 = "python3 -c 'import socket; socket.create_connection((\"198.18.7.11\", 8300), 2)'"
+_CONNECT_TO_M1 = f"python3 -c 'import socket; socket.create_connection((\"{_M1}\", 8300), 2)'"
 
 # Columns: the fault, its arguments, the host ("hello" means a host of that service), and a command that succeeds while
 # the fault is active. The command is empty for kills, which are detected by a new main PID.
@@ -185,7 +186,7 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("burn-cpu", {"cores": "1"}, "w2", "ps -eo pcpu=,args= | awk '$1 > 5' | grep -q '[b]urn'"),
     ("eat-memory", {"mb": "100"}, "w1", "ps -eo rss=,args= | awk '$1 > 90000' | grep -q '[l]oad-of'"),
     ("packet-loss", {"percent": "100"}, "w1", f"! {_CONNECT_TO_M1}"),
-    ("lose-dependency", {"to": "198.18.7.11"}, "w1", f"! {_CONNECT_TO_M1}"),
+    ("lose-dependency", {"to": _M1}, "w1", f"! {_CONNECT_TO_M1}"),
     ("break-dns", {}, "w2", "nft list ruleset | grep -q 'sport 53 drop'"),
     ("stop-docker", {}, "w1", "! systemctl is-active -q docker.service docker.socket"),
     ("expire-certificate", {}, "w2", "! openssl x509 -checkend 1000000 -noout -in /etc/consul.d/tls/cert.pem"),

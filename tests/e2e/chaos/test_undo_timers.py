@@ -13,7 +13,6 @@ import pytest
 from fabfile.chaos.runner import drivers
 from fabfile.common.scripts import load_shell_script
 from fabfile.lab import engine, nodes
-from fabfile.lab.compose import NODES
 from fabfile.lab.keys import known_hosts_file
 from fabfile.lab.power import LabPowerSwitch
 from tests.e2e.support.lab import HOSTS, Lab, eventually
@@ -32,7 +31,7 @@ def run_fault_script(lab: Lab, *args: str) -> str:
 def partition_host(lab: Lab, direction: str, seconds: float) -> None:
     """Partition the host from all others for `seconds`. `direction` is "in", "out" or "both"."""
     name = f"t{secrets.token_hex(4)}"
-    peers = [node.cluster for node in NODES if node.name in HOSTS and node.name != HOST]
+    peers = [lab.mesh_address(host) for host in HOSTS if host != HOST]
     assert run_fault_script(lab, "arm", name, "partition", "120", direction, *peers) == "armed"
     try:
         assert run_fault_script(lab, "inject", name) == "injected"

@@ -12,7 +12,6 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
-from fabfile.lab.compose import NODES
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 WORKERS = ("m1", "w1", "w2")
@@ -250,7 +249,6 @@ def test_http_check_sends_service_domain_and_https_header(services_lab: Lab) -> 
 def test_container_reaches_service_ports_but_not_consul(services_lab: Lab) -> None:
     """From a container's network, hello is reachable on the same host and on others. Consul's gossip port is not."""
     services_lab.inv_ok("service.scale", "hello", "3", "--yes")
-    addresses = {node.name: node.cluster for node in NODES}
     try:
         for host in service_hosts(services_lab, "hello"):
             request = (
@@ -259,8 +257,9 @@ def test_container_reaches_service_ports_but_not_consul(services_lab: Lab) -> No
                 "curl -s -m 3 http://{}:{}/health; code=$?; docker rm -f theirs-curl >/dev/null; exit $code"
             )
             for other in (host, "w1", "w2"):
-                assert "hello from" in services_lab.run(host, request.format(addresses[other], 8080))
-            assert services_lab.run(host, request.format(addresses[host], 8301) + "; true", check=False) == ""
+                assert "hello from" in services_lab.run(host, request.format(services_lab.mesh_address(other), 8080))
+            gossip_request = request.format(services_lab.mesh_address(host), 8301)
+            assert services_lab.run(host, gossip_request + "; true", check=False) == ""
     finally:
         services_lab.inv_ok("service.scale", "hello", "2", "--yes")
 

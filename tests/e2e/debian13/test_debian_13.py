@@ -18,7 +18,6 @@ from fabfile.lab.os_releases import NoMirrorError
 from tests.e2e.support.lab import RELEASES, Lab, eventually, service_hosts
 
 WORKER = "w3"  # the name that add-worker gives the spare
-WORKER_ADDRESS = next(node.cluster for node in compose.NODES if node.name == compose.SPARE)
 _HOST_LINE = f"  {WORKER}: {{ssh: 127.0.7.7, roles: [worker]}}"
 _SERVICES = f"""
   on13: {{command: [python3, -m, http.server, "8090"], port: 8090, check: {{http: /}}, labels: {{debian: "13"}}}}
@@ -59,7 +58,7 @@ def _restore_lab(lab: Lab, before: Mapping[Path, bytes]) -> None:
         for file, old in before.items():
             file.write_bytes(old)
         nodes.up(print, desired=RELEASES)
-    lab.deploy()  # removes the worker from the other hosts' firewall rules
+    lab.deploy()  # removes the worker from the other hosts' mesh peers
     eventually(lambda: lab.status()["healthy"], describe=lambda: lab.inv("status").stderr)
 
 
@@ -120,7 +119,7 @@ def test_debian_13_worker_runs_a_command_and_a_container(mixed_lab: Lab) -> None
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0, describe=lambda: mixed_lab.inv("service.list").stdout)
     for name, port, expected in (("on13", 8090, "Directory listing"), ("boxed13", 8091, "hello from a container")):
         assert service_hosts(mixed_lab, name) == [WORKER]
-        assert expected in mixed_lab.run("m1", f"curl -sf -m 5 http://{WORKER_ADDRESS}:{port}/")
+        assert expected in mixed_lab.run("m1", f"curl -sf -m 5 http://{mixed_lab.mesh_address(WORKER)}:{port}/")
 
 
 @pytest.mark.parametrize("service", ["boxed13", "on13"])
@@ -136,9 +135,10 @@ def test_kill_service_drill_passes_on_debian_13(mixed_lab: Lab, service: str) ->
 
 
 def test_debian_13_worker_recovers_from_a_reboot(mixed_lab: Lab) -> None:
-    """The firewall rules, the agents and the command service return without operator action."""
+    """The firewall rules, the mesh, the agents and the command service return without operator action."""
     subprocess.run(["docker", "restart", compose.container_name(compose.SPARE)], check=True, capture_output=True)
-    eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 http://{WORKER_ADDRESS}:8090/"))
+    url = f"http://{mixed_lab.mesh_address(WORKER)}:8090/"
+    eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 {url}"))
     demo_services.ensure_demo_image([compose.SPARE])  # Docker does not start at boot on a lab node
     eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0)

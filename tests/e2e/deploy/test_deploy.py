@@ -60,7 +60,8 @@ def test_hosts_option_limits_changes_but_not_rendered_config(restored_lab: Lab) 
     restored_lab.run("w1", "rm /etc/consul.d/consul.hcl")
     restored_lab.run("w2", "echo '# drift' >> /etc/consul.d/consul.hcl")
     restored_lab.inv_ok("deploy", "--hosts", "w1", "--yes")
-    assert restored_lab.run("w1", "grep retry_join /etc/consul.d/consul.hcl").count("198.18.7.1") == 3
+    retry_join = restored_lab.run("w1", "grep retry_join /etc/consul.d/consul.hcl")
+    assert all(restored_lab.mesh_address(manager) in retry_join for manager in MANAGERS)
     assert "# drift" in restored_lab.run("w2", "cat /etc/consul.d/consul.hcl")
 
 

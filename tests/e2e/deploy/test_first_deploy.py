@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 from tests.e2e.support.ssh_sessions import counting_sessions
 
-# Probe, lock, read the saved epochs, renew the lock, apply, confirm the firewall, verify, unlock.
-SESSIONS_PER_HOST = 8
+# Probe, lock, read the saved epochs, renew the lock, apply, confirm the firewall, test the links, verify, unlock.
+SESSIONS_PER_HOST = 9
 # A manager also gets a relay to Consul for the audit log and one for the health gates.
 SESSIONS_PER_MANAGER = SESSIONS_PER_HOST + 2
 

@@ -162,7 +162,7 @@ def power_off(lab: Lab, host: str) -> Callable[[], object]:
 
 
 def partition(lab: Lab, host: str) -> Callable[[], object]:
-    peers = ", ".join(n.cluster for n in compose.NODES if n.name in MANAGERS and n.name != host)
+    peers = ", ".join(lab.mesh_address(manager) for manager in MANAGERS if manager != host)
     lab.run(
         host,
         f"""nft add table inet cut; nft add chain inet cut i '{{ type filter hook input priority -200; }}'

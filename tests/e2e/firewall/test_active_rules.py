@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.lab import Lab, eventually
-from tests.e2e.support.security_checks import scan
+from tests.e2e.support.security_checks import scan_from_outside
 
 TABLE = "nft list table inet nexus"
 ARMED = "test -e /var/lib/nexus/firewall.armed || systemctl is-active -q nexus-firewall-undo.timer"
@@ -63,7 +63,7 @@ def test_managed_rules_survive_a_boot_with_nftables_enabled(restored_lab: Lab) -
         subprocess.run(["docker", "restart", "--time", "2", "nexus-lab-lb1"], check=True, capture_output=True)
         lab.wait_active("lb1", "ssh", "consul", "nftables", "nexus-firewall")
         assert lab.run("lb1", TABLE) == rules
-        assert scan(lab, "spare", (8301,), ("lb1",)) == set()
+        assert scan_from_outside(lab, (8301,), ("lb1",)) == set()
         eventually(lambda: lab.status()["problems"] == [], describe=lambda: lab.status()["problems"])
     finally:
         lab.run("lb1", "systemctl disable --now nftables", check=False)

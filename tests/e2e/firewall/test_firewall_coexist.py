@@ -26,7 +26,7 @@ def input_rules(lab: Lab, host: str) -> list[str]:
 
 def is_reachable(lab: Lab, host: str) -> bool:
     """Return whether the load balancer can reach the service's port on the host."""
-    address = lab.run(host, "ip -4 -o addr show dev eth0").split()[3].partition("/")[0]
+    address = lab.mesh_address(host)
     return bool(lab.run("lb1", f"curl -s -m 3 -o /dev/null http://{address}:{PORT}/ && echo yes", check=False))
 
 

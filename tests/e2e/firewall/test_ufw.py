@@ -8,10 +8,9 @@ import pytest
 
 from tests.e2e.monitoring.test_drift_check import run_drift_check
 from tests.e2e.support.lab import Lab, extra_services, service_host, service_lines
-from tests.e2e.support.security_checks import ADDRESS, scan
+from tests.e2e.support.security_checks import scan, scan_from_outside
 
 BOXED_PORT = 8081
-OUTSIDER = "spare"
 _INSTALL = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends ufw >/dev/null &&
 sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' /etc/default/ufw && ufw logging off && ufw allow 22/tcp && ufw --force enable
@@ -56,20 +55,20 @@ def ufw_lab(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
 def test_container_port_is_open_only_to_the_cluster(ufw_lab: tuple[Lab, str]) -> None:
     """Docker's published ports bypass ufw. Deleting the managed table exposes the port; that is reported and fixed."""
     lab, host = ufw_lab
-    assert scan(lab, "lb1", (BOXED_PORT,), (host,)) == {(host, BOXED_PORT)}
-    assert scan(lab, OUTSIDER, (22, BOXED_PORT, 8301), (host,)) == {(host, 22)}
+    assert scan(lab, "lb1", (BOXED_PORT,), (host,), mesh=True) == {(host, BOXED_PORT)}
+    assert scan_from_outside(lab, (22, BOXED_PORT, 8301), (host,)) == {(host, 22)}
     assert run_drift_check(lab, host)["differs"] == []
     lab.run(host, "nft delete table inet nexus")
-    assert scan(lab, OUTSIDER, (BOXED_PORT,), (host,)) == {(host, BOXED_PORT)}
+    assert scan_from_outside(lab, (BOXED_PORT,), (host,)) == {(host, BOXED_PORT)}
     assert f"{host}: firewall: the active rules were modified" in str(lab.status()["problems"])
     lab.deploy()
-    assert scan(lab, OUTSIDER, (BOXED_PORT,), (host,)) == set()
+    assert scan_from_outside(lab, (BOXED_PORT,), (host,)) == set()
 
 
 def test_cluster_traffic_is_not_blocked_while_ufw_rules_change(ufw_lab: tuple[Lab, str]) -> None:
     """A service's port is added and removed while the load balancer keeps connecting to the gossip port."""
     lab, host = ufw_lab
-    start_loop = f"touch /run/knock; cat >/run/knock.py; python3 /run/knock.py {ADDRESS[host]} >/run/knocked 2>&1 &"
+    start_loop = f"touch /run/knock; cat >/run/knock.py; python3 /run/knock.py {lab.mesh_address(host)} >/run/knocked 2>&1 &"
     lab.run("lb1", start_loop, stdin=_CONNECT_LOOP)
     try:
         with extra_services(

@@ -24,6 +24,7 @@ find / -xdev \( -path /var/log -o -path /var/cache -o -path /var/tmp -o -path /t
 find /etc /usr/local /opt /root -xdev -type f ! -name .pwd.lock ! -path '/etc/*-' -exec sha256sum {} +
 ls -d /run/nexus* /run/systemd/system/nexus* 2>/dev/null
 nft -s list ruleset
+ls /sys/class/net; ip route show
 grep -rs . /proc/sys/net/ipv4 /proc/sys/net/core
 if systemctl is-active --quiet docker; then docker ps -aq; docker image ls -q; docker volume ls -q; docker network ls -q; fi
 """
@@ -44,7 +45,7 @@ def spare(baseline: Baseline) -> Iterator[set[str]]:
     lab.inventory.write_text(inventory)
     wipe(lab, ["spare"])
     lab.consul("m1", "force-leave -prune w3", check=False)
-    lab.deploy()  # removes the spare's tokens and firewall rules
+    lab.deploy()  # removes the spare's tokens and mesh key
 
 
 def add_spare(lab: Lab) -> None:
@@ -52,7 +53,7 @@ def add_spare(lab: Lab) -> None:
 
 
 def test_destroy_restores_host_to_its_original_state(lab: Lab, spare: set[str]) -> None:
-    """Compares accounts, units, files, firewall rules, sysctls and Docker objects. The rest of the cluster keeps running."""
+    """Compares accounts, units, files, firewall rules, routes, sysctls and Docker objects. The cluster keeps running."""
     add_spare(lab)
     assert spare_state(lab) != spare
     assert "nothing was changed" in lab.inv_ok("destroy", "--hosts", "w3", "--dry-run")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.support.cluster_state import fingerprint
-from tests.e2e.support.lab import Lab
+from tests.e2e.support.lab import Lab, wipe
 
 
 @pytest.fixture(autouse=True)
@@ -43,9 +43,11 @@ def test_add_worker_restores_hosts_yml_when_deploy_fails(restored_lab: Lab) -> N
         result = lab.inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
     finally:
         lab.run("spare", "umount /var/lib/nexus && rm -rf /var/lib/nexus")
+        installed = lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split()
+        wipe(lab, ["spare"])  # the firewall and the mesh are small enough to be deployed before the disk fills up
     assert result.returncode == 1
     assert lab.inventory.read_bytes() == before
-    assert lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split() == ["/usr/local/bin:"]
+    assert installed == ["/usr/local/bin:"]
 
 
 def test_add_worker_refuses_unreachable_address(lab: Lab) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 
@@ -9,9 +10,9 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from nexus_agents.protocol import keys
-from tests.e2e.support.cluster_state import fingerprint, voters
+from tests.e2e.support.cluster_state import fingerprint, mesh_key, mesh_peers, network_leftovers, voters
 from tests.e2e.support.interruptions import kill_at_each
-from tests.e2e.support.lab import _WIPE, Lab, eventually
+from tests.e2e.support.lab import _WIPE, HOSTS, Lab, eventually
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 
@@ -32,12 +33,20 @@ def members(lab: Lab) -> set[str]:
     return {line.split()[0] for line in lab.run("m1", "consul members").splitlines()[1:]}
 
 
+def assert_only_original_peers(lab: Lab) -> None:
+    public_keys = {host: mesh_key(lab, host) for host in HOSTS}
+    for host, own in public_keys.items():
+        assert mesh_peers(lab, host) == set(public_keys.values()) - {own}, host
+
+
 def assert_w3_removed(lab: Lab) -> None:
-    """Assert that w3 is gone from Consul, the vault and the firewall rules, and has no managed files left."""
+    """Assert that w3 is gone from Consul, the vault and the mesh, and has no managed files left."""
     eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, describe=lambda: members(lab))
     assert not [name for name in (*lab.secrets()["tokens"], *lab.secrets()["certs"]) if name.endswith("w3")]
     assert "worker/w3" not in lab.consul("m1", "acl token list")
-    assert "198.18.7.17" not in lab.run("m1", "nft list table inet nexus")
+    assert not lab.secrets()["mesh"].get("w3", {}).get("private_key")
+    assert_only_original_peers(lab)
+    assert network_leftovers(lab, "spare") == []
     leftovers = lab.run(
         "spare", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus /usr/local/bin/consul 2>/dev/null", check=False
     )
@@ -87,6 +96,7 @@ def test_remove_dead_worker_locks_it_out(lab_with_w3: Lab) -> None:
         assert (without_dead.returncode, "--dead" in without_dead.stderr) == (1, True)
         lab.inv_ok("host.remove", "w3", "--dead", "--yes")
         eventually(lambda: members(lab) == {"m1", "m2", "m3", "w1", "w2", "lb1"}, describe=lambda: members(lab))
+        assert_only_original_peers(lab)
         lab.run("spare", "systemctl start consul")
         time.sleep(5)
         assert "w3" not in members(lab)
@@ -96,7 +106,10 @@ def test_remove_dead_worker_locks_it_out(lab_with_w3: Lab) -> None:
 
 
 def test_remove_primary_manager_hands_over_and_loses_no_request(services_lab: Lab) -> None:
-    """The two remaining managers keep the quorum. The removed one can be deployed again."""
+    """The two remaining managers keep the quorum. The removed one can be deployed again.
+
+    The others then restart to learn its address. Until it votes, each restart would leave the cluster without a leader.
+    """
     lab = services_lab
     before = lab.inventory.read_text()
     try:
@@ -110,7 +123,9 @@ def test_remove_primary_manager_hands_over_and_loses_no_request(services_lab: La
         assert "PASS" in lab.inv_ok("verify", "--history")
     finally:
         lab.inventory.write_text(before)
-        lab.deploy()
+        output = lab.deploy()
+    assert re.findall(r"s  manager: (\w+)", output)[0] == "m3"
+    assert "no leader while" not in output
     eventually(lambda: voters(lab) == {"m1", "m2", "m3"})
     lab.wait_healthy()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,9 +9,9 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.lab import demo_services
-from tests.e2e.support.cluster_state import fingerprint, member_address, voters
+from tests.e2e.support.cluster_state import fingerprint, member_node, voters
 from tests.e2e.support.interruptions import kill_at_each
-from tests.e2e.support.lab import _WIPE, Lab, eventually
+from tests.e2e.support.lab import _WIPE, Lab, consul_pids, eventually
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 _NEW_KEYS = "rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh"
@@ -56,7 +55,7 @@ def test_killed_replace_resumes(replace_lab: Lab) -> None:
     steps = ("w1: leaving Consul", "w1: (stop|remove) ", "hosts.yml: w1 is at ", r"m\d +done: ", "w1 +placing files")
     kill_at_each(lab, steps, *args)
     lab.inv_ok(*args, timeout=300)
-    assert member_address(lab, "w1") == "198.18.7.17"
+    assert member_node(lab, "w1") == "spare"
     lab.wait_healthy()
 
 
@@ -89,14 +88,14 @@ def test_reinstalled_manager_rejoins_as_voter(lab_with_reinstalled_m3: Lab) -> N
     assert "PASS" in lab.inv_ok("verify", "--history")
 
 
-def test_new_manager_becomes_voter_before_the_others_restart(services_lab: Lab) -> None:
-    """The others restart to learn its address. Until it votes, each restart would leave the cluster without a leader."""
-    lab, before = services_lab, services_lab.inventory.read_text()
+def test_replaced_manager_becomes_voter_and_restarts_no_other_agent(services_lab: Lab) -> None:
+    """The new machine takes over the mesh address, so the configuration of the other Consul agents does not change."""
+    lab, before, pids = services_lab, services_lab.inventory.read_text(), consul_pids(services_lab)
     try:
         with LoadGenerator(HELLO, rate=10) as load:
             output = _replace(lab, "m3", "127.0.7.7")
-        assert (voters(lab), member_address(lab, "m3")) == ({"m1", "m2", "m3"}, "198.18.7.17")
-        assert re.findall(r"s  manager: (\w+)", output)[0] == "m3"
+        assert (voters(lab), member_node(lab, "m3")) == ({"m1", "m2", "m3"}, "spare")
+        assert consul_pids(lab) == {**pids, "m3": "0"}
         assert "no leader while" not in output
         assert not load.failed(), load.failed()[:5]
     finally:
@@ -130,5 +129,5 @@ def test_replaced_machine_can_take_its_name_back(replace_lab: Lab) -> None:
         _replace(replace_lab, "w1", "127.0.7.7")
         _replace(replace_lab, "w1", "127.0.7.4")
     assert replace_lab.inventory.read_text() == before
-    assert member_address(replace_lab, "w1") == "198.18.7.14"
+    assert member_node(replace_lab, "w1") == "w1"
     assert load.failed() == []

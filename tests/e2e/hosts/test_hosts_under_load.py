@@ -6,9 +6,8 @@ from http.client import HTTPException
 from pathlib import Path
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
-from tests.e2e.firewall.test_active_rules import TABLE
-from tests.e2e.support.cluster_state import fingerprint
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.cluster_state import fingerprint, member_address
+from tests.e2e.support.lab import Lab, consul_pids, eventually
 
 HELLO, SPARE = (LoadTarget(address, "hello.lab.test") for address in ("127.0.7.6", "198.18.7.17"))
 
@@ -49,8 +48,8 @@ def test_load_balancer_joins_changes_roles_and_leaves(services_lab: Lab) -> None
 
 
 def test_manager_and_worker_change_address_in_one_deploy(services_lab: Lab, tmp_path: Path) -> None:
-    """The firewalls allow both addresses during the move, and only the new ones after it."""
-    lab = services_lab
+    """Only the endpoints in the peer lists change. Consul keeps its mesh addresses and is not restarted."""
+    lab, pids = services_lab, consul_pids(services_lab)
     moves = {"m2": ("198.18.7.12", "198.18.7.112"), "w2": ("198.18.7.15", "198.18.7.115")}
     for host, (old, new) in moves.items():
         assert f"inet {old}/" in lab.run(host, "ip -4 -o addr")
@@ -63,21 +62,20 @@ def test_manager_and_worker_change_address_in_one_deploy(services_lab: Lab, tmp_
     moved.inventory.write_text(text)
     try:
         with LoadGenerator(HELLO, rate=10) as load:
-            output = moved.deploy()
-            assert "allowing the new addresses in the firewalls" in output
-            members = lab.run("m1", "consul members")
-            for host, (old, new) in moves.items():
-                assert f"{new}:8301" in members, members
+            moved.deploy()
+            for host, (_, new) in moves.items():
+                assert member_address(lab, host) == lab.mesh_address(host)
                 for other in ("m1", "m3", "w1", "lb1"):
-                    rules = lab.run(other, TABLE)
-                    assert new in rules, (other, host)
-                    assert f"{old}," not in rules, (other, host)
+                    first_endpoint = lab.run(other, f"grep '^{host} ' /etc/nexus/mesh.peers").split()[3]
+                    assert first_endpoint == f"{new}:8302", (other, host)
             assert "nothing to do" in moved.inv_ok("plan")
             lab.deploy()  # moves both hosts back
+        assert consul_pids(lab) == pids
         assert not load.failed(), load.failed()[:5]
     finally:
         lab.deploy()
         for host, (_, new) in moves.items():
             lab.run(host, f"ip addr del {new}/24 dev eth0", check=False)
+        lab.deploy()  # the peer lists still have the deleted addresses as further endpoints
     lab.wait_healthy()
     assert "PASS" in lab.inv_ok("verify", "--history")

@@ -7,9 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator
-from tests.e2e.support.cluster_state import HELLO, consul_request, fingerprint
+from tests.e2e.support.cluster_state import HELLO, consul_request, fingerprint, mesh_peers
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
-from tests.e2e.support.security_checks import ADDRESS
 
 _CA = "/etc/consul.d/tls/ca.pem"
 
@@ -40,6 +39,7 @@ def test_break_in_procedure_revokes_a_workers_credentials(with_third_worker: Lab
     assert token_statuses() == {200}
     assert stolen["gossip"] in lab.consul("m1", "keyring -list")
     assert stolen_ca in lab.run("m1", f"cat {_CA}")
+    assert stolen["mesh"]["w3"]["public_key"] in mesh_peers(lab, "m1")
 
     with LoadGenerator(HELLO, rate=10) as load:
         lab.run("spare", "systemctl stop ssh.socket ssh; systemctl kill --signal=STOP consul 'nexus-*'", check=False)
@@ -54,9 +54,10 @@ def test_break_in_procedure_revokes_a_workers_credentials(with_third_worker: Lab
     assert token_statuses() == {403}
     assert stolen["gossip"] not in lab.consul("m1", "keyring -list")
     assert not [host for host in HOSTS if stolen_ca in lab.run(host, f"cat {_CA}")]
+    assert not [host for host in HOSTS if stolen["mesh"]["w3"]["public_key"] in mesh_peers(lab, host)]
     lab.inv_ok("doctor")
 
     lab.run("spare", "systemctl kill --signal=CONT consul 'nexus-*'", check=False)
-    join = f"CONSUL_HTTP_TOKEN=$(cat) consul join {ADDRESS['m1']} 2>&1"
+    join = f"CONSUL_HTTP_TOKEN=$(cat) consul join {lab.mesh_address('m1')} 2>&1"
     assert "Failed to join" in lab.run("spare", join, check=False, stdin=stolen["tokens"]["agent/w3"]["secret"])
     assert members(lab) == dict.fromkeys(HOSTS, "alive")

@@ -13,11 +13,11 @@ import pytest
 from tests.e2e.support.lab import HOSTS, Lab, consul_pids, eventually
 
 _PRINT_CERTIFICATE_DIGEST = """
-import hashlib, socket, ssl
+import hashlib, socket, ssl, sys
 context = ssl.create_default_context()
 context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
 try:
-    link = socket.create_connection(("198.18.7.11", 8300), 2)
+    link = socket.create_connection((sys.argv[1], 8300), 2)
     link.sendall(b"\\x03")  # selects TLS in Consul's RPC protocol
     print(hashlib.sha256(context.wrap_socket(link).getpeercert(True)).hexdigest())
 except OSError:
@@ -28,7 +28,7 @@ except OSError:
 def served_certificate(lab: Lab) -> tuple[str, str]:
     """Return Consul's PID on m1 and the SHA-256 of the certificate that it serves, or "" if it does not respond."""
     pid = lab.run("m1", "systemctl show -p MainPID --value consul").strip()
-    return pid, lab.run("m1", "python3 -", stdin=_PRINT_CERTIFICATE_DIGEST).strip()
+    return pid, lab.run("m1", f"python3 - {lab.mesh_address('m1')}", stdin=_PRINT_CERTIFICATE_DIGEST).strip()
 
 
 def consul_start_counts(lab: Lab) -> dict[str, int]:

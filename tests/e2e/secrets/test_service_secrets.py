@@ -15,7 +15,7 @@ import pytest
 from fabfile.lab import demo_services
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, service_lines
-from tests.e2e.support.security_checks import ADDRESS, assert_no_secrets
+from tests.e2e.support.security_checks import assert_no_secrets
 
 WORKERS = ("m1", "w1", "w2")
 PORTS = {"keeper": 8091, "boxkeeper": 8092}
@@ -65,7 +65,9 @@ class SecretServices:
         """Return the hashes of the password, the key and the file that each instance serves."""
         hashes = set()
         for host in service_hosts(self.lab, service):
-            urls = " ".join(f"http://{ADDRESS[host]}:{PORTS[service]}/{name}" for name in ("pw", "key", "conf"))
+            urls = " ".join(
+                f"http://{self.lab.mesh_address(host)}:{PORTS[service]}/{name}" for name in ("pw", "key", "conf")
+            )
             hashes.add(tuple(self.lab.run(host, f"curl -sf -m 5 {urls}").split()[::2]))
         return hashes
 
@@ -73,7 +75,7 @@ class SecretServices:
         """Return the hashes of LAB_URL that each service's instances serve."""
         return {
             service: {
-                self.lab.run(host, f"curl -sf -m 5 http://{ADDRESS[host]}:{port}/url").split()[0]
+                self.lab.run(host, f"curl -sf -m 5 http://{self.lab.mesh_address(host)}:{port}/url").split()[0]
                 for host in service_hosts(self.lab, service)
             }
             for service, port in PORTS.items()

@@ -19,7 +19,7 @@ from tests.e2e.support import attackers
 from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_ROOT, PROBES, WORKER_ROOT, Actor
 from tests.e2e.support.cluster_state import manager_request
 from tests.e2e.support.lab import ROOT, Lab, service_lines
-from tests.e2e.support.security_checks import ADDRESS, OPERATOR
+from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_addresses
 from tests.support.alert_receivers import http_receiver
 
 _OPERATOR = "operator"
@@ -90,7 +90,7 @@ def target(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Itera
     lab, project = services_lab, services_lab.inventory.parent
     original = {file: file.read_text() for file in (lab.inventory, project / "services.yml")}
     value_file = tmp_path_factory.mktemp("secrets") / "value"
-    with http_receiver(OPERATOR.partition("/")[0]) as receiver:
+    with http_receiver(OPERATOR.partition("/")[0]) as receiver, routes_to_mesh_addresses(lab):
         try:
             lab.run("w1", attackers.BUILD_IMAGE)
             for name, value in _VALUES.items():

@@ -1,4 +1,4 @@
-"""Migration of a cluster without ACLs, TLS or gossip encryption to a secure one, by a normal deploy."""
+"""Migration of a cluster without ACLs, TLS or gossip encryption to a secure one on the mesh, by a normal deploy."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from nexus_agents.protocol import keys
+from tests.e2e.support.cluster_state import member_address
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, wipe
 from tests.e2e.support.timings import Timings
@@ -23,6 +24,7 @@ FIRST_SECURE = "fabfile/core/consul_files.py"  # the commit that added this file
 API = "http://127.0.0.1:8500/v1"
 # The migration moves the API from the TCP port to the socket.
 CURL = "curl -s $(test ! -S /run/consul/http.sock || echo --unix-socket /run/consul/http.sock)"
+_DEPLOY_SECONDS = 400  # the move to the mesh, three security levels, and closing the old ports
 _WATCHED_HOSTS = ("m1", "w1")
 # Logs the time and the Raft leader that the local Consul agent reports, or "-".
 _WATCH_LEADER = f"""
@@ -85,7 +87,10 @@ class InsecureCluster:
         assert sorted(line.split()[0] for line in voters) == sorted(MANAGERS)
         for host in HOSTS:
             assert json.loads(lab.run(host, "cat /etc/nexus/host.json"))["security"] == 3
-            assert "198.18.7" in lab.run(host, "nft list table inet nexus")
+            assert member_address(lab, host) == lab.mesh_address(host)
+            rules = lab.run(host, "nft list table inet nexus")
+            assert 'iifname "nexus-wg"' in rules
+            assert "198.18.7" not in rules  # the old ports are closed
         assert lab.inv("plan").returncode == 0
         lab.wait_healthy()
 
@@ -134,7 +139,7 @@ def leader_watched(lab: Lab, timings: Timings, name: str) -> Iterator[None]:
 def test_deploy_secures_a_cluster_without_restarting_services(insecure: InsecureCluster, timings: Timings) -> None:
     lab = insecure.lab
     with leader_watched(lab, timings, "longest leaderless gap while securing a cluster"):
-        assert "security level 3 of 3" in lab.deploy()
+        assert "security level 3 of 3" in lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=_DEPLOY_SECONDS)
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == insecure.pid
     eventually(insecure.passing)
     insecure.assert_secure()
@@ -150,7 +155,7 @@ def test_interrupted_migration_is_completed_by_the_next_deploy(insecure: Insecur
         print(f"killed at {levels}")
         assert min(levels.values()) < 3
         eventually(insecure.passing)
-        lab.deploy()
+        lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=_DEPLOY_SECONDS)
     assert lab.run("w1", "systemctl show --value -p MainPID legacy").strip() == insecure.pid
     eventually(insecure.passing)
     insecure.assert_secure()

@@ -24,7 +24,9 @@ from tests.e2e.support.security_checks import (
     OPERATOR,
     OTHER_PORTS,
     is_ssh_reachable,
+    routes_to_mesh_addresses,
     scan,
+    scan_from_outside,
     with_admin_from,
 )
 from tests.e2e.support.timings import Timings
@@ -34,16 +36,16 @@ def test_outsider_reaches_only_ssh_and_the_balancer_ports(lab: Lab) -> None:
     lab.run("w1", "systemd-run --quiet --unit=forgotten python3 -m http.server 9999")  # an unintended listener
     try:
         lab.eventually("w1", "ss -Hltn 'sport = :9999' | grep .")
-        open_ports = scan(lab, "spare", (22, 80, 443, *CONSUL_PORTS, *OTHER_PORTS))
+        open_ports = scan_from_outside(lab, (22, 80, 443, *CONSUL_PORTS, *OTHER_PORTS))
     finally:
         lab.run("w1", "systemctl stop forgotten")
     assert open_ports - {("lb1", 443)} == {*((h, 22) for h in HOSTS), ("lb1", 80)}
 
 
 def test_member_reaches_only_the_gossip_and_rpc_ports(lab: Lab) -> None:
-    """Port 8301 is open on every host and 8300 on managers. The HTTP API is not reachable on any host."""
+    """In the mesh, port 8301 is open on every host and 8300 on managers. The HTTP API is not reachable on any host."""
     others = tuple(h for h in HOSTS if h != "w1")
-    open_ports = scan(lab, "w1", (*CONSUL_PORTS, 9999), others)
+    open_ports = scan(lab, "w1", (*CONSUL_PORTS, 9999), others, mesh=True)
     assert open_ports == {*((h, 8301) for h in others), *((m, 8300) for m in MANAGERS)}
 
 
@@ -101,7 +103,7 @@ class Intruder:
             "datacenter": "lab",
             "data_dir": "/root/intruder/data",
             "bind_addr": ADDRESS["spare"],
-            "retry_join": [ADDRESS["m1"]],
+            "retry_join": [self.lab.mesh_address("m1")],
             "retry_interval": "1s",
             "performance": {"rpc_hold_timeout": "1s", "leave_drain_time": "0s"},
             **settings,
@@ -140,8 +142,9 @@ def intruder_binary(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Itera
 @pytest.fixture
 def intruder(lab: Lab, intruder_binary: None) -> Iterator[Intruder]:
     agent = Intruder(lab)
-    yield agent
-    agent.stop()
+    with routes_to_mesh_addresses(lab):
+        yield agent
+        agent.stop()
     lab.run("spare", "rm -rf /root/intruder /root/*.pem")
     if agent.name in lab.consul("m1", "members"):
         lab.consul("m1", f"force-leave -prune {agent.name}", check=False)
@@ -169,7 +172,7 @@ def test_agent_cannot_join_without_the_gossip_key(lab: Lab, intruder: Intruder) 
         assert not intruder.joins(within=2.5)
         with firewall_opened(lab, "m1"):
             since = lab.run("m1", "date +%s").strip()
-            assert scan(lab, "spare", (8301,), ("m1",))  # the firewall no longer blocks it
+            assert scan(lab, "spare", (8301,), ("m1",), mesh=True)  # the firewall no longer blocks it
             assert not intruder.joins(within=4)
             lab.eventually("m1", f"journalctl -u consul -o cat --since @{since} | grep {ADDRESS['spare']} | grep crypt")
         intruder.stop()
@@ -196,7 +199,7 @@ def test_gossip_key_without_a_certificate_allows_no_rpc(lab: Lab, intruder: Intr
     with firewall_opened(lab, *MANAGERS):
         intruder.start(encrypt=lab.secrets()["gossip"])
         assert intruder.joins(within=60)
-        pattern = rf"RPC.*server={re.escape(ADDRESS['m1'])}:8300.*error"
+        pattern = rf"RPC.*server={re.escape(lab.mesh_address('m1'))}:8300.*error"
         assert_rpcs_fail(lab, lambda: lab.run("spare", "journalctl -u intruder -o cat"), pattern)
 
 

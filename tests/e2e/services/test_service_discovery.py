@@ -6,10 +6,9 @@ import subprocess
 import time
 
 from fabfile.lab import compose, demo_services
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
 from tests.e2e.support.timings import Timings
 
-ADDRESSES = {node.cluster: node.name for node in compose.NODES}
 # Runs a command in the instance's mount namespace, which has its own /etc/hosts and the host's resolver settings.
 _IN_COMMAND = "nsenter -m -t $(systemctl show -P MainPID nexus-svc-hello) "
 _IN_CONTAINER = "docker exec -i nexus-svc-boxed /bin/busybox "
@@ -32,7 +31,8 @@ for _ in range(struct.unpack_from("!H", answer, 6)[0]):
 def resolve(lab: Lab, host: str, name: str) -> set[str]:
     """Resolve the name inside hello's instance on this host, and return the names of the resulting hosts."""
     output = lab.run(host, f"{_IN_COMMAND} getent ahostsv4 {name}", check=False)
-    return {ADDRESSES.get(line.split()[0], line) for line in output.splitlines()}
+    names = {lab.mesh_address(other): other for other in HOSTS}
+    return {names.get(line.split()[0], line) for line in output.splitlines()}
 
 
 def request_from_container(lab: Lab, host: str, name: str) -> str:

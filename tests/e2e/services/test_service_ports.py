@@ -11,7 +11,7 @@ import pytest
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
-from tests.e2e.support.security_checks import ADDRESS, scan
+from tests.e2e.support.security_checks import ADDRESS, scan, scan_from_outside
 
 OUTSIDER = "spare"  # a host outside the cluster
 MAIN, SECOND, UDP, UDP_INTERNAL = 8092, 9092, 9093, 9094  # the command's ports
@@ -79,15 +79,16 @@ def ports_lab(services_lab: Lab) -> Iterator[Lab]:
 
 
 def is_udp_reachable(lab: Lab, origin: str, host: str, port: int) -> bool:
-    output = lab.run(origin, f"python3 - {ADDRESS[host]} {port} 2>/dev/null && echo yes", check=False, stdin=_PING_UDP)
+    address = ADDRESS[host] if origin == OUTSIDER else lab.mesh_address(host)
+    output = lab.run(origin, f"python3 - {address} {port} 2>/dev/null && echo yes", check=False, stdin=_PING_UDP)
     return output == "yes\n"
 
 
 def test_only_published_command_ports_are_open_outside_cluster(ports_lab: Lab) -> None:
     [host] = service_hosts(ports_lab, "multiport")
     member = "m2"
-    assert scan(ports_lab, member, (MAIN, SECOND), (host,)) == {(host, MAIN), (host, SECOND)}
-    assert scan(ports_lab, OUTSIDER, (MAIN, SECOND), (host,)) == set()
+    assert scan(ports_lab, member, (MAIN, SECOND), (host,), mesh=True) == {(host, MAIN), (host, SECOND)}
+    assert scan_from_outside(ports_lab, (MAIN, SECOND), (host,)) == set()
     reachable = {
         origin: [port for port in (UDP, UDP_INTERNAL) if is_udp_reachable(ports_lab, origin, host, port)]
         for origin in (member, OUTSIDER)
@@ -98,8 +99,8 @@ def test_only_published_command_ports_are_open_outside_cluster(ports_lab: Lab) -
 def test_only_published_container_port_is_open_outside_cluster(ports_lab: Lab) -> None:
     """Docker forwards both host ports to the same container port."""
     [host] = service_hosts(ports_lab, "box")
-    assert scan(ports_lab, "m2", (BOX, BOX_PUBLIC), (host,)) == {(host, BOX), (host, BOX_PUBLIC)}
-    assert scan(ports_lab, OUTSIDER, (BOX, BOX_PUBLIC), (host,)) == {(host, BOX_PUBLIC)}
+    assert scan(ports_lab, "m2", (BOX, BOX_PUBLIC), (host,), mesh=True) == {(host, BOX), (host, BOX_PUBLIC)}
+    assert scan_from_outside(ports_lab, (BOX, BOX_PUBLIC), (host,)) == {(host, BOX_PUBLIC)}
 
 
 def test_second_domain_is_routed_to_second_port(ports_lab: Lab) -> None:
@@ -129,6 +130,6 @@ def test_port_ranges_are_mapped_from_first_to_last_port(services_lab: Lab) -> No
     }
     with extra_services(lab, service_lines({"ranged": ranged})):
         host = service_host(lab, "ranged")
-        urls = " ".join(f"http://{ADDRESS[host]}:{port}/" for port in (*internal, *public))
+        urls = " ".join(f"http://{lab.mesh_address(host)}:{port}/" for port in (*internal, *public))
         assert lab.run("m2", f"curl -sf -m 5 {urls}").split() == ["7000", "7001", "7002", "7100", "7101"]
-        assert scan(lab, OUTSIDER, (*internal, *public), (host,)) == {(host, port) for port in public}
+        assert scan_from_outside(lab, (*internal, *public), (host,)) == {(host, port) for port in public}

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
 from tests.e2e.support.lab import Lab
-from tests.e2e.support.security_checks import ADDRESS
+from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
 
 INTERNET, USER, COMMAND, CONTAINER = "internet client", "local user", "compromised command", "compromised container"
 WORKER_ROOT, MANAGER_ROOT = "root on a worker", "root on a manager"
@@ -55,9 +55,13 @@ class Actor:
         return lab.run(self.host, f"cd /; {self.shell} | {printable}", stdin=f"{{\n{script}\n}} </dev/null 2>&1; exit\n")
 
 
+def _addresses(host: str) -> tuple[str, str]:
+    return ADDRESS[host], MESH_ADDRESS[host]
+
+
 def _through_service(port: int) -> str:
     """The service serves a shell on its port, so probes inherit every restriction of the service's own process."""
-    return shlex.join(["python3", "-c", _REMOTE_SHELL, ADDRESS["w1"], str(port)])
+    return shlex.join(["python3", "-c", _REMOTE_SHELL, MESH_ADDRESS["w1"], str(port)])
 
 
 ATTACKERS = (
@@ -129,9 +133,9 @@ def _consul(method: str, path: str, body: object = None) -> Callable[[Iterable[s
     if body is not None:
         curl += f" -d {shlex.quote(json.dumps(body))}"
     socket = f"--unix-socket /run/consul/http.sock 'http://localhost/v1/{path}'"
-    port = f"'http://{ADDRESS['m1']}:8500/v1/{path}'"
+    ports = [f"{curl} 'http://{address}:8500/v1/{path}'" for address in _addresses("m1")]
     return lambda tokens: "\n".join(
-        [f"{curl} {port}", f"{curl} {socket}", *(f"{curl} -H 'X-Consul-Token: {token}' {socket}" for token in tokens)]
+        [*ports, f"{curl} {socket}", *(f"{curl} -H 'X-Consul-Token: {token}' {socket}" for token in tokens)]
     )
 
 
@@ -164,7 +168,7 @@ docker run --rm --network none -v /etc:/host/etc {IMAGE} touch /host{marker}
 _CONNECTED = r"^\* (Connected to|Established connection)"
 _FORGED_INSTANCE = {
     "Node": FORGED["Node"],
-    "Address": ADDRESS[FORGED["Node"]],
+    "Address": MESH_ADDRESS[FORGED["Node"]],
     "SkipNodeUpdate": True,
     "Service": {"ID": FORGED["ServiceID"], "Service": "forged", "Address": "127.0.0.1", "Port": 1},
 }
@@ -182,20 +186,22 @@ PROBES = {
         RESTRICTED_PAGE,
     ),
     "the same service, directly on its port": Probe(
-        _plain(f"curl -sS -m 3 http://{ADDRESS['m1']}:{RESTRICTED_PORT}/"), RESTRICTED_PAGE
+        _plain(*(f"curl -sS -m 3 http://{address}:{RESTRICTED_PORT}/" for address in _addresses("m1"))), RESTRICTED_PAGE
     ),
-    "a connection to a manager's SSH port": Probe(_connect(f"http://{ADDRESS['m1']}:22"), _CONNECTED),
+    "a connection to a manager's SSH port": Probe(
+        _connect(*(f"http://{address}:22" for address in _addresses("m1"))), _CONNECTED
+    ),
     "a connection to a manager's Consul RPC or gossip port": Probe(
-        _connect(f"http://{ADDRESS['m1']}:8300", f"http://{ADDRESS['m1']}:8301"), _CONNECTED
+        _connect(*(f"http://{address}:{port}" for address in _addresses("m1") for port in (8300, 8301))), _CONNECTED
     ),
     "service addresses from Consul's DNS": Probe(
         _plain(
             *(
                 f"busybox timeout 3 busybox nslookup -type=a restricted.service.consul {server}:8600"
-                for server in ("127.0.0.1", ADDRESS["w1"])
+                for server in ("127.0.0.1", *_addresses("w1"))
             )
         ),
-        rf"^Address: {re.escape(ADDRESS['m1'])}$",
+        rf"^Address: {re.escape(MESH_ADDRESS['m1'])}$",
     ),
     "a connection to the systemd or D-Bus socket": Probe(
         _connect(*(f"--unix-socket /run/{path} http://localhost" for path in ("systemd/private", "dbus/system_bus_socket"))),
@@ -205,7 +211,7 @@ PROBES = {
     "Docker's API": Probe(
         _plain(
             "curl -sS -m 20 --unix-socket /run/docker.sock http://localhost/version",
-            f"curl -sS -m 3 http://{ADDRESS['w1']}:2375/version",
+            *(f"curl -sS -m 3 http://{address}:2375/version" for address in _addresses("w1")),
         ),
         "ApiVersion",
     ),

@@ -8,11 +8,13 @@ import shlex
 from collections.abc import Callable
 
 from fabfile.chaos.runner.load import LoadTarget
+from fabfile.config.model.network import BRIDGE_DEVICE, LAB_RANGE, MESH_DEVICE
 from fabfile.health.history import check_history, from_first_election, parse_actions, parse_event
+from fabfile.lab.compose import SPARE
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.leadership import PrimaryLock
-from tests.e2e.support.lab import MANAGERS, Lab
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 
 WORKERS = ("m1", "w1", "w2")
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -79,6 +81,29 @@ def member_address(lab: Lab, name: str) -> str:
     """Return the address of a live Consul member."""
     rows = [line.split() for line in lab.run("m1", "consul members").splitlines()]
     return next(row[1].partition(":")[0] for row in rows if row[0] == name and row[2] == "alive")
+
+
+def member_node(lab: Lab, name: str) -> str:
+    """Return the only lab node that has the address of a live Consul member. A replacement takes over the address."""
+    command = f"ip -o address show to {member_address(lab, name)}"
+    [node] = (node for node in (*HOSTS, SPARE) if lab.run(node, command))
+    return node
+
+
+def mesh_peers(lab: Lab, node: str) -> set[str]:
+    """Return the public keys that the node's WireGuard interface accepts."""
+    return set(lab.run(node, f"wg show {MESH_DEVICE} peers").split())
+
+
+def mesh_key(lab: Lab, node: str) -> str:
+    """Return the public key that the node's WireGuard interface uses."""
+    return lab.run(node, f"wg show {MESH_DEVICE} public-key").strip()
+
+
+def network_leftovers(lab: Lab, node: str) -> list[str]:
+    """Return the node's interfaces and routes that belong to the cluster network."""
+    devices = [device for device in lab.run(node, "ls /sys/class/net").split() if device in (BRIDGE_DEVICE, MESH_DEVICE)]
+    return [*devices, *lab.run(node, f"ip route show root {LAB_RANGE}").splitlines()]
 
 
 def consul_request(lab: Lab, host: str, token: str, action: tuple[str, str, str]) -> tuple[int, str]:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from fabfile.common.errors import NexusError
+from fabfile.config.model.network import LAB_RANGE, host_address
 from fabfile.lab import apt, os_releases
 from tests.e2e.support import forked_inv
 from tests.e2e.support.namespaces import exec_argv
@@ -128,6 +129,10 @@ class Lab:
 
     def secrets(self) -> dict[str, Any]:
         return dict(json.loads((self.state / "secrets.json").read_text()))
+
+    def mesh_address(self, host: str) -> str:
+        """Return the address that Consul and the services use. `host` is a name in hosts.yml, such as w3 for the spare."""
+        return host_address(LAB_RANGE, self.secrets()["mesh"][host]["subnet"])
 
     def consul(self, host: str, arguments: str, check: bool = True) -> str:
         """Run the `consul` CLI on the host with the management token, which is kept out of the command line."""
@@ -259,6 +264,10 @@ systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
 systemctl disable --now nexus-alerts nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
 systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
 systemctl disable --now consul caddy nexus-firewall
+systemctl disable --now nexus-mesh
+systemctl disable --now nexus-network
+ip link delete dev nexus0
+ip route flush type unreachable
 for table in nexus $(nft list tables | awk '$3 ~ /^nexus_fault/ { print $3 }'); do nft delete table inet $table; done
 umount /var/lib/nexus
 rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.d /etc/nexus /etc/caddy /usr/local/lib/nexus

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from fabfile.config.model.network import LAB_RANGE, host_address
 from fabfile.lab import compose
 from tests.e2e.support.lab import HOSTS, Lab
 
-ADDRESS = {node.name: node.cluster for node in compose.NODES}
+ADDRESS = {node.name: node.cluster for node in compose.NODES}  # the nodes' own addresses, outside the mesh
+# For scripts that are built before the lab exists: a first deploy assigns the subnets in the order of hosts.yml.
+MESH_ADDRESS = {host: host_address(LAB_RANGE, subnet) for subnet, host in enumerate(HOSTS, 1)}
 SSH = {node.name: node.ssh for node in compose.NODES}
 OPERATOR = "198.18.7.1/32"  # the operator's address as the hosts see it
 CONSUL_PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
@@ -32,12 +37,31 @@ with ThreadPoolExecutor(400) as pool:
 """
 
 
-def scan(lab: Lab, origin: str, ports: tuple[int, ...], hosts: tuple[str, ...] = HOSTS) -> set[tuple[str, int]]:
-    """Return the (host, port) pairs that accept a TCP connection from `origin`."""
-    names = {ADDRESS[h]: h for h in hosts}
+def scan(
+    lab: Lab, origin: str, ports: tuple[int, ...], hosts: tuple[str, ...] = HOSTS, *, mesh: bool = False
+) -> set[tuple[str, int]]:
+    """Return the (host, port) pairs that accept a TCP connection from `origin`, at their own or their mesh address."""
+    names = {lab.mesh_address(h) if mesh else ADDRESS[h]: h for h in hosts}
     command = f"python3 - {','.join(names)} {','.join(map(str, ports))}"
     lines = lab.run(origin, command, stdin=_SCAN).splitlines()
     return {(names[address], int(port)) for address, port in (line.split() for line in lines)}
+
+
+@contextmanager
+def routes_to_mesh_addresses(lab: Lab) -> Iterator[None]:
+    """Let the spare send unencrypted packets to the hosts' mesh addresses, as any machine on their network can."""
+    routes = [f"{lab.mesh_address(host)} via {ADDRESS[host]}" for host in HOSTS]
+    lab.run(compose.SPARE, "ip -batch -", stdin="".join(f"route replace {route}\n" for route in routes))
+    try:
+        yield
+    finally:
+        lab.run(compose.SPARE, "ip -batch -", stdin="".join(f"route delete {route}\n" for route in routes))
+
+
+def scan_from_outside(lab: Lab, ports: tuple[int, ...], hosts: tuple[str, ...] = HOSTS) -> set[tuple[str, int]]:
+    """Return the (host, port) pairs that the spare can connect to, at either address. Consul has only the mesh address."""
+    with routes_to_mesh_addresses(lab):
+        return scan(lab, compose.SPARE, ports, hosts) | scan(lab, compose.SPARE, ports, hosts, mesh=True)
 
 
 def secret_values(secrets: dict[str, Any]) -> list[str]:
@@ -45,7 +69,8 @@ def secret_values(secrets: dict[str, Any]) -> list[str]:
     pairs = [secrets["authority"], *secrets["certs"].values()]
     bodies = [line for pair in pairs for line in pair["key"].splitlines()[1:3]]
     tokens = [token["secret"] for token in secrets["tokens"].values()]
-    return [value for value in (secrets["gossip"], secrets["management"], *tokens, *bodies) if value]
+    mesh_keys = [node["private_key"] for node in secrets["mesh"].values()]
+    return [value for value in (secrets["gossip"], secrets["management"], *tokens, *bodies, *mesh_keys) if value]
 
 
 def assert_no_secrets(text: str, values: list[str], where: str) -> None:

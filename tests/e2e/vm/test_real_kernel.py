@@ -9,7 +9,7 @@ from fabfile.lab import vm
 from tests.e2e.support.lab import eventually
 from tests.e2e.vm.conftest import LIMIT, FirstDeploy, VirtualMachine
 
-UNITS = ("consul", "caddy", "nexus-firewall", "nexus-orchestrator", "nexus-worker", "nexus-balancer")
+UNITS = ("consul", "caddy", "nexus-firewall", "nexus-network", "nexus-orchestrator", "nexus-worker", "nexus-balancer")
 RULES = "nft list table inet nexus"
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 CONTAINER_PID = "docker inspect --format '{{.State.Pid}}' nexus-svc-boxed"
@@ -42,6 +42,7 @@ def test_first_deploy_with_all_roles(first_deploy: FirstDeploy, cluster: Virtual
     assert "deployed: 1 of 1 hosts changed, verified" in first_deploy.output
     assert cluster.run("vm", f"systemctl is-active {' '.join(UNITS)}").split() == ["active"] * len(UNITS)
     assert "dport" in cluster.run("vm", RULES)
+    assert cluster.run("vm", "ls /sys/class/net | grep nexus").split() == ["nexus0"]  # a single host has no mesh
     assert cluster.ssh("systemctl is-active nexus-firewall-undo.timer").stdout == "inactive\n"
     assert cluster.inv("plan", timeout=LIMIT).returncode == 0
     wait_until_served()
@@ -95,5 +96,5 @@ def test_destroy_removes_the_cluster(cluster: VirtualMachine) -> None:
     units = cluster.run("vm", "systemctl list-units --no-legend --plain 'nexus-*' 'consul*' 'caddy*'")
     assert units == ""
     assert cluster.run("vm", "find /etc /var/lib /usr/local -name 'nexus*' ! -name 'nexus-lab*' -o -name 'consul*'") == ""
-    assert "nexus" not in cluster.run("vm", "nft list tables")
+    assert "nexus" not in cluster.run("vm", "nft list tables; ls /sys/class/net")
     assert cluster.run("vm", "docker ps --all --quiet") == ""

@@ -9,6 +9,7 @@ from typing import Any
 from fabfile.artifacts.model import AgentProgram, Artifact, Program
 from fabfile.config.model import service
 from fabfile.config.model.cluster import Arch, Cluster, Host
+from fabfile.config.model.network import MeshNode
 from fabfile.config.model.secrets import KeyPair, Secrets, Token
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.desired.host import desired_manifest as host_desired_manifest
@@ -29,11 +30,11 @@ HOSTS = (
 )
 CLUSTER = Cluster("prod", HOSTS, Path("/ops/hosts.yml"), Path("/ops/.nexus/prod"), "dc1")
 ADDRESSES = {
-    "m1": HostAddress("10.0.0.1", "203.0.113.1"),
-    "w1": HostAddress("10.0.0.2", "10.0.0.2"),
-    "lb1": HostAddress("10.0.0.3", "10.0.0.3"),
-    "mw1": HostAddress("10.0.0.4", "10.0.0.4"),
-    "all1": HostAddress("10.0.0.5", "203.0.113.5"),
+    "m1": HostAddress("10.0.0.1", "203.0.113.1", "10.77.1.1"),
+    "w1": HostAddress("10.0.0.2", "10.0.0.2", "10.77.2.1"),
+    "lb1": HostAddress("10.0.0.3", "10.0.0.3", "10.77.3.1"),
+    "mw1": HostAddress("10.0.0.4", "10.0.0.4", "10.77.4.1"),
+    "all1": HostAddress("10.0.0.5", "203.0.113.5", "10.77.5.1"),
 }
 SECRETS = Secrets(
     "Z29zc2lw" * 5 + "Z28=",
@@ -41,6 +42,10 @@ SECRETS = Secrets(
     ("CA CERT\n",),
     {h.name: KeyPair(f"CERT {h.name}\n", f"KEY {h.name}\n") for h in HOSTS},
     {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h)},
+    mesh={
+        h.name: MeshNode(n, f"public{h.name}".ljust(43, "A") + "=", f"private{h.name}".ljust(43, "A") + "=")
+        for n, h in enumerate(HOSTS, 1)
+    },
 )
 AGENTS = AgentProgram("a9" * 32, Path("/cache/agents.gz"), "0.1.0+sample")
 CONTEXT = ClusterContext(CLUSTER, "0123456789abcdef", ADDRESSES, SECRETS, AGENTS)

@@ -19,10 +19,13 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import BinarySource, Cluster, Host, SshDefaults
-from fabfile.facts.paths import IDENTITY_FILE
+from fabfile.config.model.network import host_capacity
+from fabfile.facts.addresses import resolve_addresses
+from fabfile.facts.paths import CONSUL_CONFIG_FILE, IDENTITY_FILE
+from fabfile.network.checks import check_range_unused
 from tests.bench import scale
 from tests.bench.harness import report, stats, targets, tools
-from tests.bench.harness.end_state import source_name
+from tests.bench.harness.end_state import source_name, with_own_addresses
 from tests.bench.harness.stats import Sample
 from tests.bench.lab import endpoints, forwarder, ssh_server
 from tests.support.local_servers import free_ports
@@ -61,6 +64,22 @@ def test_nexus_inventory_is_the_same_cluster_without_a_firewall() -> None:
         "root",
         Path("/k"),
     )
+
+
+def test_nexus_inventory_keeps_the_network_range() -> None:
+    """A deploy with another range would be refused."""
+    original = replace(cluster("127.0.7.1"), network_range="10.9.0.0/16")
+    text = targets.nexus_inventory(original, targets.lab_targets(original, Path("/files")))
+    assert yaml.safe_load(text)["network_range"] == "10.9.0.0/16"
+
+
+def test_other_tools_run_consul_on_the_hosts_own_addresses() -> None:
+    """They create no mesh, so Consul could not bind to a mesh address."""
+    config = next(file for file in samples_cluster.desired_manifest("w1").files if file.path == CONSUL_CONFIG_FILE)
+    text = with_own_addresses(config.content or b"", samples_cluster.ADDRESSES.values()).decode()
+    assert 'bind_addr   = "10.0.0.2"' in text
+    assert 'retry_join     = ["10.0.0.1", "10.0.0.4", "10.0.0.5"]' in text
+    assert "10.77." not in text
 
 
 def test_spread_is_median_minimum_and_maximum() -> None:
@@ -165,6 +184,9 @@ def test_scale_inventory_is_valid(tmp_path: Path) -> None:
     assert (len(parsed.hosts), len(parsed.hosts_with_role("manager")), warnings) == (1000, 1, ())
     assert len({h.ssh for h in parsed.hosts}) == 1000
     assert all(targets.is_loopback(h.ssh) for h in parsed.hosts)
+    assert host_capacity(parsed.network) >= forwarder.MAX_ADDRESSES
+    node = {"e1": samples_cluster.bare_facts(addresses=(("eth0", "198.18.7.17"),))}
+    check_range_unused(parsed, node, resolve_addresses(parsed, node, {}))
     assert "e2" not in yaml.safe_load(endpoints.inventory(1, tmp_path, tmp_path))["hosts"]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tarfile
+from ipaddress import IPv4Network
 
 import pytest
 from hypothesis import given
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError
 from fabfile.facts.manifest import Account, File, Manifest, Unit
-from fabfile.facts.model import FirewallRulesFact, UnitFact
+from fabfile.facts.model import FirewallRulesFact, Route, UnitFact
 from fabfile.facts.probe import parse_probe_output
 from tests.support.hosts.script_host import sha256_hex
 
@@ -32,6 +33,10 @@ route default via 10.0.0.254 dev eth1 proto dhcp src 10.0.0.1 metric 100
 2: eth0    inet 192.0.2.1/24 brd 192.0.2.255 scope global dynamic eth0\\       valid_lft 86000sec preferred_lft 86000sec
 3: docker0    inet 172.17.0.1/16 brd 172.17.255.255 scope global docker0\\       valid_lft forever preferred_lft forever
 14: eth1    inet 10.0.0.1/24 brd 10.0.0.255 scope global eth1\\       valid_lft forever preferred_lft forever
+2: eth0    inet6 2a01:4f8::1/64 scope global \\       valid_lft forever preferred_lft forever
+net eth0 000200C0 00FFFFFF
+net docker0 000011AC 0000FFFF
+lacks wireguard
 users root daemon consul
 current generations/0123456789ab
 previous generations/ba9876543210
@@ -104,6 +109,41 @@ def test_recorded_output_is_parsed() -> None:
         (File("/etc/consul.d/consul.hcl", sha256_hex(HCL), "0640", "root", "consul"),),
         (Unit("consul.service", "1111", "-"),),
     )
+
+
+def test_routes_are_parsed() -> None:
+    routes = parse_probe_output("m1", probe_output()).routes
+    assert routes == (Route(IPv4Network("192.0.2.0/24"), "eth0"), Route(IPv4Network("172.17.0.0/16"), "docker0"))
+    assert [route.is_external for route in routes] == [True, False]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        pytest.param("net nexus0 00014D0A 00FFFFFF", id="bridge"),
+        pytest.param("net nexus-wg 00004D0A 0000FFFF", id="mesh"),
+        pytest.param("net * 00004D0A 0000FFFF", id="unreachable"),
+        pytest.param("net tun0 00000080 00000080", id="default route of a VPN"),
+    ],
+)
+def test_routes_that_cannot_conflict_with_the_cluster_network_are_omitted(line: str) -> None:
+    facts = parse_probe_output("m1", probe_output(f"{RECORDED}{line}\n"))
+    assert [route.device for route in facts.routes] == ["eth0", "docker0"]
+
+
+def test_only_permanent_global_ipv6_addresses_are_parsed() -> None:
+    """They are sorted, so that the peer lists do not depend on the kernel's order."""
+    flags = ("temporary dynamic", "deprecated", "tentative", "dadfailed")
+    lines = [f"2: eth0    inet6 2a01:4f8::a{n}/64 scope global {flag} " for n, flag in enumerate(flags)]
+    lines += ["2: eth0    inet6 fd00::1/64 scope global ", "3: eth1    inet6 2600:1f18::5/128 scope global dynamic "]
+    facts = parse_probe_output("m1", probe_output(RECORDED + "\n".join(lines) + "\n"))
+    assert facts.ipv6_addresses == ("2600:1f18::5", "2a01:4f8::1")
+    assert facts.external_addresses() == ["192.0.2.1", "10.0.0.1", "2600:1f18::5", "2a01:4f8::1"]
+
+
+def test_missing_network_programs_are_parsed() -> None:
+    assert parse_probe_output("m1", probe_output(f"{RECORDED}lacks wg\n")).lacks == {"wg", "wireguard"}
+    assert parse_probe_output("m1", probe_output(RECORDED.replace("lacks wireguard\n", ""))).lacks == set()
 
 
 def test_computed_checksum_overrides_recorded_one() -> None:

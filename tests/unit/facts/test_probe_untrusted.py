@@ -25,6 +25,8 @@ from fabfile.facts.addresses import resolve_addresses
 from fabfile.facts.model import Facts
 from fabfile.facts.probe import parse_probe_output
 from fabfile.facts.tar_reader import read_tar_files
+from fabfile.network import checks as network_checks
+from fabfile.network.peers import choose_endpoints, vantage_of
 from tests.unit.facts.test_probe import RECORDED, make_tar, probe_output
 
 HOSTILE_FIELDS = st.sampled_from(
@@ -76,6 +78,9 @@ def use_facts(facts: Facts) -> None:
     plan_checks.check_host_requirements(by_host)
     plan_checks.check_admin_access(cluster, by_host, addresses)
     identity.read_identities(by_host)
+    network_checks.missing_packages(facts, mesh=True)
+    network_checks.check_range_unused(cluster, by_host, addresses)
+    choose_endpoints(addresses["m1"], vantage_of(facts))
 
 
 @st.composite
@@ -109,6 +114,12 @@ def test_mutated_output_gives_usable_facts_or_nexus_error(output: bytes) -> None
         ("memory_kb 4026532", "memory_kb 1" + "0" * 400),
         ("cpus 2", "cpus " + "9" * 5000),
         ("10.0.0.1/", "999.0.0.1/"),
+        ("2a01:4f8::1/", "2a01:::1/"),
+        ("000200C0 00FFFFFF", "000200C0"),
+        ("000200C0 00FFFFFF", "000200C0 00FFFFFF 00FFFFFF"),
+        ("000200C0 00FFFFFF", "000200C000 00FFFFFF"),
+        ("000200C0 00FFFFFF", "000200C0 mask"),
+        ("lacks wireguard", "lacks "),
         ("now 1700000000.123456789", "now inf"),
         ("now 1700000000.123456789", "now 1e300"),
     ],
@@ -117,6 +128,12 @@ def test_out_of_range_value_raises_host_error(old: str, new: str) -> None:
     assert old in RECORDED
     with pytest.raises(HostError, match=r"^m1: the probe output is invalid \("):
         parse_probe_output("m1", probe_output(RECORDED.replace(old, new)))
+
+
+def test_route_device_cannot_inject_control_characters() -> None:
+    """The error about an overlapping range prints it."""
+    facts = parse_probe_output("m1", probe_output(f"{RECORDED}net a\x1b]0;t\x07 00004D0A 0000FFFF\n"))
+    assert facts.routes[-1].device.isprintable()
 
 
 @pytest.mark.parametrize("line", ["ssh UNKNOWN 65535", "ssh garbage 22", "ssh 192.0.2.9 x", "ssh 192.0.2.9 99999", "ssh "])

@@ -9,7 +9,7 @@ import pytest
 
 from fabfile.config.model.cluster import Role
 from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault, UnitFact, UnmanagedFirewall
-from fabfile.facts.paths import AGENT_BY_ROLE
+from fabfile.facts.paths import AGENT_BY_ROLE, MESH_UNIT, NETWORK_UNIT
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.problems import ProblemKind
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
@@ -19,7 +19,7 @@ from tests.support.samples.cluster import active, bare_facts, desired_manifest, 
 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
-UNITS = dict.fromkeys(("nexus-firewall.service", "consul.service", "caddy.service"), active())
+UNITS = dict.fromkeys(("nexus-firewall.service", NETWORK_UNIT, MESH_UNIT, "consul.service", "caddy.service"), active())
 UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics")}
 SERVING = ServicesHealth(primary="m3", epoch=7)
 HEALTHY = ConsulStatus("m1", "m2", ("m1", "m2", "m3"), dict.fromkeys(NAMES, True), {"web": (2, 2), "api": (1, 1)}, SERVING)
@@ -136,11 +136,23 @@ def test_units_of_other_roles_are_ignored() -> None:
     assert evaluate(facts=all_facts(m1=facts_with_units(caddy=dead))).problems == ()
 
 
+def test_cluster_from_before_the_mesh_is_healthy() -> None:
+    """Operators check the status before they upgrade."""
+    old = bare_facts(units={name: unit for name, unit in UNITS.items() if name not in (NETWORK_UNIT, MESH_UNIT)})
+    assert evaluate(facts=dict.fromkeys(NAMES, old)).problems == ()
+
+
+def test_missing_mesh_is_a_problem_unless_the_host_has_no_peers() -> None:
+    facts = bare_facts(units={name: unit for name, unit in UNITS.items() if name != MESH_UNIT})
+    assert evaluate(facts=all_facts(m1=facts)).problems == ("m1: nexus-mesh.service is absent",)
+    assert MESH_UNIT not in evaluate_health(make_cluster(m1="manager"), {"m1": facts}, {}, HEALTHY).hosts[0].units
+
+
 def test_unreachable_host_is_reported_once() -> None:
     health = evaluate(facts=all_facts(m3=None), m3="192.0.2.3:22 is closed")
     assert health.problems == ("m3: 192.0.2.3:22 is closed",)
     units = ("nexus-firewall.service", "consul.service", "nexus-orchestrator.service", "nexus-metrics.service")
-    assert health.hosts[2].units == dict.fromkeys(units, "unknown")
+    assert health.hosts[2].units == dict.fromkeys((*units, NETWORK_UNIT, MESH_UNIT), "unknown")
     assert health.hosts[2].consul == "alive"
     assert evaluate(facts=all_facts(m3=None)).problems == ("m3: unreachable",)
 
@@ -165,6 +177,8 @@ def test_json_has_documented_keys() -> None:
         "consul": "alive",
         "units": {
             "nexus-firewall.service": "active",
+            "nexus-network.service": "active",
+            "nexus-mesh.service": "active",
             "consul.service": "active",
             "nexus-orchestrator.service": "active",
             "nexus-worker.service": "active",

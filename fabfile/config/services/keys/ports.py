@@ -27,7 +27,7 @@ _RESERVED_PORTS = {
     2019: "Caddy (admin API)",
     8300: "Consul (server RPC)",
     8301: "Consul (gossip)",
-    8302: "Consul (gossip between datacenters)",
+    8302: "the WireGuard mesh",
     8303: "the metrics endpoint",
     8500: "Consul (HTTP API)",
     8600: "Consul (DNS)",

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Restore a lab host to its state before the first deploy. Runs as root, outside the measured time.
-# Removes everything listed in the Nexus Ops manifests, and Consul and Caddy as installed by any of the tools.
+# Removes everything listed in the Nexus Ops manifests, the mesh, and Consul and Caddy as installed by any of the tools.
 set -eu
+PATH=$PATH:/usr/sbin:/sbin
 
 listed() { cat /var/lib/nexus/generations/*/manifest 2>/dev/null | sed -n "s/^$1	//p" | cut -f "$2" | sort -u; }
 
@@ -18,7 +19,7 @@ remove() {
   users="consul caddy $(listed user 1)"
   rm -rf /etc/consul.d /etc/caddy /etc/nexus /var/lib/consul /var/lib/caddy /var/lib/nexus /var/lib/nexus-* \
     /var/lib/private/nexus-svc-* \
-    /run/nexus-* /run/systemd/system/nexus-svc-*
+    /run/nexus-* /run/wireguard/nexus-wg.* /run/systemd/system/nexus-svc-*
   rm -f /usr/local/bin/consul /usr/local/bin/caddy
   rm -f /etc/systemd/system/consul.service /etc/systemd/system/caddy.service /etc/systemd/system/nexus-*.service
   for user in $users; do
@@ -26,8 +27,18 @@ remove() {
   done
 }
 
+# Stopping the units leaves the bridge and the range's route in place. The range is only recorded in the unit file.
+remove_network() {
+  range=$(sed -n 's/^ExecStart=.* bridge [^ ]* //p' /etc/systemd/system/nexus-network.service 2>/dev/null) || :
+  for device in nexus-wg nexus0; do
+    ip link delete dev "$device" 2>/dev/null || ! ip link show dev "$device" 2>/dev/null
+  done
+  [ -z "$range" ] || ip route delete unreachable "$range" metric 1000 2>/dev/null || :
+}
+
 main() {
   stop
+  remove_network
   remove
   systemctl daemon-reload
   systemctl reset-failed 2>/dev/null || :

@@ -187,12 +187,12 @@ def test_target_does_not_depend_on_service_or_instance_order() -> None:
 
 
 ADDRESSES = {
-    "m1": HostAddress("10.0.0.1", "203.0.113.1"),
-    "m2": HostAddress("10.0.0.2", "10.0.0.2"),
-    "m3": HostAddress("0.0.0.0", "10.0.0.3"),
-    "w1": HostAddress("10.0.0.4", "10.0.0.4"),
-    "w2": HostAddress("10.0.0.5", "10.0.0.5"),
-    "lb1": HostAddress("10.0.0.6", "10.0.0.6"),
+    "m1": HostAddress("10.0.0.1", "203.0.113.1", "10.77.1.1"),
+    "m2": HostAddress("10.0.0.2", "10.0.0.2", "10.77.2.1"),
+    "m3": HostAddress("0.0.0.0", "10.0.0.3", "10.77.3.1"),
+    "w1": HostAddress("10.0.0.4", "10.0.0.4", "10.77.4.1"),
+    "w2": HostAddress("10.0.0.5", "10.0.0.5", "10.77.5.1"),
+    "lb1": HostAddress("10.0.0.6", "10.0.0.6", "10.77.6.1"),
 }
 
 
@@ -202,13 +202,13 @@ def peers(fault: str, host: str, spec: str) -> tuple[str, ...]:
 
 
 def test_partition_separates_targets_only_from_other_hosts() -> None:
-    assert peers("partition", "m2", "majority") == ("10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6")
-    assert peers("partition", "w1", "w1")[:3] == ("10.0.0.1", "203.0.113.1", "10.0.0.2")
+    assert peers("partition", "m2", "majority") == ("10.77.3.1", "10.77.4.1", "10.77.5.1", "10.77.6.1")
+    assert peers("partition", "w1", "w1")[:3] == ("10.77.1.1", "10.77.2.1", "10.77.3.1")
 
 
 def test_packet_loss_also_applies_between_targets() -> None:
-    assert "10.0.0.2" in peers("packet-loss", "m1", "majority")
-    assert "10.0.0.1" not in peers("packet-loss", "m1", "majority")
+    assert "10.77.2.1" in peers("packet-loss", "m1", "majority")
+    assert "10.77.1.1" not in peers("packet-loss", "m1", "majority")
     assert peers("kill-consul", "m1", "majority") == ()
 
 

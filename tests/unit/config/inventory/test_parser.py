@@ -71,7 +71,7 @@ def known_keys(keys: Iterable[Key]) -> set[str]:
 
 def test_reference_example_uses_every_key() -> None:
     text = (RESOURCES_DIR / "docs/examples/reference.yml").read_text()
-    assert len(known_keys(INVENTORY_KEYS)) == 71
+    assert len(known_keys(INVENTORY_KEYS)) == 72
     assert [key for key in known_keys(INVENTORY_KEYS) if f"{key}:" not in text] == []
     reference = yaml.safe_load(text)
     assert set(reference["defaults"]) == known_keys(HOST_DEFAULTS_KEYS)
@@ -206,7 +206,7 @@ def test_malformed_file_has_specific_error(text: str, expected: str) -> None:
         ({"gateway": "a,b"}, 'gateway: "a,b" lists several jump hosts; only one is supported'),
         ({"gateway": "u@fd00::1"}, "gateway: u@fd00::1 is not [user@]host[:port]: an IPv6 address must be in brackets"),
         ({"gateway": "[fd00::1"}, 'gateway: "[fd00::1" is not [user@]host[:port]'),
-        ({"address": "[fd00::1]"}, 'address: "[fd00::1]" is an IPv6 address; the cluster'),
+        ({"address": "[fd00::1]"}, 'address: "[fd00::1]" is an IPv6 address; set it as advertise'),
         ({"gateway": "u@h:99999"}, "gateway: u@h:99999 is not [user@]host[:port]: one part is not a port"),
         ({"key": "~bob/k"}, "key: ~bob/k is not a valid path: only ~/… is expanded"),
         ({"labels": {"a": 1.5}}, 'labels.a: YAML reads 1.5 as the number 1.5; write it in quotes: "1.5"'),

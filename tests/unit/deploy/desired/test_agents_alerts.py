@@ -35,7 +35,7 @@ def test_every_host_gets_private_alert_settings(host: str) -> None:
     assert settings["secrets"] == ["s3cr3t"]  # listed so that the agent can redact them in its log
     assert settings["drills"] == []
     assert settings["order"][:3] == ["m1", "mw1", "all1"]
-    assert settings["balancers"] == {"lb1": "10.0.0.3", "all1": "203.0.113.5"}
+    assert settings["balancers"] == {"lb1": "10.77.3.1", "all1": "10.77.5.1"}
     assert ALERTS_UNIT in {unit.name for unit in manifest.units} <= set(MANAGED_UNITS)
     assert files.keys() <= set(MANAGED_PATHS)
     assert "s3cr3t" not in "".join((f.content or b"").decode() for f in files.values() if not f.is_secret)

@@ -38,7 +38,7 @@ from fabfile.facts.paths import (
 )
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
-BALANCERS, SERVERS, WORKERS = {"lb1", "all1"}, {"m1", "mw1", "all1"}, {"w1", "mw1", "all1"}
+BALANCERS, WORKERS = {"lb1", "all1"}, {"w1", "mw1", "all1"}
 V4, V6 = ("203.0.113.0/24", "198.51.100.7/32"), ("2001:db8::/48",)
 each_host = pytest.mark.parametrize("name", [h.name for h in CLUSTER.hosts])
 
@@ -50,10 +50,16 @@ def firewall(
     ssh: tuple[int, ...] = (22,),
     services: tuple[int | OpenPort, ...] = (),
     others: tuple[UnmanagedChain, ...] = (),
+    old_ports_open: bool = False,
 ) -> Manifest:
     cluster = replace(CLUSTER, admin_from=admin)
     allowed, ports = cluster_addresses(ADDRESSES.values()), [OpenPort(p) if isinstance(p, int) else p for p in services]
-    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, ports, others))
+    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, ports, others, old_ports_open))
+
+
+def single_host_firewall(ufw: bool = False, others: tuple[UnmanagedChain, ...] = ()) -> Manifest:
+    host = CLUSTER.host("mw1")
+    return firewall_manifest(firewall_view(replace(CLUSTER, hosts=(host,)), host, ("10.0.0.4",), (22,), ufw, (), others))
 
 
 def file_text(manifest: Manifest, path: str) -> str:
@@ -79,9 +85,9 @@ def ssh_rules(content: str) -> list[str]:
 @each_host
 @pytest.mark.parametrize("ufw", [True, False])
 def test_rules_ignore_order_and_duplicates_in_input(name: str, ufw: bool) -> None:
-    cluster = CLUSTER
+    cluster = replace(CLUSTER, admin_from=V4)
     views = [
-        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw, services)
+        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw, services, old_ports_open=True)
         for addresses, ssh, services in (
             (list(ADDRESSES.values()), [22, 2222], [OpenPort(8080), OpenPort(9090)]),
             ([*reversed(ADDRESSES.values()), ADDRESSES["m1"]], [2222, 22, 22], [OpenPort(p) for p in (9090, 8080, 8080)]),
@@ -92,7 +98,7 @@ def test_rules_ignore_order_and_duplicates_in_input(name: str, ufw: bool) -> Non
 
 def test_cluster_addresses_are_unique_and_sorted_numerically() -> None:
     """The set has each host's bind address and advertised address."""
-    (elements,) = re.findall(r"set cluster \{[^}]*elements = \{ ([^}]*) \}", rules("w1"))
+    (elements,) = re.findall(r"set cluster \{[^}]*elements = \{ ([^}]*) \}", rules("w1", admin=V4))
     assert elements == "10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4, 10.0.0.5, 203.0.113.1, 203.0.113.5"
 
 
@@ -136,19 +142,48 @@ def test_web_ports_are_open_only_on_load_balancers(name: str) -> None:
 
 
 @each_host
-def test_consul_server_port_is_open_only_on_managers(name: str) -> None:
-    """The gossip port 8301 is open on every host. Both ports accept only cluster addresses."""
-    assert ("8300" in rules(name)) == ("8300" in "".join(ufw_rules(name))) == (name in SERVERS)
-    lines = [x.strip() for x in rules(name).splitlines() if "830" in x]
-    assert len(lines) == 2
-    assert all(x.startswith("ip saddr @cluster ") and "8301" in x for x in lines)
-    assert all(" from any " not in x for x in ufw_rules(name) if "830" in x)
+def test_consul_ports_are_open_only_to_the_mesh(name: str) -> None:
+    assert [x.strip() for x in rules(name).splitlines() if re.search("830[01]", x)] == [
+        'iifname "nexus-wg" tcp dport { 8300, 8301 } accept',
+        'iifname "nexus-wg" udp dport 8301 accept',
+    ]
+    assert [x for x in ufw_rules(name) if re.search("830[01]", x)] == [
+        "in on nexus-wg proto tcp from any to any port 8300,8301",
+        "in on nexus-wg proto udp from any to any port 8301",
+    ]
 
 
 @each_host
-@pytest.mark.parametrize("port", ["8500", "8600", "8302", "8502", "8503", "2019"])
+def test_mesh_port_is_open_to_everyone_for_udp_only(name: str) -> None:
+    assert [x.strip() for x in rules(name).splitlines() if "8302" in x] == ["udp dport 8302 accept"]
+    assert [x for x in ufw_rules(name) if "8302" in x] == ["proto udp from any to any port 8302"]
+
+
+@pytest.mark.parametrize(("ufw", "path"), [(False, FIREWALL_RULES_FILE), (True, FIREWALL_UFW_FILE)])
+def test_mesh_port_is_closed_on_a_single_host(ufw: bool, path: str) -> None:
+    assert "8302" not in file_text(single_host_firewall(ufw), path)
+
+
+@pytest.mark.parametrize("old_ports_open", [True, False])
+def test_rules_name_host_addresses_only_during_migration(old_ports_open: bool) -> None:
+    """Afterwards, adding a host changes no firewall, unless `admin_from` is set."""
+    nft_text = rules("w1", services=(8080,), old_ports_open=old_ports_open)
+    ufw_lines = ufw_rules("w1", services=(8080,), old_ports_open=old_ports_open)
+    for address in cluster_addresses(ADDRESSES.values()):
+        assert (address in nft_text) == old_ports_open
+        for protocol, ports in (("tcp", "8300,8301"), ("udp", "8301"), ("tcp", "8080")):
+            assert (f"proto {protocol} from {address} to any port {ports}" in ufw_lines) == old_ports_open
+
+
+def test_admin_from_does_not_open_cluster_ports_to_host_addresses() -> None:
+    lines = [x.strip() for x in rules("w1", admin=V4, services=(8080,)).splitlines() if "@cluster" in x]
+    assert lines == ["ip saddr @cluster tcp dport { 22 } accept"]
+
+
+@each_host
+@pytest.mark.parametrize("port", ["8500", "8600", "8502", "8503", "2019"])
 def test_loopback_ports_are_never_open(name: str, port: str) -> None:
-    """These are Consul's HTTP, DNS, WAN and gRPC ports, and Caddy's admin API."""
+    """These are Consul's HTTP, DNS and gRPC ports, and Caddy's admin API."""
     assert port not in rules(name) + "".join(ufw_rules(name))
 
 
@@ -161,16 +196,16 @@ def test_forward_chain_exists_only_on_workers(name: str) -> None:
 @each_host
 def test_service_ports_are_open_only_to_cluster_and_containers(name: str) -> None:
     lines = [x.strip() for x in rules(name, services=(9090, 8080)).splitlines() if "8080" in x]
-    sources = ("ip saddr @cluster", 'iifname "docker0"', 'iifname "br-*"')
+    sources = ('iifname "nexus-wg"', 'iifname "docker0"', 'iifname "br-*"')
     assert lines == [f"{source} tcp dport {{ 8080, 9090 }} accept" for source in sources]
     ufw_lines = [x for x in ufw_rules(name, services=(9090, 8080)) if "8080" in x]
-    cluster_addresses = {a for address in ADDRESSES.values() for a in (address.bind, address.advertise)}
-    bridges = [f"in on {device} proto tcp from any to any port 8080,9090" for device in ("docker0", "br-+")]
-    assert sorted(ufw_lines) == sorted([*(f"proto tcp from {a} to any port 8080,9090" for a in cluster_addresses), *bridges])
+    devices = ("nexus-wg", "docker0", "br-+")
+    assert ufw_lines == [f"in on {device} proto tcp from any to any port 8080,9090" for device in devices]
     assert "docker0" not in "".join(ufw_rules(name))
     assert 'iifname "docker0" tcp' not in rules(name)
 
 
+@pytest.mark.parametrize("old_ports_open", [True, False])
 @pytest.mark.parametrize("ufw", [True, False])
 @pytest.mark.parametrize(
     "services",
@@ -188,9 +223,11 @@ def test_service_ports_are_open_only_to_cluster_and_containers(name: str) -> Non
         ),
     ],
 )
-def test_service_ports_are_parsed_back_from_rules(ufw: bool, services: tuple[int | OpenPort, ...]) -> None:
+def test_service_ports_are_parsed_back_from_rules(
+    old_ports_open: bool, ufw: bool, services: tuple[int | OpenPort, ...]
+) -> None:
     for host in CLUSTER.hosts:
-        files = facts_for(firewall(host.name, ufw, V4, (22, 2222), services)).files
+        files = facts_for(firewall(host.name, ufw, V4, (22, 2222), services, (), old_ports_open)).files
         assert deployed_service_ports(files) == tuple(sorted(OpenPort(p) if isinstance(p, int) else p for p in services))
 
 
@@ -239,7 +276,7 @@ def test_nftables_service_reloads_managed_rules() -> None:
 def test_ufw_rules_leave_ssh_to_operator(name: str) -> None:
     """`admin_from` has no effect with ufw. Each line is a plain argument list."""
     assert ufw_rules(name, admin=V4) == ufw_rules(name)
-    assert all(re.fullmatch(r"proto (tcp|udp) from [\w.]+ to any port [\d,]+", x) for x in ufw_rules(name))
+    assert all(re.fullmatch(r"(in on nexus-wg )?proto (tcp|udp) from [\w.]+ to any port [\d,]+", x) for x in ufw_rules(name))
     assert not [x for x in ufw_rules(name) if re.search(r"\b22\b", x)]
 
 
@@ -275,9 +312,11 @@ def nft_errors(rule_set: str) -> str:
 
 
 @each_host
+@pytest.mark.parametrize("old_ports_open", [True, False])
 @pytest.mark.parametrize("admin", [(), V4, V6, V4 + V6, ("0.0.0.0/0", "::/0")])
-def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...]) -> None:
-    assert nft_errors(file_text(firewall(name, admin=admin, ssh=(22, 2222), services=(8080,)), FIREWALL_RULES_FILE)) == ""
+def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...], old_ports_open: bool) -> None:
+    manifest = firewall(name, admin=admin, ssh=(22, 2222), services=(8080,), old_ports_open=old_ports_open)
+    assert nft_errors(file_text(manifest, FIREWALL_RULES_FILE)) == ""
 
 
 @pytest.mark.parametrize("admin", [("10.0.0.0/8", "10.1.2.3/32"), ("2001:db8::/32", "2001:db8:1::/48")])
@@ -359,9 +398,10 @@ IPTABLES, NFT_CHAIN = UnmanagedChain("iptables", "INPUT"), UnmanagedChain("nft",
 LEGACY, IP6TABLES = UnmanagedChain("iptables-legacy", "INPUT"), UnmanagedChain("ip6tables", "INPUT")
 
 
-def coexist_rules(name: str, *others: UnmanagedChain) -> list[str]:
+def coexist_rules(name: str, *others: UnmanagedChain, old_ports_open: bool = False) -> list[str]:
     content = file_text(
-        firewall(name, services=(8080, 9090) if name in WORKERS else (), others=others), FIREWALL_COEXIST_FILE
+        firewall(name, services=(8080, 9090) if name in WORKERS else (), others=others, old_ports_open=old_ports_open),
+        FIREWALL_COEXIST_FILE,
     )
     return [x for x in content.splitlines() if not x.startswith("#")]
 
@@ -371,30 +411,42 @@ def test_coexist_rules_allow_same_traffic_as_managed_rules(name: str) -> None:
     """SSH is the exception: it gets no rule."""
     lines = coexist_rules(name, IPTABLES, NFT_CHAIN)
     assert lines[:2] == ["into iptables INPUT", "into nft inet mine in"]
-    ports = sorted([8300] * (name in SERVERS) + [8301] + [8080, 9090] * (name in WORKERS))
+    ports = ["8080", "8300", "8301", "9090"] if name in WORKERS else ["8300", "8301"]
     by_port = [x for x in lines if x.endswith("-j nexus-ops-from")]
     assert by_port == [
         *(f"iptables -A nexus-ops -p tcp --dport {port} -j nexus-ops-from" for port in ports),
         "iptables -A nexus-ops -p udp --dport 8301 -j nexus-ops-from",
     ]
-    sources = [x.split()[4] for x in lines if x.startswith("iptables -A nexus-ops-from ")]
-    assert sources == list(cluster_addresses(ADDRESSES.values()))
-    assert f"nft ip saddr {{ {', '.join(sources)} }} tcp dport {{ {', '.join(map(str, ports))} }} accept" in lines
+    assert [x for x in lines if "-A nexus-ops-from " in x] == ["iptables -A nexus-ops-from -i nexus-wg -j ACCEPT"]
+    assert f'nft iifname "nexus-wg" tcp dport {{ {", ".join(ports)} }} accept' in lines
+    assert not [x for x in lines if "saddr" in x]
+    assert {"iptables -A nexus-ops -p udp --dport 8302 -j ACCEPT", "nft udp dport { 8302 } accept"} <= set(lines)
     for rule in ("iptables -A nexus-ops -p tcp --dport 443 -j ACCEPT", "nft tcp dport { 80, 443 } accept"):
         assert (rule in lines) == (name in BALANCERS)
     assert ("iptables -A nexus-ops -i br-+ -p tcp --dport 8080 -j ACCEPT" in lines) == (name in WORKERS)
     assert not [
         x
         for x in lines
-        if re.search(r"\b22\b|-j ACCEPT$", x) and "-i " not in x and "-s " not in x and not re.search("port (80|443) ", x)
+        if re.search(r"\b22\b|-j ACCEPT$", x)
+        and "-i " not in x
+        and "-s " not in x
+        and not re.search("port (80|443|8302) ", x)
     ]
 
 
+def test_coexist_rules_allow_old_addresses_during_migration() -> None:
+    lines = coexist_rules("w1", IPTABLES, NFT_CHAIN, old_ports_open=True)
+    old = cluster_addresses(ADDRESSES.values())
+    assert [x.split()[4] for x in lines if "-A nexus-ops-from " in x] == ["nexus-wg", *old]
+    assert f"nft ip saddr {{ {', '.join(old)} }} tcp dport {{ 8080, 8300, 8301, 9090 }} accept" in lines
+
+
 def test_coexist_rules_use_only_required_syntaxes() -> None:
-    """iptables-legacy needs no nft rules, and an nft table needs no iptables rules. Only load balancers need IPv6."""
+    """iptables-legacy needs no nft rules, and an nft table needs no iptables rules. Only public ports need IPv6."""
     syntaxes = [{x.split()[0] for x in coexist_rules("lb1", chain)} for chain in (LEGACY, NFT_CHAIN, IP6TABLES)]
     assert syntaxes == [{"into", "iptables"}, {"into", "nft", "nft6"}, {"into", "ip6tables", "nft", "nft6"}]
-    assert firewall("w1", others=(IP6TABLES,)) == firewall("w1")
+    assert "ip6tables -A nexus-ops -p udp --dport 8302 -j ACCEPT" in coexist_rules("w1", IP6TABLES)
+    assert single_host_firewall(others=(IP6TABLES,)) == single_host_firewall()
 
 
 def test_iptables_loaders_reapply_coexist_rules() -> None:

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
@@ -17,7 +17,10 @@ from fabfile.deploy.desired.firewall import OpenPort, cluster_addresses, firewal
 from fabfile.facts.paths import FIREWALL_FORWARD_FILE, FIREWALL_RULES_FILE
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
 
-HOST = "10.0.0.2"  # w1's own address
+HOST = "10.77.2.1"  # w1's address in the mesh
+OWN = "10.0.0.2"  # w1's address on the provider's network
+MESH_PORT = 8302
+CONSUL_PORTS = ((8300, "tcp"), (8301, "tcp"), (8301, "udp"))
 SERVICE, OTHER = 8080, 8500
 PUBLISHED = 25565  # published by a command service
 FORWARDED = 2222  # forwarded to a container's port 22; FORWARDED + 1 is forwarded there too, but is not opened
@@ -25,30 +28,37 @@ FORWARDED = 2222  # forwarded to a container's port 22; FORWARDED + 1 is forward
 WAYS = {
     "container": ("docker0", "172.17.0.1", "172.17.0.2"),
     "container on a network of its own": ("br-0123456789ab", "192.168.144.1", "192.168.144.2"),
-    "neighbour": ("eth0", HOST, "10.0.0.3"),
+    "neighbour": ("nexus-wg", HOST, "10.77.2.9"),  # a veth pair: the rules see only the interface's name
     "stranger": ("eth1", "198.18.9.1", "198.18.9.2"),
 }
+# Peers whose source address belongs to the cluster, but whose packets do not arrive through the mesh.
+_OFF_MESH = {
+    "host outside the mesh": ("eth0", OWN, "10.0.0.3"),
+    "spoofer": ("eth2", "10.77.3.254", "10.77.3.1"),
+}
+OUTSIDERS = ("stranger", *_OFF_MESH)
 CONTAINER = WAYS["container"][2]
 SERVER = """
 import socket, sys, threading
-def serve(port):
-    listener = socket.create_server(("", port))
+def serve(listener):
     while True:
         listener.accept()[0].close()
 for port in sys.argv[1:]:
-    threading.Thread(target=serve, args=(int(port),)).start()
+    threading.Thread(target=serve, args=(socket.create_server(("", int(port))),)).start()
 print("ready", flush=True)
 """
 # Replies to each datagram, so that the client can detect that it arrived.
 _UDP_SERVER = """
 import socket, sys, threading
-def serve(port):
+def bind(port):
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.bind(("", port))
+    return sock
+def reply(sock):
     while True:
         sock.sendto(b"here", sock.recvfrom(9)[1])
 for port in sys.argv[1:]:
-    threading.Thread(target=serve, args=(int(port),)).start()
+    threading.Thread(target=reply, args=(bind(int(port)),)).start()
 print("ready", flush=True)
 """
 _UDP_CLIENT = """
@@ -153,17 +163,21 @@ def host() -> Iterator[Host]:
 
 
 @contextmanager
-def firewalled_host(ports: tuple[OpenPort, ...], ufw: bool) -> Iterator[Host]:
-    view = firewall_view(CLUSTER, CLUSTER.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, ports)
+def firewalled_host(ports: tuple[OpenPort, ...], ufw: bool, old_ports_open: bool = False) -> Iterator[Host]:
+    """`admin_from` is set, so that the rules contain the hosts' addresses and could wrongly trust them."""
+    cluster, ways = replace(CLUSTER, admin_from=("203.0.113.0/24",)), WAYS | _OFF_MESH
+    view = firewall_view(
+        cluster, cluster.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, ports, (), old_ports_open
+    )
     (rules,) = (f.content for f in firewall_manifest(view).files if f.path in (FIREWALL_RULES_FILE, FIREWALL_FORWARD_FILE))
     with ExitStack() as stack:
         inside = namespace(stack)
-        others = {peer: namespace(stack) for peer in WAYS}
+        others = {peer: namespace(stack) for peer in ways}
         enter(inside, "ip", "link", "set", "lo", "up")
-        for peer, link in WAYS.items():
+        for peer, link in ways.items():
             connect(inside, others[peer], *link)
         for program in (SERVER, _UDP_SERVER):
-            serve(stack, inside, program, SERVICE, OTHER, PUBLISHED)
+            serve(stack, inside, program, SERVICE, OTHER, PUBLISHED, 8300, 8301, MESH_PORT)
             serve(stack, others["container"], program, 22)
         enter(inside, "nft", "-f", "-", stdin=(rules or b"").decode())
         enter(inside, "nft", "-f", "-", stdin=_DOCKER_NAT)
@@ -173,7 +187,7 @@ def firewalled_host(ports: tuple[OpenPort, ...], ufw: bool) -> Iterator[Host]:
 
 @pytest.mark.parametrize(
     ("peer", "allowed"),
-    [("container", True), ("container on a network of its own", True), ("neighbour", True), ("stranger", False)],
+    [*((peer, True) for peer in WAYS if peer != "stranger"), *((peer, False) for peer in OUTSIDERS)],
 )
 def test_service_port_accepts_only_cluster_and_local_containers(host: Host, peer: str, allowed: bool) -> None:
     """A port that belongs to no service is blocked for every peer."""
@@ -189,7 +203,39 @@ def test_published_port_is_reachable_from_anywhere(host: Host, protocol: str) ->
         assert host.reaches("stranger", port, protocol)
     for port in (SERVICE, FORWARDED + 1):
         assert host.reaches("neighbour", port, protocol)
-        assert host.blocks("stranger", port, protocol)
+        assert all(host.blocks(peer, port, protocol) for peer in OUTSIDERS)
+
+
+@pytest.mark.parametrize(("port", "protocol"), CONSUL_PORTS)
+def test_consul_ports_accept_only_the_mesh_interface(host: Host, port: int, protocol: str) -> None:
+    assert host.reaches("neighbour", port, protocol)
+    assert all(host.blocks(peer, port, protocol) for peer in (*OUTSIDERS, "container"))
+
+
+@pytest.mark.parametrize("peer", OUTSIDERS)
+def test_mesh_port_accepts_udp_from_anywhere(host: Host, peer: str) -> None:
+    """This also shows that these peers have a working path, so that it is the firewall that blocks them elsewhere."""
+    assert host.reaches(peer, MESH_PORT, "udp", OWN)
+    assert host.reaches(peer, MESH_PORT, "udp", HOST)
+    assert host.blocks(peer, MESH_PORT, "tcp", OWN)
+
+
+OLD_PORTS = (*CONSUL_PORTS, (SERVICE, "tcp"), (FORWARDED + 1, "tcp"))
+
+
+def test_old_ports_are_closed_after_migration(host: Host) -> None:
+    assert all(host.blocks("host outside the mesh", port, protocol, OWN) for port, protocol in OLD_PORTS)
+
+
+@pytest.mark.slow
+def test_old_ports_are_open_to_cluster_hosts_during_migration() -> None:
+    with firewalled_host((OpenPort(SERVICE),), ufw=False, old_ports_open=True) as host:
+        for port, protocol in OLD_PORTS:
+            assert host.reaches("host outside the mesh", port, protocol, OWN)
+            assert host.reaches("neighbour", port, protocol)
+            assert host.blocks("stranger", port, protocol, OWN)
+        assert host.blocks("spoofer", SERVICE)
+        assert host.blocks("host outside the mesh", OTHER, address=OWN)
 
 
 def test_outsider_cannot_route_to_container(host: Host) -> None:
@@ -204,6 +250,12 @@ def test_ufw_host_limits_container_service_port_to_cluster() -> None:
         for protocol in ("tcp", "udp"):
             assert host.reaches("neighbour", FORWARDED, protocol)
             assert host.reaches("neighbour", FORWARDED + 1, protocol)
-            assert host.blocks("stranger", FORWARDED, protocol)
+            assert all(host.blocks(peer, FORWARDED, protocol) for peer in OUTSIDERS)
             assert host.reaches("stranger", FORWARDED + 1, protocol)
         assert host.blocks("stranger", 22, address=CONTAINER)
+
+
+def test_ufw_host_forwards_old_addresses_during_migration() -> None:
+    with firewalled_host((OpenPort(FORWARDED),), ufw=True, old_ports_open=True) as host:
+        assert host.reaches("host outside the mesh", FORWARDED, address=OWN)
+        assert host.blocks("stranger", FORWARDED, address=OWN)

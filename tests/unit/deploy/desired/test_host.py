@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from fabfile.config.model.cluster import Host
+from fabfile.config.model.network import MeshNode, host_address
 from fabfile.config.model.secrets import KeyPair, Token
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.plan.diff import diff_host
@@ -16,6 +17,8 @@ from fabfile.facts.addresses import HostAddress
 from fabfile.workspace.vault.credentials import token_names
 from tests.e2e.support.timings import Timings
 from tests.support.samples.cluster import AGENTS, CLUSTER, SECRETS, bare_facts, desired_manifest
+
+RANGE = "10.64.0.0/12"  # the default range holds only 239 hosts
 
 
 def large_context(size: int) -> ClusterContext:
@@ -26,9 +29,10 @@ def large_context(size: int) -> ClusterContext:
         SECRETS,
         certs={h.name: KeyPair("C", "K") for h in hosts},
         tokens={name: Token(name, name) for h in hosts for name in token_names(h)},
+        mesh={h.name: MeshNode(n, f"public{n}=", f"private{n}=") for n, h in enumerate(hosts, 1)},
     )
-    addresses = {h.name: HostAddress(h.ssh, h.ssh) for h in hosts}
-    return ClusterContext(replace(CLUSTER, hosts=hosts), "0123456789abcdef", addresses, secrets, AGENTS)
+    addresses = {h.name: HostAddress(h.ssh, h.ssh, host_address(RANGE, n)) for n, h in enumerate(hosts, 1)}
+    return ClusterContext(replace(CLUSTER, hosts=hosts, network_range=RANGE), "0123456789abcdef", addresses, secrets, AGENTS)
 
 
 def calls_to_plan(size: int) -> int:
@@ -45,7 +49,7 @@ def calls_to_plan(size: int) -> int:
 
 
 def test_planning_cost_is_linear_in_the_number_of_hosts() -> None:
-    """Computing the firewall rules separately for each host made it quadratic."""
+    """Computing the firewall rules or the peer list separately for each host made it quadratic."""
     calls_to_plan(4)  # compiles the templates
     assert calls_to_plan(160) < 4.4 * calls_to_plan(40)
 
@@ -63,9 +67,10 @@ def test_thousand_hosts_are_planned(timings: Timings) -> None:
 
 def test_replaced_context_recomputes_cached_values() -> None:
     context = large_context(5)
-    moved = replace(
-        context, addresses={**context.addresses, "h0": HostAddress("10.9.9.9", "10.9.9.9")}, former_addresses=("10.8.8.8",)
-    )
+    worker = context.cluster.host("h4")
+    assert b"10.9.9.9" not in (context.peer_list(worker).content or b"")
+    addresses = {**context.addresses, "h0": HostAddress("10.9.9.9", "10.9.9.9", "10.64.9.1")}
+    moved = replace(context, addresses=addresses, old_addresses=("10.8.8.8",))
     assert moved.allowed_addresses == ("10.1.0.2", "10.1.0.3", "10.1.0.4", "10.1.0.5", "10.8.8.8", "10.9.9.9")
-    assert moved.managers == ("10.9.9.9", "10.1.0.2", "10.1.0.3")
-    assert desired_manifest("h4", context=moved) != desired_manifest("h4", context=context)
+    assert moved.managers == ("10.64.9.1", "10.64.2.1", "10.64.3.1")
+    assert b"10.9.9.9" in (moved.peer_list(worker).content or b"")

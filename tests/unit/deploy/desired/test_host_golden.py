@@ -104,12 +104,12 @@ def test_every_managed_path_and_unit_is_probed(name: str) -> None:
     assert {u.name for u in manifest.units} <= set(MANAGED_UNITS)
 
 
-def test_every_host_joins_all_managers_by_advertised_address() -> None:
-    managers = tuple(CONTEXT.addresses[h.name].advertise for h in CLUSTER.hosts_with_role("manager"))
+def test_every_host_joins_all_managers_by_mesh_address() -> None:
+    managers = tuple(CONTEXT.addresses[h.name].mesh for h in CLUSTER.hosts_with_role("manager"))
     for host in CLUSTER.hosts:
         (config,) = (f.content for f in desired_manifest(host.name).files if f.path == "/etc/consul.d/consul.hcl")
         assert f"retry_join     = {json.dumps(managers)}" in (config or b"").decode()
-        assert managers == ("203.0.113.1", "10.0.0.4", "203.0.113.5")
+        assert managers == ("10.77.1.1", "10.77.4.1", "10.77.5.1")
 
 
 @pytest.mark.parametrize("text", ['a"b', "a\\b", "${env}", "%{if}", "line\nbreak", "é"])

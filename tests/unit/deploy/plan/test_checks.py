@@ -18,18 +18,14 @@ from fabfile.deploy.plan.checks import (
     check_firewall_coexistence,
     check_former_workers,
     check_host_requirements,
-    check_peer_firewalls,
     check_primary,
-    check_rollback_peer_firewalls,
     check_ssh_port_conflicts,
     require_reachable,
 )
-from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import Facts, UnmanagedFirewall
-from fabfile.facts.paths import FIREWALL_RULES_FILE
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, PortMapping, PortProtocol
 from tests.support.refusals import refused
-from tests.support.samples.cluster import ADDRESSES, CLUSTER, bare_facts, desired_manifest, facts_for
+from tests.support.samples.cluster import ADDRESSES, CLUSTER, bare_facts
 
 
 def test_noexec_mount_is_refused() -> None:
@@ -211,47 +207,14 @@ def test_admin_from_is_ignored_when_firewall_is_disabled() -> None:
     check_admin_access(cluster, facts_with_client("198.51.100.1"), ADDRESSES)
 
 
-def test_peer_check_accepts_host_allowed_by_all_firewalls() -> None:
-    check_peer_firewalls(CLUSTER, {h.name: facts_for(desired_manifest(h.name)) for h in CLUSTER.hosts}, ADDRESSES, ["w1"])
-
-
-def test_peer_check_does_not_match_address_prefix() -> None:
-    """Rules that allow 10.0.0.25 do not allow 10.0.0.2."""
-    rules = facts_for(desired_manifest("m1")).files
-    content = (rules[FIREWALL_RULES_FILE].content or b"").replace(b"10.0.0.2,", b"10.0.0.25,")
-    facts = {
-        "m1": bare_facts(files={FIREWALL_RULES_FILE: replace(rules[FIREWALL_RULES_FILE], content=content)}),
-        "w1": bare_facts(),
-    }
-    with refused(Refusal.FIREWALL_BLOCKS_PEER, naming=("m1", "w1")) as caught:
-        check_peer_firewalls(CLUSTER, facts, ADDRESSES, ["w1"])
-    assert "--hosts all" in caught.value.hint
-    check_peer_firewalls(CLUSTER, facts, {**ADDRESSES, "w1": HostAddress("10.0.0.25", "10.0.0.25")}, ["w1"])
-
-
-def test_rollback_that_would_block_a_peer_is_refused() -> None:
-    """The previous generation's rules lack hosts that were added or replaced since."""
-    before, names = {"m1": desired_manifest("m1")}, [host.name for host in CLUSTER.hosts]
-    check_rollback_peer_firewalls(before, names, ADDRESSES)
-    moved = {**ADDRESSES, "w1": HostAddress("10.0.0.25", "10.0.0.25"), "m1": HostAddress("10.0.0.26", "10.0.0.26")}
-    with refused(Refusal.FIREWALL_BLOCKS_PEER, naming="m1") as caught:
-        check_rollback_peer_firewalls(before, names, moved)
-    assert caught.value.message.endswith("block w1"), "only the host that moved is listed"
-    assert caught.value.hint
-    check_rollback_peer_firewalls(before, ["m1"], moved)
-    no_rules = replace(before["m1"], files=())
-    check_rollback_peer_firewalls({"m1": no_rules}, names, moved)
-
-
 def test_firewall_coexist_with_firewalld_is_refused() -> None:
     """The hint gives the equivalent firewalld commands."""
     coexisting = replace(CLUSTER.host("lb1"), firewall_coexist=True)
     facts = {"lb1": bare_facts(unmanaged_firewalls=(UnmanagedFirewall("firewalld", True),))}
     with refused(Refusal.FIREWALLD_UNSUPPORTED, naming="lb1") as caught:
-        check_firewall_coexistence([coexisting], facts, ADDRESSES)
-    assert "--zone=trusted --add-source=10.0.0.1 --add-source=10.0.0.2" in caught.value.hint
+        check_firewall_coexistence([coexisting], facts)
+    assert "--add-port=8302/udp" in caught.value.hint
+    assert "--zone=trusted --add-interface=nexus-wg" in caught.value.hint
     assert "--add-service=http" in caught.value.hint
-    check_firewall_coexistence([CLUSTER.host("lb1")], facts, ADDRESSES)
-    check_firewall_coexistence(
-        [coexisting], {"lb1": bare_facts(unmanaged_firewalls=(UnmanagedFirewall("iptables", True),))}, ADDRESSES
-    )
+    check_firewall_coexistence([CLUSTER.host("lb1")], facts)
+    check_firewall_coexistence([coexisting], {"lb1": bare_facts(unmanaged_firewalls=(UnmanagedFirewall("iptables", True),))})

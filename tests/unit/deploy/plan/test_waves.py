@@ -52,8 +52,8 @@ def test_new_managers_follow_existing_managers() -> None:
     assert order(CLUSTER, running=["m3"], leader="m3")[:3] == ["m3", "m1", "m2"]
 
 
-def test_manager_with_new_address_goes_first_unless_leader() -> None:
-    """It may be down until it is reconfigured, which would block the other managers' gates. A leader is not down."""
+def test_manager_listed_in_first_goes_first_unless_leader() -> None:
+    """A worker that is listed keeps its place."""
     waves = plan_waves(CLUSTER, plans(CLUSTER), MANAGERS, "m1", ["m3", "w2"])
     assert [" ".join(w.hosts) for w in waves][:5] == ["m3", "m2", "m1", "w1", "w2"]
     waves = plan_waves(CLUSTER, plans(CLUSTER), MANAGERS, "m1", ["m1"])

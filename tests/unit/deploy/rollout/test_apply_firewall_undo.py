@@ -6,13 +6,12 @@ from collections.abc import Callable
 from threading import Semaphore
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from fabfile.common.errors import ApplyError, HostError
 from fabfile.deploy.plan.diff import HostPlan, diff_host
-from fabfile.deploy.plan.waves import Wave
 from fabfile.deploy.rollout import apply, execute
 from fabfile.facts.manifest import Manifest, Unit
 from fabfile.ssh.execute import CommandResult
@@ -89,9 +88,9 @@ def test_slow_apply_extends_timer_over_new_logins(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(apply, "EXTEND_INTERVAL", 0.001)
     monkeypatch.setattr(apply, "Remote", login)
     monkeypatch.setattr(execute, "apply_plan", slow_apply)
-    fleet: Any = {"w1": SimpleNamespace(host=CLUSTER.host("w1"))}  # has no `run`: the open connection must not be used
-    plan: Any = SimpleNamespace(cluster=CLUSTER, host_plans={"w1": PLAN}, address_changes={})
-    execute._apply_wave(fleet, plan, Wave("workers", ("w1",)), "ann", Mock())
+    fleet = MagicMock(cluster=CLUSTER)
+    fleet.__getitem__.return_value = SimpleNamespace(host=CLUSTER.host("w1"))  # no `run`: this connection must not be used
+    execute.apply_on_hosts(fleet, {"w1": PLAN}, "ann", Mock())
     *extensions, last = logins
     assert len(extensions) >= 3
     assert all(commands == [apply._EXTEND_SCRIPT, "close"] for commands in extensions)

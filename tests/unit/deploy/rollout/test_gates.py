@@ -108,8 +108,8 @@ def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     ]
 
 
-def test_manager_with_new_address_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other members reject the new address for more than 30 s. Other managers keep the normal timeout."""
+def test_new_manager_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may reuse the name of a removed member, which Consul reserves for 30 s. Others keep the normal timeout."""
     timeouts: dict[str, float] = {}
     monkeypatch.setattr(gates, "wait_for_members", lambda *_: None)
     monkeypatch.setattr(
@@ -119,17 +119,15 @@ def test_manager_with_new_address_gets_longer_timeout(monkeypatch: pytest.Monkey
     )
     responses = {LEADER: (200, '"10.0.0.1:8300"'), HEALTH: (200, healthy(m1="alive", m2="alive", m3="alive"))}
     fleet: Any = FakeFleet({n: server(n, responses) for n in ("m1", "m2", "m3")})
-    facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts}
+    facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts} | {"m2": bare_facts()}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m2", "m3")}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False, address_changes={"m2": ("10.0.0.2",)})
-    messages: list[str] = []
-    progress: Any = SimpleNamespace(step=lambda name, text: messages.append(f"{name}: {text}"))
+    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False)
+    progress: Any = SimpleNamespace(step=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda _: None, progress)
     wave_gates.after(Wave("manager", ("m2",)))
     wave_gates.after(Wave("manager", ("m3",)))
-    assert timeouts == {"m2": gates.ADDRESS_CHANGE_TIMEOUT, "m3": gates.HEALTHY_TIMEOUT}
-    assert gates.ADDRESS_CHANGE_TIMEOUT > 3 + 30 + 20
-    assert messages == ["m2: waiting to become a voter at its new address"]
+    assert timeouts == {"m2": gates.REJOIN_TIMEOUT, "m3": gates.HEALTHY_TIMEOUT}
+    assert gates.REJOIN_TIMEOUT > 3 + 30 + 20
 
 
 def test_acl_sync_includes_managers_deployed_before_election() -> None:

@@ -16,6 +16,7 @@ from fabfile.common.errors import ApplyError
 from fabfile.common.refusals import Refusal
 from fabfile.common.scripts import load_python_script
 from fabfile.config.model.cluster import Host
+from fabfile.facts.addresses import HostAddress
 from fabfile.hosts.maintenance import restart
 from fabfile.hosts.maintenance.restart import plan_restart, run_restart
 from fabfile.ssh.consul_http import HttpResponse
@@ -92,8 +93,8 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 class _FakeStateDirectory:
     """A fake state directory that has the hosts' addresses."""
 
-    def addresses(self) -> dict[str, Any]:
-        return {h.name: type("Address", (), {"advertise": h.ssh}) for h in CLUSTER.hosts}
+    def addresses(self) -> dict[str, HostAddress]:
+        return {h.name: HostAddress("10.0.0.9", "10.0.0.9", mesh=h.ssh) for h in CLUSTER.hosts}
 
 
 def make_fleet(calls: list[str], unhealthy: Iterable[str] = (), broken: Iterable[str] = ()) -> Any:

@@ -27,7 +27,7 @@ COMPLETE = replace(
     services=SERVICE_SECRETS,
     snapshots="s",
 )
-FREE_NAMES = [("certs",), ("tokens",), ("spare",), ("services", "values")]  # mappings with arbitrary keys
+FREE_NAMES = [("certs",), ("tokens",), ("spare",), ("mesh",), ("services", "values")]  # mappings with arbitrary keys
 UNEXPECTED_VALUES: list[Any] = [None, True, 0, -1, 1.5, "", "\ud800", [], {}, [None], {"a": 1}, [[]], "SECRET \u20ac"]
 
 
@@ -71,7 +71,7 @@ def test_missing_or_unknown_field_is_named_at_any_depth() -> None:
         if isinstance(node, dict) and path not in FREE_NAMES:
             with pytest.raises(UnknownFieldError, match="future_field"):
                 parse_secrets(json.dumps(with_value(raw, path, {**node, "future_field": 1})).encode())
-            for name in node.keys() - {"serial", "spare", "services", "snapshots", "issuer"}:
+            for name in node.keys() - {"serial", "spare", "services", "snapshots", "mesh", "issuer"}:
                 with pytest.raises(JsonError, match=f"{name} is missing"):
                     parse_secrets(json.dumps(with_value(raw, path, {k: v for k, v in node.items() if k != name})).encode())
 

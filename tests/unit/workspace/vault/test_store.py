@@ -110,7 +110,8 @@ def test_new_host_adds_only_its_own_credentials(vault: Vault) -> None:
     assert set(after.certs) - set(before.certs) == {"lb1"}
     assert set(after.tokens) - set(before.tokens) == {"agent/lb1", "check/lb1", "balancer/lb1", "metrics/lb1"}
     certs, tokens = {n: after.certs[n] for n in before.certs}, {n: after.tokens[n] for n in before.tokens}
-    assert replace(after, certs=certs, tokens=tokens) == before
+    assert set(after.mesh) - set(before.mesh) == {"lb1"}
+    assert replace(after, certs=certs, tokens=tokens, mesh={n: after.mesh[n] for n in before.mesh}) == before
 
 
 def test_temporarily_removed_host_keeps_its_credentials(vault: Vault) -> None:

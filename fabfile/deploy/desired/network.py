@@ -1,0 +1,42 @@
+"""The bridge that holds a host's cluster address, and the WireGuard mesh that connects it to the other hosts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...common.scripts import load_shell_script
+from ...common.templates import render_template
+from ...config.model.network import MESH_PORT
+from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
+from ...facts.paths import MESH_KEY_FILE, MESH_UNIT, NETWORK_SCRIPT, NETWORK_UNIT, SYSTEMD_DIRECTORY
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkView:
+    """Template context of the network's units. `address` is the host's address in the cluster network `range`."""
+
+    cluster: str
+    host: str
+    address: str
+    range: str
+    port: int = MESH_PORT
+
+
+def network_manifest(view: NetworkView, private_key: str, peers: File | None) -> Manifest:
+    """Return the network's manifest. A new key or peer list causes a reload, which keeps the other sessions.
+
+    Args:
+        peers: The peer list, or None for the only host of a cluster. That host needs no WireGuard.
+    """
+    directories = tuple(Directory(path, "0755", "root", "root") for path in ("/etc/nexus", "/usr/local/lib/nexus"))
+    script, bridge = text_file(NETWORK_SCRIPT, load_shell_script("network"), "0755"), _unit_file(NETWORK_UNIT, view)
+    bridge_unit = Unit(NETWORK_UNIT, compute_stamp((script.sha256, bridge.sha256)))
+    if peers is None:
+        return Manifest(directories=directories, files=(script, bridge), units=(bridge_unit,))
+    key, mesh = text_file(MESH_KEY_FILE, private_key + "\n", "0600"), _unit_file(MESH_UNIT, view)
+    mesh_unit = Unit(MESH_UNIT, compute_stamp((script.sha256, mesh.sha256)), compute_stamp((key.sha256, peers.sha256)))
+    return Manifest(directories=directories, files=(script, bridge, key, peers, mesh), units=(bridge_unit, mesh_unit))
+
+
+def _unit_file(name: str, view: NetworkView) -> File:
+    return text_file(SYSTEMD_DIRECTORY + name, render_template(f"systemd/{name}.j2", view))

@@ -1,0 +1,339 @@
+"""Tests for how the planner builds and grows the mesh, and moves an older cluster onto it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+
+from fabfile.artifacts import agents, binaries
+from fabfile.common.errors import HostError, InputError, MultipleErrors
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import Cluster
+from fabfile.config.model.service import Published, Services
+from fabfile.deploy.plan.checks import check_duplicate_names
+from fabfile.deploy.plan.diff import UnitAction
+from fabfile.deploy.plan.mesh_migration import find_old_address_warnings
+from fabfile.deploy.plan.network import network_only_plan
+from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
+from fabfile.deploy.views import plan_json, plan_lines
+from fabfile.facts.identity import consul_address, read_identities
+from fabfile.facts.manifest import File, Manifest, text_file
+from fabfile.facts.model import Facts, Route
+from fabfile.facts.paths import (
+    CONSUL_CONFIG_FILE,
+    FIREWALL_RULES_FILE,
+    FIREWALL_UNIT,
+    IDENTITY_FILE,
+    MESH_KEY_FILE,
+    MESH_PEERS_FILE,
+    MESH_UNIT,
+    NETWORK_PATHS,
+    NETWORK_UNIT,
+)
+from fabfile.network.peers import Peer, deployed_peers
+from fabfile.workspace.state import StateDirectory
+from fabfile.workspace.vault.store import Vault
+from nexus_agents.protocol.codec import from_data
+from nexus_agents.protocol.spec import ServiceSpec
+from tests.support.refusals import refused
+from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
+
+ROLES = {"m1": "manager worker", "w1": "worker", "w2": "worker", "a1": "worker", "m2": "manager"}
+OWN_ADDRESSES = {name: f"10.0.0.{n}" for n, name in enumerate(ROLES, 1)}
+
+
+@dataclass
+class Site:
+    """A state directory and the facts of its hosts. A deploy replaces the facts with those of the planned generation."""
+
+    state: Path
+    facts: dict[str, Facts] = field(
+        default_factory=lambda: {name: bare_facts(addresses=(("eth0", ip),)) for name, ip in OWN_ADDRESSES.items()}
+    )
+    network_range: str | None = None
+
+    def cluster(self, hosts: str) -> Cluster:
+        cluster = make_cluster(**{name: ROLES[name] for name in hosts.split()})
+        return replace(cluster, state=self.state, network_range=self.network_range)
+
+    def plan(self, hosts: str, only: str = "", down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
+        """Plan a deploy of the inventory `hosts`. It selects `only`, or else all hosts that are not `down`."""
+        cluster = self.cluster(hosts)
+        facts = {name: self.facts[name] for name in hosts.split() if name not in down}
+        selected = [cluster.host(name) for name in only.split() or facts]
+        errors = tuple(HostError(name, "timed out") for name in down)
+        return plan_deploy(
+            cluster, Services(), selected, facts, errors, print, published=Published(), old_ports_open=old_ports_open
+        )
+
+    def deploy(self, hosts: str, down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
+        plan = self.plan(hosts, down=down, old_ports_open=old_ports_open)
+        for name, host_plan in plan.host_plans.items():
+            self.install(name, host_plan.desired, plan.addresses[name].mesh)
+        Vault(self.state).update(lambda secrets: replace(secrets, management="management"))
+        return plan
+
+    def install(self, name: str, manifest: Manifest, mesh_address: str = "") -> None:
+        addresses = (("eth0", OWN_ADDRESSES[name]), *([("nexus0", mesh_address)] if mesh_address else []))
+        before = self.facts[name]
+        self.facts[name] = facts_for(manifest, addresses=addresses, previous=before.manifest if before.current else None)
+
+    def downgrade(self, name: str) -> None:
+        """Make a deployed host look as release 0.2.0 left it: no network, and Consul on the host's own address."""
+        manifest, mesh_address = self.facts[name].manifest, consul_address(self.facts[name]) or ""
+
+        def downgraded(file: File) -> File:
+            text = (file.content or b"").decode()
+            if file.path == IDENTITY_FILE:
+                return text_file(file.path, json.dumps({k: v for k, v in json.loads(text).items() if k != "network"}))
+            if file.path == CONSUL_CONFIG_FILE:
+                return text_file(file.path, text.replace(mesh_address, OWN_ADDRESSES[name]))
+            return file
+
+        files = tuple(downgraded(file) for file in manifest.files if file.path not in NETWORK_PATHS)
+        units = tuple(unit for unit in manifest.units if unit.name not in (NETWORK_UNIT, MESH_UNIT))
+        self.install(name, replace(manifest, files=files, units=units))
+
+    def roll_back(self, hosts: str, name: str) -> DeployPlan:
+        cluster = self.cluster(hosts)
+        return plan_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()}, (), Published())
+
+    def peers(self, name: str) -> Mapping[str, Peer]:
+        return deployed_peers(self.facts[name]) or {}
+
+    def accepts_old_addresses(self, name: str) -> bool:
+        return b"@cluster" in (self.facts[name].files[FIREWALL_RULES_FILE].content or b"")
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr(binaries, "resolve_binaries", lambda program, *_, **__: {"amd64": artifact(program, "1.22.7")})
+    monkeypatch.setattr(agents, "build_agents", lambda _: AGENTS)
+    return Site(tmp_path)
+
+
+@pytest.fixture
+def old_site(site: Site) -> Site:
+    """Return the hosts m1 and w1, and their state directory, from before the mesh."""
+    plan = site.deploy("m1 w1")
+    for name in plan.host_plans:
+        site.downgrade(name)
+    StateDirectory(site.state).save_addresses({name: replace(a, mesh="") for name, a in plan.addresses.items()})
+    Vault(site.state).update(lambda secrets: replace(secrets, mesh={}))
+    return site
+
+
+def unit_actions(plan: DeployPlan, name: str) -> dict[str, UnitAction]:
+    return {unit.name: unit.action for unit in plan.host_plans[name].units}
+
+
+def test_single_host_has_an_address_and_no_wireguard(site: Site) -> None:
+    site.facts["m1"] = replace(site.facts["m1"], lacks=frozenset({"wg", "wireguard"}))
+    plan = site.deploy("m1")
+    facts = site.facts["m1"]
+    assert plan.addresses["m1"].mesh == consul_address(facts) == "10.77.1.1"
+    assert facts.units.keys() & {NETWORK_UNIT, MESH_UNIT} == {NETWORK_UNIT}
+    assert not facts.files.keys() & {MESH_KEY_FILE, MESH_PEERS_FILE}
+    assert (plan.packages, plan.new_links, plan.moves_to_mesh) == ({}, {}, False)
+
+
+@pytest.mark.parametrize("hosts", ["m1", "m1 w1 w2"])
+def test_second_plan_changes_no_host(site: Site, hosts: str) -> None:
+    site.deploy(hosts)
+    plan = site.plan(hosts)
+    assert (plan.changed_hosts, plan.new_links, plan.moves_to_mesh) == ([], {}, False)
+
+
+@pytest.mark.parametrize(("hosts", "new"), [("m1 w1", "w1"), ("a1 m1", "a1")], ids=["listed last", "listed first"])
+def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, hosts: str, new: str) -> None:
+    site.deploy("m1")
+    plan = site.plan(hosts)
+    assert {name: address.mesh for name, address in plan.addresses.items()} == {"m1": "10.77.1.1", new: "10.77.2.1"}
+    assert unit_actions(plan, "m1") == {FIREWALL_UNIT: UnitAction.RELOAD, MESH_UNIT: UnitAction.START}
+    assert (plan.new_links, plan.moves_to_mesh) == ({"m1": {new}, new: {"m1"}}, False)
+
+
+def test_third_host_only_reloads_the_mesh_of_the_others(site: Site) -> None:
+    site.deploy("m1 w1")
+    plan = site.plan("m1 w1 w2")
+    assert unit_actions(plan, "m1") == unit_actions(plan, "w1") == {MESH_UNIT: UnitAction.RELOAD}
+
+
+def test_host_is_added_while_another_is_unreachable(site: Site) -> None:
+    """The unreachable host stays a peer. Its link to the new host is tested by the first deploy that reaches it."""
+    site.deploy("m1 w1")
+    w1 = site.peers("m1")["w1"]
+    assert site.deploy("m1 w1 w2", down=["w1"]).new_links == {"m1": {"w2"}, "w2": {"m1"}}
+    assert site.peers("m1")["w1"] == site.peers("w2")["w1"] == w1
+    later = site.plan("m1 w1 w2")
+    assert (later.changed_hosts, later.new_links) == (["w1"], {"w1": {"w2"}, "w2": {"w1"}})
+
+
+def test_new_host_cannot_be_deployed_alone(site: Site) -> None:
+    site.deploy("m1 w1")
+    with refused(Refusal.MESH_PEER_UNKNOWN, naming="w2"):
+        site.plan("m1 w1 w2", only="w2")
+
+
+def test_new_own_address_changes_only_the_endpoint(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.facts["m1"] = replace(site.facts["m1"], addresses=(("eth0", "10.9.9.9"), ("nexus0", "10.77.1.1")))
+    plan = site.deploy("m1 w1")
+    assert unit_actions(plan, "m1") == unit_actions(plan, "w1") == {MESH_UNIT: UnitAction.RELOAD}
+    assert site.peers("w1")["m1"].endpoints == ("10.9.9.9:8302",)
+
+
+def test_host_cannot_claim_the_mesh_address_of_another(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.facts["w1"] = replace(site.facts["w1"], addresses=(("eth0", OWN_ADDRESSES["w1"]), ("nexus0", "10.77.1.1")))
+    plan = site.plan("m1 w1")
+    assert (plan.addresses["w1"].mesh, plan.changed_hosts) == ("10.77.2.1", [])
+
+
+def test_missing_packages_are_in_the_plan(site: Site) -> None:
+    """They count as a change even if the host's files are as desired."""
+    site.deploy("m1 w1")
+    site.facts["w1"] = replace(site.facts["w1"], lacks=frozenset({"wg", "wireguard"}))
+    plan = site.plan("m1 w1")
+    assert plan_json(plan)["packages"] == {"w1": ["wireguard-tools", "wireguard-go"]}
+    assert "  + wireguard-tools wireguard-go on w1" in plan_lines(plan, diffs=False)
+    assert plan.changed_hosts == ["w1"]
+    assert site.plan("m1 w1", only="m1").packages == {}
+
+
+def test_range_change_is_refused(site: Site) -> None:
+    site.network_range = "172.30.0.0/16"
+    assert site.deploy("m1 w1").addresses["w1"].mesh == "172.30.2.1"
+    saved, site.network_range = StateDirectory(site.state).addresses(), None
+    with refused(Refusal.NETWORK_RANGE_CHANGED, naming=("172.30.0.0/16", "10.77.0.0/16")):
+        site.plan("m1 w1")
+    assert StateDirectory(site.state).addresses() == saved
+
+
+def test_overlapping_route_blocks_only_a_joining_host(site: Site) -> None:
+    site.deploy("m1 w1")
+    for name in ("w1", "w2"):
+        site.facts[name] = replace(site.facts[name], routes=(Route(IPv4Network("10.0.0.0/8"), "tun0"),))
+    site.plan("m1 w1")
+    with pytest.raises(InputError) as caught:
+        site.plan("m1 w1 w2")
+    assert [problem.partition(":")[0] for problem in caught.value.problems] == ["w2"]
+
+
+def test_migration_is_pending_for_an_older_cluster(old_site: Site) -> None:
+    """A plan does not save the mesh addresses, because other commands would use them too early."""
+    plan = old_site.plan("m1 w1")
+    assert (plan.moves_to_mesh, plan.new_links) == (True, {"m1": {"w1"}, "w1": {"m1"}})
+    assert {name: a.cluster for name, a in StateDirectory(old_site.state).addresses().items()} == {
+        "m1": "10.0.0.1",
+        "w1": "10.0.0.2",
+    }
+
+
+def test_migration_resumes_until_the_old_ports_are_closed(old_site: Site) -> None:
+    old_site.deploy("m1 w1", old_ports_open=True)
+    assert consul_address(old_site.facts["w1"]) == "10.77.2.1"
+    assert all(map(old_site.accepts_old_addresses, ("m1", "w1")))
+    resumed = old_site.plan("m1 w1", old_ports_open=True)
+    assert (resumed.moves_to_mesh, resumed.changed_hosts) == (True, [])
+
+    last_step = old_site.deploy("m1 w1")
+    assert unit_actions(last_step, "m1") == unit_actions(last_step, "w1") == {FIREWALL_UNIT: UnitAction.RELOAD}
+    assert not any(map(old_site.accepts_old_addresses, ("m1", "w1")))
+    assert not old_site.plan("m1 w1").moves_to_mesh
+
+
+def test_migration_is_refused_together_with_a_new_manager_role(old_site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(ROLES, "w1", "manager worker")
+    with refused(Refusal.QUORUM_AT_RISK, naming=("w1",)):
+        old_site.plan("m1 w1")
+
+
+@pytest.mark.parametrize(
+    ("settings", "count"),
+    [
+        ({"env": {"DATABASE_URL": "postgres://10.0.0.2:5432/app"}}, 1),
+        ({"command": ["serve", "--bind=10.0.0.1", "--peer", "10.0.0.2"]}, 2),
+        ({"env": {"DATABASE_URL": "postgres://10.0.0.25:5432/app"}}, 0),
+    ],
+)
+def test_services_that_name_a_host_address_get_a_warning(old_site: Site, settings: dict[str, object], count: int) -> None:
+    spec = from_data(ServiceSpec, {"name": "app", "revision": "1", **settings})
+    assert len(list(find_old_address_warnings([spec], old_site.plan("m1 w1").addresses))) == count
+
+
+def test_reinstalled_machine_is_not_a_duplicate_of_itself(site: Site) -> None:
+    """Consul lists it as alive at its mesh address for a few more seconds."""
+    site.deploy("m1 w1")
+    new_hosts, alive = [site.cluster("m1 w1").host("w1")], {"w1": "10.77.2.1"}
+    check_duplicate_names(new_hosts, {**site.facts, "w1": bare_facts(addresses=(("eth0", "10.0.0.2"),))}, alive)
+    with refused(Refusal.DUPLICATE_HOST_NAME):
+        check_duplicate_names(new_hosts, {**site.facts, "w1": bare_facts(addresses=(("eth0", "10.0.0.9"),))}, alive)
+
+
+def test_migration_is_pending_while_any_manager_is_behind(site: Site) -> None:
+    site.deploy("m1 m2 w1")
+    site.downgrade("m2")
+    assert site.plan("m1 m2 w1").moves_to_mesh
+
+
+@pytest.mark.parametrize("resumed", [False, True])
+def test_migration_is_refused_without_all_hosts(old_site: Site, resumed: bool) -> None:
+    if resumed:
+        old_site.deploy("m1 w1", old_ports_open=True)
+    secrets = Vault(old_site.state).load()
+    with pytest.raises(MultipleErrors) as caught:
+        old_site.plan("m1 w1", down=["w1"])
+    assert caught.value.problems == ("w1: timed out",)
+    with refused(Refusal.PARTIAL_MESH_MIGRATION):
+        old_site.plan("m1 w1", only="w1")
+    assert Vault(old_site.state).load() == secrets
+
+
+@pytest.mark.parametrize("roles", [["worker"], ["manager", "worker"]])
+def test_worker_cannot_trigger_the_migration(site: Site, roles: list[str]) -> None:
+    """It would stop Consul everywhere and open the old ports. The worker controls its own identity file."""
+    site.deploy("m1 m2 w1")
+    site.downgrade("w1")
+    files = site.facts["w1"].files
+    claim = json.dumps({**json.loads(files[IDENTITY_FILE].content or b""), "roles": roles}).encode()
+    site.facts["w1"] = replace(
+        site.facts["w1"], files={**files, IDENTITY_FILE: replace(files[IDENTITY_FILE], content=claim)}
+    )
+    assert read_identities(site.facts)["w1"].network == ""
+    plan = site.deploy("m1 m2 w1")
+    assert (plan.moves_to_mesh, plan.changed_hosts) == (False, ["w1"])
+    assert not site.accepts_old_addresses("w1")
+
+
+@pytest.mark.parametrize("old_ports_were_open", [False, True])
+@pytest.mark.parametrize("name", ["m1", "w1"])
+def test_rollback_refuses_to_cross_the_migration(old_site: Site, name: str, old_ports_were_open: bool) -> None:
+    if old_ports_were_open:
+        old_site.deploy("m1 w1", old_ports_open=True)
+    old_site.deploy("m1 w1")
+    with refused(Refusal.ROLLBACK_LEAVES_MESH, naming=name):
+        old_site.roll_back("m1 w1", name)
+
+
+def test_rollback_is_refused_during_an_interrupted_migration(old_site: Site) -> None:
+    """The previous generation has the mesh, but its Consul uses the old address, which the others have left."""
+    plan = old_site.plan("m1 w1", old_ports_open=True)
+    network_pass = network_only_plan(plan.host_plans["w1"], plan.facts["w1"])
+    assert network_pass is not None
+    old_site.install("w1", network_pass.desired, plan.addresses["w1"].mesh)
+    old_site.deploy("m1 w1", old_ports_open=True)
+    with refused(Refusal.ROLLBACK_LEAVES_MESH, naming="w1"):
+        old_site.roll_back("m1 w1", "w1")
+
+
+def test_rollback_refuses_to_drop_an_added_host(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.deploy("m1 w1 w2")
+    with refused(Refusal.ROLLBACK_CHANGES_PEERS, naming=("w1", "w2")):
+        site.roll_back("m1 w1 w2", "w1")
