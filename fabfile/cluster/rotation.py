@@ -1,7 +1,7 @@
-"""Rotate the gossip key, ACL tokens or certificates of a running cluster.
+"""Rotate the gossip key, ACL tokens, certificates or mesh keys of a running cluster.
 
 Every step is idempotent. Progress is saved to secrets.json before it takes effect, so running an interrupted rotation
-again resumes it.
+again resumes it. A rotation of the mesh keys starts over instead.
 """
 
 from __future__ import annotations
@@ -9,24 +9,30 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
-from ..common.errors import MultipleErrors, NexusError, RefusedError, parsing_host_data
+from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..consul_client import acl_policies
 from ..consul_client.acl_sync import find_unknown_credentials
-from ..consul_client.api import Consul, ConsulApiError, member_liveness
+from ..consul_client.api import Consul, ConsulApiError, member_liveness, query_first_server
 from ..consul_client.snapshots import take_safety_snapshot
+from ..health.queries import fetch_services_health, manager_remotes
+from ..hosts.drain import hold_placement
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..workspace.vault.mesh import with_new_keys
 from ..workspace.vault.pki import create_authority, issue_certificate
 from ..workspace.vault.store import Vault, generate_gossip_key, generate_token
 
 DeployCallback = Callable[[], None]  # deploys the vault's current contents to all hosts
 Log = Callable[[str], None]
 GOSSIP_TIMEOUT = 30.0  # seconds for an agent that was just started to become alive
+SETTLE_TIMEOUT = 90.0  # seconds for a host to rejoin Consul after its mesh key has changed
+_PAUSE_DURATION = 900.0  # seconds; renewed for each host
 _MAX_TOKEN_SWEEPS = 5  # passes over the token list before a rotation gives up
 _KEYRING_PATH = "/v1/operator/keyring"
 _RESPONSE_LABEL = "Consul's response"  # used in error messages
@@ -151,6 +157,67 @@ def _with_new_certificates(current: Secrets) -> Secrets:
         certs={name: issue_certificate(current.authority, pair.names) for name, pair in current.certs.items()},
         spare={},
     )
+
+
+def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> None:
+    """Rotate the WireGuard keys, one host at a time.
+
+    An interface has only one key, so a host is disconnected until its peers have the new one. Placement is paused, so that
+    the primary does not move its services in the meantime.
+    """
+    _load_secrets(vault)
+    names = [host.name for host in cluster.hosts]
+    with Fleet(cluster) as fleet:
+        if errors := fleet.probe()[1]:
+            hint = "it would lose its mesh connections: make it reachable, or remove it with inv host.remove"
+            raise MultipleErrors([HostError(error.host, error.reason, hint) for error in errors])
+        if not cluster.has_mesh:
+            vault.ensure(cluster)
+            vault.update(partial(_with_new_mesh_key, name=names[0], is_new_serial=True))
+            deploy()
+            return
+        if _unsettled_reason(fleet):  # an interrupted run may have cost the quorum, which a pause needs
+            deploy()
+            _wait_until_settled(fleet)
+        with hold_placement(fleet, _PAUSE_DURATION, "secrets.rotate mesh") as extend_pause:
+            deploy()  # an interrupted run may have saved a key, and two hosts must not change at once
+            _wait_until_settled(fleet)
+            for number, name in enumerate(names, 1):
+                extend_pause()
+                log(f"{number} of {len(names)}: replacing the key of {name}")
+                # A new serial takes every host through the waves. The first one outdates copies of the vault from before
+                # the rotation, and the last one those made during it.
+                vault.update(partial(_with_new_mesh_key, name=name, is_new_serial=number in (1, len(names))))
+                deploy()
+                _wait_until_settled(fleet)
+
+
+def _with_new_mesh_key(current: Secrets, name: str, is_new_serial: bool) -> Secrets:
+    nodes = {**current.mesh, name: with_new_keys(current.mesh[name])}
+    return replace(current, mesh=nodes, serial=current.serial + 1 if is_new_serial else current.serial)
+
+
+def _wait_until_settled(fleet: Fleet) -> None:
+    """Wait until the cluster has recovered from a key change. Raises NexusError after SETTLE_TIMEOUT."""
+    deadline = time.monotonic() + SETTLE_TIMEOUT
+    while reason := _unsettled_reason(fleet):
+        if time.monotonic() > deadline:
+            raise NexusError(f"the rotation cannot continue: {reason}", "inv doctor; then run the same command again")
+        time.sleep(1)
+
+
+def _unsettled_reason(fleet: Fleet) -> str:
+    """Return why it is too early to change another key or to resume placement, or an empty string."""
+    servers = manager_remotes(fleet)
+    try:
+        alive, health = query_first_server(servers, member_liveness), fetch_services_health(servers)
+    except HostError as error:  # a leader election is in progress
+        return error.first_line
+    down = {host.name for host in fleet.cluster.hosts if not alive.get(host.name)}
+    down |= {instance.host for service in health.services for instance in service.instances if instance.host_down}
+    if down:
+        return f"not alive in Consul: {', '.join(sorted(down))}"
+    return "" if health.primary else "no orchestrator is primary"
 
 
 def _load_secrets(vault: Vault) -> Secrets:

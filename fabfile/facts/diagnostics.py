@@ -38,7 +38,7 @@ class MaintenanceHistory:
     Attributes:
         exported_at: When the secrets were last exported. None if never, and 0 if there is nothing to export.
         export_outdated: Whether the secrets have changed since that export.
-        rotated_at: When `gossip`, `tokens` and `certs` were last created or rotated, as far as recorded.
+        rotated_at: When `gossip`, `tokens`, `certs` and `mesh` were last created or rotated, as far as recorded.
         backed_up_at: When each volume was last backed up.
         pending_rotations: The unfinished rotations; see `Secrets.pending_rotations`.
     """

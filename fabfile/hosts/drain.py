@@ -7,7 +7,8 @@ for `host.drain`, `pause` and every command that needs an empty host.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data, try_decode
@@ -202,6 +203,56 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
 def resume_placement(fleet: Fleet, target: str) -> None:
     """End the pause of a host, or of the whole cluster if `target` is `keys.ALL_HOSTS`."""
     query_first_server(manager_remotes(fleet), lambda consul: consul.request("DELETE", f"/v1/kv/{keys.pause_key(target)}"))
+
+
+@contextmanager
+def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callable[[], None]]:
+    """Pause placement on the whole cluster during the block, then restore the operator's own pause, if any.
+
+    Yields a function that extends the pause to `seconds` from now. The pause expires by itself if the command is killed.
+    The next run recognizes it by `reason` and takes it over.
+
+    Raises:
+        RefusedError: No primary acknowledged the pause.
+    """
+    servers, key = manager_remotes(fleet), keys.pause_key(keys.ALL_HOSTS)
+    displaced: Pause | None = None
+
+    def read() -> Pause | None:
+        _, entry = query_first_server(servers, lambda consul: consul.kv.get(key))
+        return try_decode(Pause, entry["Value"]) if entry else None
+
+    def write(pause: Pause) -> None:
+        query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{key}", to_data(pause)))
+
+    def extend() -> None:
+        nonlocal displaced
+        current, now = read(), round(fetch_manager_time(servers))
+        if current and current.reason != reason:
+            if current.until >= now + seconds:
+                return
+            displaced = current
+        write(Pause(since=now, until=now + seconds, requested_by=operator_name(), reason=reason))
+
+    try:
+        extend()
+        deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
+        while keys.ALL_HOSTS not in fetch_services_health(servers).paused:
+            if time.monotonic() > deadline:
+                raise RefusedError(Refusal.TIMED_OUT, "no primary acknowledged the pause of placement", "inv status")
+            time.sleep(0.3)
+        yield extend
+    finally:
+        try:
+            if (held := read()) and held.reason == reason:
+                if displaced:
+                    write(displaced)
+                else:
+                    resume_placement(fleet, keys.ALL_HOSTS)
+        except HostError as error:  # must not hide the error that ended the block
+            print_message(
+                f"warning: the pause could not be ended ({error.first_line}): wait for it to expire, or run inv resume"
+            )
 
 
 def fetch_manager_time(servers: list[Remote]) -> float:

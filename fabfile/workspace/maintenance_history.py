@@ -25,7 +25,7 @@ def record_export(directory: Path) -> None:
 
 
 def record_rotation(directory: Path, kind: str) -> None:
-    """Record a rotation of `gossip` or `tokens`. Certificates need no record because they contain their issue date."""
+    """Record a rotation of `gossip`, `tokens` or `mesh`. Certificates contain their issue date and need no record."""
     _record(directory, {kind: time.time()})
 
 
@@ -50,7 +50,8 @@ def read_maintenance_history(directory: Path) -> MaintenanceHistory:
         from .vault.pki import read_certificate
 
         _, issued_at, _ = read_certificate(secrets.authority.cert.encode())
-        rotated_at = {kind: float(records.get(kind, issued_at)) for kind in ("gossip", "tokens")} | {"certs": issued_at}
+        rotated_at = {kind: float(records.get(kind, issued_at)) for kind in ("gossip", "tokens", "mesh")}
+        rotated_at["certs"] = issued_at
     return MaintenanceHistory(
         records.get("exported"),
         "copy" in records and records["copy"] != file_sha256(directory / SECRETS_FILE),

@@ -35,7 +35,7 @@ SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, ENCRYPTED_SUFFIX = "snapshots", ".snap", ".
 MAX_LINEAGE_LENGTH = 500  # version IDs
 _RESTORE_HINT = "restore it from a backup, or run inv secrets.import FILE"
 _REGENERATE_HINT = "delete it; it is recreated automatically"
-_ROTATE_HINT = "if this machine has other users, run inv secrets.rotate for tokens, gossip and certs"
+_ROTATE_HINT = "if this machine has other users, run inv secrets.rotate for tokens, gossip, certs and mesh"
 RECOVERY_HINTS: Mapping[str, str] = {
     "cluster.json": f"{_RESTORE_HINT}; failing that, if secrets.json exists: delete this file, then inv deploy --adopt",
     "versions.json": f'{_RESTORE_HINT}; or enter the running versions: {{"consul": "1.22.7", "caddy": "2.11.0"}}',

@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from ...workspace.vault.merge import Side
 
 
-ROTATION_KINDS = ("gossip", "tokens", "certs")
+ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
 _PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
 _NAME_HELP = "letters, digits and _, like a variable name: DB_PASSWORD"
 _FILE_HELP = "file that contains the value (default: stdin, or prompt)"
 
 
-@command(positional=["kind"], help={"kind": "gossip, tokens or certs"})
+@command(positional=["kind"], help={"kind": "gossip, tokens, certs or mesh"})
 def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Rotate the gossip key, ACL tokens or certificates of the running cluster. Safe to re-run if interrupted."""
+    """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
     from ...consul_client.secrets_version import check_vault_current
     from ...deploy.operations import DeployOptions, run_deploy
     from ...health.queries import manager_remotes
@@ -61,10 +61,14 @@ def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug
         print_message(
             "This also deletes every ACL token and auth method that Nexus Ops did not create. `inv doctor` lists them."
         )
-    confirm(f"Rotate the {kind} of cluster {cluster.name} on all hosts?", yes)
+    if kind == "mesh" and cluster.has_mesh:
+        print_message("Each host is briefly disconnected in turn. Placement is paused and alerts are muted until the end.")
+    confirm(f"Rotate the {'mesh keys' if kind == 'mesh' else kind} of cluster {cluster.name} on all hosts?", yes)
 
     def deploy() -> None:
-        run_deploy(cluster, services, cluster.hosts, DeployOptions(f"secrets.rotate {kind}", yes=True))
+        # Changed services cannot become ready while the mesh rotation pauses placement.
+        options = DeployOptions(f"secrets.rotate {kind}", yes=True, wait=kind != "mesh" or not cluster.has_mesh)
+        run_deploy(cluster, services, cluster.hosts, options)
 
     getattr(rotation, kind)(cluster, Vault(cluster.state), deploy, print_message)
     record_rotation(cluster.state, kind)

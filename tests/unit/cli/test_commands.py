@@ -318,7 +318,7 @@ def test_invalid_secret_name_is_not_echoed(run_command: Callable[..., tuple[int,
 
 
 def test_mistyped_secret_kind_gets_a_suggestion(run_command: Callable[..., tuple[int, list[str]]]) -> None:
-    message = "KIND gosip: must be one of gossip, tokens, certs; did you mean gossip?"
+    message = "KIND gosip: must be one of gossip, tokens, certs, mesh; did you mean gossip?"
     assert run_command("secrets.rotate", "gosip") == (1, [f"error: {message}", "hint: inv --help secrets.rotate"])
 
 

@@ -48,7 +48,7 @@ def test_rotation_time_defaults_to_cluster_creation(tmp_path: Path) -> None:
     """The creation time comes from the CA certificate, which is backdated by a day."""
     Vault(tmp_path).save(replace(SECRETS, authority=create_authority("prod")))
     initial = read_maintenance_history(tmp_path).rotated_at
-    assert initial.keys() == {"gossip", "tokens", "certs"}
+    assert initial.keys() == {"gossip", "tokens", "certs", "mesh"}
     assert len(set(initial.values())) == 1
     record_rotation(tmp_path, "gossip")
     updated = read_maintenance_history(tmp_path).rotated_at
