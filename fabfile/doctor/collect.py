@@ -20,6 +20,8 @@ from ..artifacts.binaries import cache_dir, load_pins
 from ..artifacts.model import Program, parse_version
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.scripts import load_shell_script
+from ..config.model.network import MeshNode, host_address
+from ..config.model.secrets import Secrets
 from ..config.model.service import Services
 from ..consul_client.acl_sync import find_unknown_credentials
 from ..consul_client.api import Consul
@@ -28,14 +30,17 @@ from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
 from ..deploy.desired.services import CERTIFICATES_DIRECTORY
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, parse_host_diagnostics
+from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..facts.model import Facts
-from ..facts.paths import CONSUL_TLS_DIRECTORY, PROBED_UNITS
+from ..facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
 from ..health.model import ClusterHealth
 from ..health.queries import cluster_health_from_facts
 from ..health.verify import run_read_only_checks
 from ..monitoring.alerts import read_notifications
 from ..monitoring.model import Notification
+from ..network.links import Link, measure_links
+from ..network.sampling import sample_links
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import parse_clock_offset
 from ..ssh.remote import Remote
@@ -45,6 +50,7 @@ from ..workspace.vault.store import Vault
 from .model import Certificate, CertificateKind, ConsulMember, Diagnostics
 
 T = TypeVar("T")
+_LINK_TIMEOUT = 3.0  # seconds; keepalives maintain the session, so a working link replies at once
 _MEMBER_STATUS_LEFT = 3  # Serf's status code for a member that has left the cluster
 
 
@@ -75,6 +81,8 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
     specs, domains = _read_specs_and_domains(fleet, health, facts, files.services)
     maintenance, history_error = try_read_maintenance_history(cluster.state)
     state = StateDirectory(cluster.state)
+    secrets = _read_or_default(Vault(cluster.state).load, None)
+    links, link_errors = _test_links(fleet, facts, secrets.mesh if secrets else {})
     return Diagnostics(
         health,
         time.time(),
@@ -96,7 +104,29 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         files.warnings,
         _read_notifications(fleet, health),
         _read_unknown_credentials(fleet, health),
+        mesh_keys=_current_mesh_keys(secrets, facts),
+        links=tuple(links),
+        link_errors={error.host: error.short_reason for error in link_errors},
     )
+
+
+def _test_links(
+    fleet: Fleet, facts: Mapping[str, Facts], nodes: Mapping[str, MeshNode]
+) -> tuple[list[Link], list[HostError]]:
+    """Test the links between the reachable hosts that have the mesh installed."""
+    cluster = fleet.cluster
+    installed = {name for name, fact in facts.items() if MESH_UNIT in fact.units and fact.units[MESH_UNIT].state != "absent"}
+    names = [host.name for host in cluster.hosts if host.name in installed and host.name in nodes]
+    targets = sample_links(names, [host.name for host in cluster.hosts_with_role("manager")])
+    addresses = {name: host_address(cluster.network, nodes[name].subnet) for name in names}
+    return measure_links(fleet, targets, addresses, _LINK_TIMEOUT)
+
+
+def _current_mesh_keys(secrets: Secrets | None, facts: Mapping[str, Facts]) -> dict[str, str]:
+    """Return the public keys by host name, or nothing if another operator has rotated secrets since."""
+    if secrets is None or any(identity.secrets_serial > secrets.serial for identity in read_identities(facts).values()):
+        return {}
+    return {name: node.public_key for name, node in secrets.mesh.items() if node.public_key}
 
 
 def _read_or_default(read: Callable[[], T], default: T) -> T:

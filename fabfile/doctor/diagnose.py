@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .checks import certificates, cluster, hosts, risks, status
+from .checks import certificates, cluster, hosts, mesh, risks, status
 from .model import SEVERITY_DESCRIPTIONS, Check, Diagnosis, Diagnostics, Issue, group_findings
 
 ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
     *hosts.HOST_CHECKS,
+    *mesh.MESH_CHECKS,
     *status.STATUS_CHECKS,
     *cluster.CLUSTER_CHECKS,
     *certificates.CERTIFICATE_CHECKS,
@@ -22,17 +23,17 @@ def diagnose(diagnostics: Diagnostics) -> Diagnosis:
     results = _run_checks(diagnostics)
     if undeployed and len(undeployed) == len(diagnostics.health.hosts):
         results = (pair for pair in results if pair[0].name == "deployed")
-    return Diagnosis(
-        diagnostics.health.cluster.name, group_findings(pair for pair in results if _is_relevant(pair, undeployed))
-    )
+    findings = group_findings(pair for pair in results if _is_relevant(pair, undeployed))
+    return Diagnosis(diagnostics.health.cluster.name, findings, diagnostics.links)
 
 
 def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], Issue]]:
-    """Run the host checks first, so that within a severity a cause (a host is down) precedes its effects."""
+    """Run the host and mesh checks first, so that within a severity a cause (a host is down) precedes its effects."""
+    causes = (*hosts.HOST_CHECKS, *mesh.MESH_CHECKS)
     results = [(check, issue) for check in ALL_CHECKS if check.find for issue in check.find(diagnostics)]
-    yield from (pair for pair in results if pair[0] in hosts.HOST_CHECKS)
+    yield from (pair for pair in results if pair[0] in causes)
     yield from status.find_status_issues(diagnostics)
-    yield from (pair for pair in results if pair[0] not in hosts.HOST_CHECKS)
+    yield from (pair for pair in results if pair[0] not in causes)
 
 
 def _is_relevant(pair: tuple[Check[Diagnostics], Issue], undeployed: set[str]) -> bool:

@@ -12,11 +12,12 @@ from contextlib import contextmanager
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client.lock import cluster_lock
+from ..facts.paths import MESH_UNIT, NETWORK_UNIT
 from ..ssh.fleet import Fleet
 from ..ssh.queries import UNIT_START_TIMEOUT
 from .model import Finding
 
-_CONSUL_UNIT = "consul.service"  # started first, because the agents depend on it
+_START_ORDER = {NETWORK_UNIT: 0, MESH_UNIT: 1, "consul.service": 2}  # each depends on those before it, and the agents on all
 
 
 @contextmanager
@@ -43,7 +44,7 @@ def start_units(fleet: Fleet, findings: Iterable[Finding], report: Callable[[str
         for host in finding.hosts
     ]
     errors = []
-    for unit, host in sorted(units, key=lambda pair: (pair[0] != _CONSUL_UNIT, pair)):
+    for unit, host in sorted(units, key=lambda pair: (_START_ORDER.get(pair[0], len(_START_ORDER)), pair)):
         try:
             remote = fleet[host]
             remote.run(["systemctl", "reset-failed", unit], repeat=True)  # clears systemd's start rate limit

@@ -22,6 +22,7 @@ from ..facts.model import Facts
 from ..health.model import ClusterHealth
 from ..health.problems import Problem, ProblemKind
 from ..monitoring.model import Notification
+from ..network.links import Link
 
 T = TypeVar("T")
 CertificateKind = Literal["agent", "authority", "own", "users"]
@@ -80,6 +81,9 @@ class Diagnostics:
         config_warnings: Warnings about the configuration that do not block a deploy.
         notifications: The entries of the alert outbox.
         unknown_credentials: ACL tokens and auth methods that the toolkit did not create.
+        mesh_keys: The hosts' public WireGuard keys in the vault. Empty if the vault is unreadable or outdated.
+        links: The tested links of the mesh.
+        link_errors: Why a reachable host could not test its links, by host name.
     """
 
     health: ClusterHealth
@@ -102,6 +106,9 @@ class Diagnostics:
     config_warnings: tuple[str, ...] = ()
     notifications: tuple[Notification, ...] = ()
     unknown_credentials: tuple[UnknownCredential, ...] = ()
+    mesh_keys: Mapping[str, str] = field(default_factory=dict)
+    links: tuple[Link, ...] = ()
+    link_errors: Mapping[str, str] = field(default_factory=dict)
 
 
 class Severity(IntEnum):
@@ -149,6 +156,7 @@ class Issue:
         severity: Overrides the check's severity.
         since: When the problem began, in Unix seconds.
         auto_fix: Overrides the check's automatic fix.
+        hint: A step to show before those of the check. Unlike `values`, it is not quoted for a shell.
     """
 
     hosts: tuple[str, ...] = ()
@@ -156,6 +164,7 @@ class Issue:
     severity: Severity | None = None
     since: float | None = None
     auto_fix: AutoFix | None = None
+    hint: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +243,7 @@ def group_findings(results: Iterable[tuple[Check[T], Issue]]) -> tuple[Finding, 
             issue.severity,
             tuple(sorted(issue.values.items())),
             issue.auto_fix,
+            issue.hint,
             bool(issue.hosts),
         )
         groups.setdefault(key, (check, []))[1].append(issue)
@@ -248,7 +258,7 @@ def _build_finding(check: Check[T], issues: Sequence[Issue]) -> Finding:
         check.name,
         check.severity if first.severity is None else first.severity,
         check.text.format(**values),
-        tuple(check.fix_steps.format(**quoted).splitlines()),
+        (*sanitize_line(first.hint).splitlines(), *check.fix_steps.format(**quoted).splitlines()),
         hosts,
         min((issue.since for issue in issues if issue.since is not None), default=None),
         first.auto_fix or check.auto_fix,
@@ -257,10 +267,11 @@ def _build_finding(check: Check[T], issues: Sequence[Issue]) -> Finding:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The findings of one run, most severe first."""
+    """The findings of one run, most severe first, and the tested links of the mesh."""
 
     cluster: str
     findings: tuple[Finding, ...]
+    links: tuple[Link, ...] = ()
 
     @property
     def problems(self) -> tuple[Finding, ...]:
@@ -291,4 +302,15 @@ class Diagnosis:
             "worst": worst,
             "headline": self.headline(),
             "findings": [finding.json() for finding in self.findings],
+            "links": [_link_json(link) for link in self.links],
         }
+
+
+def _link_json(link: Link) -> dict[str, Any]:
+    return {
+        "source": link.source,
+        "target": link.target,
+        "state": link.state.value,
+        "endpoint": link.endpoint,
+        "round_trip_ms": None if link.round_trip is None else round(link.round_trip * 1000, 2),
+    }

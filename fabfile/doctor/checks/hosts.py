@@ -61,11 +61,12 @@ def undeployed_hosts(diagnostics: Diagnostics) -> tuple[str, ...]:
 def _check_interrupted_deploy(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report pending generations, except while a deploy is running."""
     yield from (
-        Issue((name,)) for name, facts in diagnostics.facts.items() if facts.pending and not _is_locked(diagnostics, facts)
+        Issue((name,)) for name, facts in diagnostics.facts.items() if facts.pending and not is_locked(diagnostics, facts)
     )
 
 
-def _is_locked(diagnostics: Diagnostics, facts: Facts) -> bool:
+def is_locked(diagnostics: Diagnostics, facts: Facts) -> bool:
+    """Return whether a running command holds the cluster lock on this host."""
     return facts.lock is not None and facts.lock.expires > facts.now and facts.lock.id not in diagnostics.stale_locks
 
 
@@ -74,7 +75,7 @@ def _check_managed_files(diagnostics: Diagnostics) -> Iterator[Issue]:
     for name, facts in diagnostics.facts.items():
         changed = (
             []
-            if facts.pending or _is_locked(diagnostics, facts)
+            if facts.pending or is_locked(diagnostics, facts)
             else [
                 file.path
                 for file in facts.manifest.files

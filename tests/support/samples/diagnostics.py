@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -9,8 +11,8 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.doctor.model import ConsulMember, Diagnostics
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics, MaintenanceHistory
-from fabfile.facts.model import Facts
-from fabfile.facts.paths import AGENT_BY_ROLE
+from fabfile.facts.model import Facts, FileFact
+from fabfile.facts.paths import AGENT_BY_ROLE, IDENTITY_FILE, MESH_PEERS_FILE
 from fabfile.health.model import ConsulStatus, evaluate_health
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from nexus_agents.protocol.reports import InstanceState
@@ -23,12 +25,27 @@ GB = 1_000_000_000
 CLUSTER = make_cluster(
     m1="manager", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer", lb2="loadbalancer"
 )
-UNITS = {f"{name}.service": active() for name in ("nexus-firewall", "consul", "caddy")}
+UNITS = {f"{name}.service": active() for name in ("nexus-firewall", "nexus-network", "nexus-mesh", "consul", "caddy")}
 UNITS |= {f"nexus-{agent}.service": active() for agent in AGENT_BY_ROLE.values()}
 FACTS = bare_facts(units=UNITS, current="g1", now=NOW)
 HOST_DIAGNOSTICS = HostDiagnostics((Disk("/", 100 * GB, 50 * GB, 1000, 900),), 4 * GB, 2 * GB)
 WEB = ServiceHealth("web", 2, tuple(InstanceHealth(host, InstanceState.RUNNING, True, True) for host in ("w1", "w2")))
 SPECS = {"web": make_spec(port=8080, check=HealthCheck(kind=CheckKind.HTTP), replicas=Replicas(min=2, max=2))}
+MESH_KEYS = {host.name: f"key-of-{host.name}" for host in CLUSTER.hosts}
+
+
+def with_peers(keys: Mapping[str, str]) -> Facts:
+    """Return the facts of a healthy host whose peer list has these public keys, by host name."""
+    return _with_file(MESH_PEERS_FILE, "".join(f"{name} {key} 10.77.1.0/24\n" for name, key in keys.items()))
+
+
+def with_identity(**fields: object) -> Facts:
+    """Return the facts of a healthy host with an identity file. Without `network`, it is from before the mesh."""
+    return _with_file(IDENTITY_FILE, json.dumps({"cluster": "prod", "id": "a1", **fields}))
+
+
+def _with_file(path: str, text: str) -> Facts:
+    return replace(FACTS, files={path: FileFact("0" * 64, "0644", "root", "root", len(text), text.encode())})
 
 
 def status(cluster: Cluster = CLUSTER, **changes: Any) -> ConsulStatus:

@@ -135,7 +135,8 @@ def test_bundle_is_redacted_private_and_never_overwritten(
     Vault(Path(".nexus/prod").absolute()).save(replace(SECRETS, management="man-age-ment"))
     specs = {"web": make_spec(image="w:1", env={"DB_PASSWORD": "hunter2"})}
     leaky = make_diagnostics(config_warnings=("it is man-age-ment",), specs=specs)
-    logs = {"m1": "token-of-worker/w1 and hunter2 for all"}
+    mesh_key = SECRETS.mesh["m1"].private_key or ""
+    logs = {"m1": f"token-of-worker/w1 and hunter2 for all\nwg: invalid key {mesh_key}"}
     monkeypatch.setattr(bundle, "for_each_host", lambda *_: (logs, []))
     monkeypatch.setattr(
         bundle, "fetch_events", lambda *_, **__: iter([LoggedEvent(1, Event(text="placed web, man-age-ment"))])
@@ -156,6 +157,7 @@ def test_bundle_is_redacted_private_and_never_overwritten(
     }
     everything = "".join(files.values())
     assert "<management>" in everything
+    assert mesh_key not in everything
     assert [secret for secret in ("man-age-ment", "token-of", "hunter2", SECRETS.gossip) if secret in everything] == []
     assert run_doctor(leaky, bundle="a.tar.gz") == 1
 

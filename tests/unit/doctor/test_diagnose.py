@@ -19,6 +19,7 @@ from fabfile.health.model import ConsulStatus
 from fabfile.health.problems import Problem, ProblemKind
 from fabfile.health.services import HeldVolume, InstanceHealth, JobHealth, JobRun, ServiceHealth, ServicesHealth
 from fabfile.monitoring.model import Notification
+from fabfile.network.links import Link, LinkState
 from nexus_agents.protocol.jobs import JobResult
 from nexus_agents.protocol.keys import drift_report_key
 from nexus_agents.protocol.reports import InstanceState
@@ -29,12 +30,15 @@ from tests.support.samples.diagnostics import (
     FACTS,
     GB,
     HOST_DIAGNOSTICS,
+    MESH_KEYS,
     NOW,
     SPECS,
     UNITS,
     WEB,
     make_diagnostics,
     status,
+    with_identity,
+    with_peers,
 )
 
 DAY = 86_400
@@ -441,6 +445,15 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "broken",
         "the toolkit did not create the ACL auth-method sso",
     ),
+    ({"facts": {"m1": with_identity()}}, "mesh", "broken", "the cluster is not on the encrypted mesh"),
+    (
+        {"facts": {"w1": with_peers(MESH_KEYS | {"m2": "old", "w9": "gone"})}, "mesh_keys": MESH_KEYS},
+        "mesh peers",
+        "broken",
+        "w1: the list of mesh peers has an old key of m2 and still has the removed w9",
+    ),
+    ({"links": (Link("m1", "w1", LinkState.FILTERED),)}, "mesh link", "broken", "w1: a firewall blocks mesh traffic"),
+    ({"link_errors": {"w1": "timed out"}}, "mesh test", "unknown", "w1: cannot test the mesh links"),
     ({"config_errors": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
     ({"config_warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),
 ]

@@ -59,6 +59,7 @@ def test_json_has_documented_keys() -> None:
     """`well` is true if there are no findings other than risks."""
     result = diagnosis([Finding("disk", Severity.SOON, "full", ("inv x",), ("w1",), 5.0)])
     assert result.json() == {
+        "links": [],
         "cluster": "prod",
         "well": False,
         "worst": "soon",
