@@ -129,12 +129,12 @@ def restart_order(hosts: Collection[Host], last: str | None) -> list[Host]:
     return sorted(hosts, key=sort_key)
 
 
-def check_restart_quorum(quorum: Quorum | None, name: str) -> None:
+def check_restart_quorum(quorum: Quorum | None, name: str, unit: str = CONSUL_UNIT) -> None:
     """Raise RefusedError if other servers are unhealthy and the quorum depends on this one. None means no leader."""
     if quorum and quorum.unhealthy and not quorum.survives_without(name):
         unhealthy = ", ".join(f"{other} {problem}" for other, problem in sorted(quorum.unhealthy.items()))
         raise RefusedError(
             Refusal.QUORUM_AT_RISK,
             f"the quorum needs Consul on {name}: {unhealthy}",
-            f"fix that first; to restart anyway: inv host.exec {name} -- systemctl restart consul",
+            f"fix that first; to restart anyway: inv host.exec {name} -- systemctl restart {unit.removesuffix('.service')}",
         )

@@ -1,7 +1,7 @@
 """Restart a systemd unit on one host at a time, waiting until it is healthy before moving on.
 
-Managed units get the same safeguards as in a deploy: the cluster lock is held, and a Consul server restarts only while
-the other servers have a quorum.
+Managed units get the same safeguards as in a deploy: the cluster lock is held, and a Consul server or its mesh restarts
+only while the other servers have a quorum.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ...common.errors import ApplyError, HostError
 from ...common.scripts import load_python_script
@@ -19,7 +19,10 @@ from ...consul_client.api import Consul
 from ...consul_client.quorum import Quorum
 from ...deploy.rollout import gates
 from ...facts.model import UnitFact
+from ...facts.paths import MESH_UNIT
 from ...health.primary import find_primary
+from ...network.links import LinkState, measure_links
+from ...network.sampling import sample_links
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.queries import UNIT_START_TIMEOUT, find_unit, query_unit
 from ...ssh.remote import Remote
@@ -38,6 +41,8 @@ from .checks import (
 
 _STARTUP_DELAY = 1.0  # seconds; long enough for a program that fails at startup to exit
 _UNMANAGED_UNIT_TIMEOUT = 15.0  # seconds
+_LINK_TIMEOUT = 3.0  # seconds for each test of the links
+_QUORUM_UNITS = (CONSUL_UNIT, MESH_UNIT)  # a server cannot vote while either one restarts
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +55,7 @@ class RestartPlan:
         last: The Raft leader or the primary, if it is among the hosts.
         managers: The reachable managers.
         quorum: None if there is no leader or the unit does not affect the quorum.
+        mesh_addresses: For the mesh unit, the mesh address of each host in the cluster.
     """
 
     unit: str
@@ -57,6 +63,7 @@ class RestartPlan:
     last: str | None
     managers: tuple[Remote, ...]
     quorum: Quorum | None
+    mesh_addresses: Mapping[str, str] = field(default_factory=dict)
 
 
 def plan_restart(fleet: Fleet, hosts: Collection[Host], unit: str) -> RestartPlan:
@@ -74,20 +81,21 @@ def plan_restart(fleet: Fleet, hosts: Collection[Host], unit: str) -> RestartPla
     servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
     reachable, _ = for_each_host(servers, lambda remote: remote.open())
     managers = [remote for remote in servers if remote.host.name in reachable]
-    quorum = gates.fetch_stable_quorum(managers) if full_name == CONSUL_UNIT else None
+    quorum = gates.fetch_stable_quorum(managers) if full_name in _QUORUM_UNITS else None
     last = _host_to_restart_last(fleet, managers, full_name)
     order = [host.name for host in restart_order([h for h in hosts if h.name in states], last)]
     for name in order:
-        check_restart_quorum(quorum, name)
-    return RestartPlan(
-        full_name, {name: states[name] for name in order}, last if last in order else None, tuple(managers), quorum
-    )
+        check_restart_quorum(quorum, name, full_name)
+    saved = StateDirectory(fleet.cluster.state).addresses() if full_name == MESH_UNIT else {}
+    addresses = {h.name: saved[h.name].mesh for h in fleet.cluster.hosts if h.name in saved and saved[h.name].mesh}
+    ordered = {name: states[name] for name in order}
+    return RestartPlan(full_name, ordered, last if last in order else None, tuple(managers), quorum, addresses)
 
 
 def _host_to_restart_last(fleet: Fleet, managers: list[Remote], unit: str) -> str | None:
     if unit == ORCHESTRATOR_UNIT:
         return find_primary(managers)
-    if unit != CONSUL_UNIT:
+    if unit not in _QUORUM_UNITS:
         return None
     addresses = StateDirectory(fleet.cluster.state).addresses()
     return gates.find_leader(fleet.cluster, lambda h: (addresses[h.name].cluster,) if h.name in addresses else (), managers)
@@ -110,33 +118,35 @@ def run_restart(fleet: Fleet, plan: RestartPlan, command: str, on_healthy: Calla
             if holder:
                 lock.acquire_lock(to_lock, holder)  # renews the lock's 30-minute lease
             started_at = time.monotonic()
-            restart_on_host(remote, plan)
+            restart_on_host(fleet, remote, plan)
             on_healthy(remote.host.name, time.monotonic() - started_at)
     if plan.unit == CONSUL_UNIT and plan.quorum is None and not gates.has_leader(plan.managers):
         raise HostError("cluster", "it has no Raft leader yet", "inv status")
 
 
-def restart_on_host(remote: Remote, plan: RestartPlan) -> None:
+def restart_on_host(fleet: Fleet, remote: Remote, plan: RestartPlan) -> None:
     """Restart the unit on one host and wait until it is healthy, or raise ApplyError. The caller holds the cluster lock."""
-    _HostRestart(plan, remote).restart()
+    _HostRestart(fleet, plan, remote).restart()
 
 
 class _HostRestart:
-    def __init__(self, plan: RestartPlan, remote: Remote) -> None:
+    def __init__(self, fleet: Fleet, plan: RestartPlan, remote: Remote) -> None:
+        self._fleet, self._addresses = fleet, plan.mesh_addresses
         self._unit, self._managers, self._remote = plan.unit, plan.managers, remote
         self._failed = plan.hosts[remote.host.name].active == "failed"
         self._had_leader = plan.quorum is not None
         self._hint = f"inv host.logs {remote.host.name} --unit {plan.unit}"
 
     def restart(self) -> None:
-        quorum = gates.fetch_stable_quorum(self._managers) if self._unit == CONSUL_UNIT else None
-        check_restart_quorum(quorum, self._remote.host.name)  # the quorum may have changed since planning
+        quorum = gates.fetch_stable_quorum(self._managers) if self._unit in _QUORUM_UNITS else None
+        check_restart_quorum(quorum, self._remote.host.name, self._unit)  # the quorum may have changed since planning
         had_routes = self._unit == CADDY_UNIT and caddy_has_routes(self._remote)
+        peers = self._connected_peers(self._peers_to_test())
         self._run()
         time.sleep(_STARTUP_DELAY)
         timeout = gates.HEALTHY_TIMEOUT if is_managed_unit(self._unit) else _UNMANAGED_UNIT_TIMEOUT
         gates.wait_for_unit(
-            lambda: self._not_ready_reason(had_routes),
+            lambda: self._not_ready_reason(had_routes) or self._lost_links_reason(peers),
             self._remote.host.name,
             self._unit,
             self._remote,
@@ -169,6 +179,21 @@ class _HostRestart:
         if self._unit == ORCHESTRATOR_UNIT and not find_primary(self._managers):
             return "no manager is primary"
         return "Caddy has no routes yet" if had_routes and not caddy_has_routes(self._remote) else ""
+
+    def _peers_to_test(self) -> frozenset[str]:
+        managers = [remote.host.name for remote in self._managers]
+        return sample_links(list(self._addresses), managers).get(self._remote.host.name, frozenset())
+
+    def _connected_peers(self, peers: frozenset[str]) -> frozenset[str]:
+        if not peers:
+            return peers
+        links, _ = measure_links(self._fleet, {self._remote.host.name: peers}, self._addresses, _LINK_TIMEOUT)
+        return frozenset(link.target for link in links if link.state is LinkState.UP)
+
+    def _lost_links_reason(self, peers: frozenset[str]) -> str:
+        """Describe the links that worked before the restart and are not back. The unit is active before its handshakes."""
+        lost = sorted(peers - self._connected_peers(peers))
+        return f"it has no connection with {', '.join(lost)}" if lost else ""
 
     def _wait_for_members(self, quorum: Quorum) -> None:
         host = self._remote.host

@@ -73,7 +73,7 @@ def update_drained_host(
     to_restart, need_reboot = split_stale_units(fetch_package_status(remote, refresh=False).stale_units)
     for unit in to_restart:
         print_message(f"{name}: restarting {unit.removesuffix('.service')}, which uses replaced files")
-        restart_on_host(remote, plan_restart(fleet, [remote.host], unit))
+        restart_on_host(fleet, remote, plan_restart(fleet, [remote.host], unit))
     if reason or need_reboot:
         cause = reason or f"replaced files are in use by {', '.join(need_reboot)}"
         print_message(f"{name}: a reboot is required: {cause}; inv host.reboot {name}")

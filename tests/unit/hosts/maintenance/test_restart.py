@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -19,6 +19,7 @@ from fabfile.config.model.cluster import Host
 from fabfile.facts.addresses import HostAddress
 from fabfile.hosts.maintenance import restart
 from fabfile.hosts.maintenance.restart import plan_restart, run_restart
+from fabfile.network.links import Link, LinkState
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
 from tests.support.caddy.binaries import newest_in_cache
@@ -178,3 +179,33 @@ def test_caddy_check_passes_only_with_agent_routes(tmp_path: Path) -> None:
         assert has_routes() == "no\n"
         balancer.publish([make_route(domain="web.test")], ("127.0.0.1", 9))
         assert has_routes() == "yes\n"
+
+
+def fake_links(monkeypatch: pytest.MonkeyPatch, is_down: Callable[[str], bool]) -> None:
+    def measure(_fleet: object, targets: dict[str, set[str]], *_: object) -> tuple[list[Link], list[object]]:
+        [(source, peers)] = targets.items()
+        return [Link(source, peer, LinkState.NO_HANDSHAKE if is_down(peer) else LinkState.UP) for peer in peers], []
+
+    monkeypatch.setattr(restart, "measure_links", measure)
+
+
+def test_mesh_restarts_on_leader_last_and_ignores_links_that_were_down(
+    calls: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_links(monkeypatch, lambda peer: peer == "w1")
+    restart_all(make_fleet(calls), "nexus-mesh")
+    assert restarts(calls) == [f"{name} restart nexus-mesh" for name in ("m1", "m3", "m2", "w1")]
+
+
+def test_mesh_restart_stops_at_a_host_whose_links_do_not_return(calls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_links(monkeypatch, lambda _: bool(restarts(calls)))
+    monkeypatch.setattr("fabfile.deploy.rollout.gates.HEALTHY_TIMEOUT", 0.0)
+    with pytest.raises(ApplyError):
+        restart_all(make_fleet(calls), "nexus-mesh")
+    assert restarts(calls) == ["m1 restart nexus-mesh"]
+
+
+def test_mesh_restart_is_refused_if_the_quorum_needs_the_host(calls: list[str]) -> None:
+    with refused(Refusal.QUORUM_AT_RISK, naming="m1"):
+        restart_all(make_fleet(calls, unhealthy=["m3"]), "nexus-mesh")
+    assert restarts(calls) == []
