@@ -35,6 +35,11 @@ from ..facts.paths import (
     FIREWALL_SCRIPT,
     FIREWALL_UFW_FILE,
     GOSSIP_KEY_FILE,
+    MESH_KEY_FILE,
+    MESH_PEERS_FILE,
+    MESH_UNIT,
+    NETWORK_SCRIPT,
+    NETWORK_UNIT,
 )
 
 _AGENT_UNIT_PATTERN = re.compile(r"nexus-(orchestrator|worker|balancer|metrics|alerts)\.service")
@@ -53,6 +58,8 @@ def unit_reads_file(unit: str, path: str) -> bool:
     is_unit_file = path == f"/etc/systemd/system/{unit}"
     if agent := _AGENT_UNIT_PATTERN.fullmatch(unit):
         return is_unit_file or path == AGENT_ZIPAPP or re.match(rf"/etc/nexus/(secret-)?{agent[1]}[-.]", path) is not None
+    if unit in (NETWORK_UNIT, MESH_UNIT):
+        return is_unit_file or path == NETWORK_SCRIPT or _is_read_on_reload(unit, path)
     if unit == "consul.service":
         return is_unit_file or path == CONSUL_BINARY or _is_consul_config(path)
     return unit == "caddy.service" and (is_unit_file or path in (CADDY_BINARY, CADDYFILE))
@@ -83,12 +90,18 @@ def edit_possibly_loaded_at_start(unit: str, facts: Facts) -> str | None:
 
 
 def edit_possibly_reloaded(unit: str, facts: Facts) -> str | None:
-    """Return the path of an edited Consul configuration file, if any. A reload leaves no trace, so it may be active.
+    """Return the path of an edited file that `unit` reads on a reload, if any. A reload leaves no trace, so it may be active.
 
     Caddy needs no such check, because the load balancer agent corrects its configuration.
     """
-    config_files = (file for file in facts.manifest.files if unit == "consul.service" and _is_consul_config(file.path))
+    config_files = (file for file in facts.manifest.files if _is_read_on_reload(unit, file.path))
     return next((f.path for f in config_files if f.path not in facts.files or facts.files[f.path].sha256 != f.sha256), None)
+
+
+def _is_read_on_reload(unit: str, path: str) -> bool:
+    if unit == MESH_UNIT:
+        return path in (MESH_KEY_FILE, MESH_PEERS_FILE)
+    return unit == "consul.service" and _is_consul_config(path)
 
 
 def _is_consul_config(path: str) -> bool:

@@ -40,6 +40,9 @@ def unit_actions(facts: Facts) -> dict[str, UnitAction]:
         ("/etc/nexus/worker.json", "nexus-worker.service"),
         ("/etc/nexus/secret-balancer-token", "nexus-balancer.service"),
         ("/usr/local/lib/nexus/nexus-agents.pyz", "nexus-orchestrator.service"),
+        ("/usr/local/lib/nexus/network.sh", "nexus-network.service"),
+        ("/usr/local/lib/nexus/network.sh", "nexus-mesh.service"),
+        ("/etc/nexus/mesh.peers", "nexus-mesh.service"),
     ],
 )
 def test_unit_started_with_edited_file_is_restarted_and_reported(path: str, unit: str) -> None:
@@ -83,3 +86,8 @@ def test_agent_restart_stamp_covers_exactly_the_files_it_reads(agent: str) -> No
     assert (
         compute_stamp(file.sha256 for file in MANIFEST.files if unit_reads_file(unit.name, file.path)) == unit.restart_stamp
     )
+
+
+@pytest.mark.parametrize("path", ["/etc/nexus/mesh.peers", "/etc/nexus/secret-mesh-key"])
+def test_edited_peer_list_or_key_reloads_the_mesh(path: str) -> None:
+    assert unit_actions(facts_with_edit(path, STARTED)) == {"nexus-mesh.service": UnitAction.RELOAD}
