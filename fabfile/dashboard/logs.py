@@ -26,6 +26,8 @@ SELECTABLE_UNITS = (
     "nexus-alerts",
     "nexus-metrics",
     "nexus-firewall",
+    "nexus-network",
+    "nexus-mesh",
     "nexus-snapshot",
     "nexus-check",
     "nexus-drill",

@@ -27,12 +27,14 @@ from ...facts.paths import (
     ALERTS_TOKEN_FILE,
     ALERTS_UNIT,
     ALERTS_UNIT_FILE,
+    MESH_UNIT,
     METRICS_CERT_FILE,
     METRICS_KEY_FILE,
     METRICS_SETTINGS_FILE,
     METRICS_TOKEN_FILE,
     METRICS_UNIT,
     METRICS_UNIT_FILE,
+    NETWORK_UNIT,
 )
 
 STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
@@ -211,7 +213,7 @@ def alerts_manifest(
         "hosts": {other.name: other.roles for other in cluster.hosts},
         "order": _sender_order(cluster),
         "balancers": {b.name: addresses[b.name].mesh for b in cluster.hosts_with_role("loadbalancer")},
-        "units": _monitored_units(host),
+        "units": _monitored_units(host, cluster.has_mesh),
         "snapshots": host.has_role("manager"),
         "certificate": secrets.certs[host.name].cert,
         "channels": _alert_channels(alerts, values),
@@ -240,9 +242,10 @@ def _sender_order(cluster: Cluster) -> list[str]:
     return list(dict.fromkeys(host.name for host in (*managers, *workers, *cluster.hosts)))
 
 
-def _monitored_units(host: Host) -> list[str]:
+def _monitored_units(host: Host, has_mesh: bool) -> list[str]:
     caddy = ["caddy.service"] if host.has_role("loadbalancer") else []
-    return ["consul.service", *caddy, *(f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)]
+    network = [NETWORK_UNIT, MESH_UNIT] if has_mesh else [NETWORK_UNIT]
+    return [*network, "consul.service", *caddy, *(f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)]
 
 
 def _alert_channels(alerts: AlertSettings, values: Mapping[str, str]) -> dict[str, object]:
