@@ -12,7 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ..common.formatting import join_truncated, sanitize_line
-from ..facts.firewalls import FIREWALLD_NAME
+from ..config.model.network import MESH_DEVICE, MESH_PORT
+from ..facts.firewalls import FIREWALLD_NAME, firewalld_commands
 from ..facts.model import UnmanagedFirewall
 from .model import ClusterHealth, HostHealth
 
@@ -111,7 +112,6 @@ class _FailureGroup:
 
 def describe_unreachable(
     health: ClusterHealth,
-    addresses: Mapping[str, str],
     probes: Mapping[str, Sequence[Endpoint]],
     results: Mapping[str, Sequence[str]],
 ) -> list[str]:
@@ -127,46 +127,47 @@ def describe_unreachable(
                 group.ports.add(endpoint)
                 group.sources.add(source)
     hosts = {h.host.name: h for h in health.hosts}
-    return [_describe_failure(hosts, addresses, name, reason, group) for (name, reason), group in sorted(groups.items())]
+    return [_describe_failure(hosts, name, reason, group) for (name, reason), group in sorted(groups.items())]
 
 
-def _describe_failure(
-    hosts: Mapping[str, HostHealth], addresses: Mapping[str, str], name: str, reason: str, group: _FailureGroup
-) -> str:
+def _describe_failure(hosts: Mapping[str, HostHealth], name: str, reason: str, group: _FailureGroup) -> str:
     endpoints, sources = sorted(group.ports), sorted(group.sources)
     port_list = join_truncated(dict.fromkeys(f"{p.port} ({p.description})" for p in endpoints), _MAX_ITEMS_SHOWN)
     if reason in _SOURCE_SIDE_ERRORS:
         cause = f"check the routes and outbound firewall rules of {sources[0]}"
     else:
-        cause = _likely_cause(hosts.get(name), endpoints[0], addresses.get(sources[0], "ADDRESS"), reason)
+        cause = _likely_cause(hosts.get(name), endpoints[0], reason)
     source_names = join_truncated(sources, _MAX_ITEMS_SHOWN)
     return f"{name} is unreachable from {source_names} on {port_list}: {reason[:1].lower() + reason[1:]}; {cause}"
 
 
-def _likely_cause(host: HostHealth | None, endpoint: Endpoint, source: str, reason: str) -> str:
-    """Describe the likely cause and how to fix it. `source` is the address of a host that cannot connect."""
+def _likely_cause(host: HostHealth | None, endpoint: Endpoint, reason: str) -> str:
+    """Describe the likely cause and how to fix it."""
     firewalls = host.firewalls if host else ()
     for firewall in firewalls:
         if firewall.default_deny and not firewall.has_managed_rules:
-            return f"{firewall.name} blocks incoming traffic by default: {_firewall_hint(firewall, endpoint, source)}"
+            return f"{firewall.name} blocks incoming traffic by default: {_firewall_hint(firewall, endpoint)}"
     if firewalls:
         names = ", ".join(f.name for f in firewalls)
         return f"a rule of {names} may be blocking it: nft list ruleset"
     if reason == "Connection refused":
         return f"nothing is listening on {endpoint.address}, or a firewall rejects it: ss -lnt 'sport = :{endpoint.port}'"
-    return "no other firewall detected: run inv deploy, then check the network between them (cloud security groups)"
+    return (
+        f"no other firewall detected: run inv deploy, then check the network between them (UDP port {MESH_PORT}): inv doctor"
+    )
 
 
-def _firewall_hint(firewall: UnmanagedFirewall, endpoint: Endpoint, source: str) -> str:
-    """Return an example command that opens one port to one address. docs/RUNBOOK.md has the full instructions."""
+def _firewall_hint(firewall: UnmanagedFirewall, endpoint: Endpoint) -> str:
+    """Return example commands that admit the mesh. docs/RUNBOOK.md has the full instructions."""
     name = firewall.name
     if name.startswith("iptables"):
-        command = f"{name} -I INPUT -p tcp -s {source} --dport {endpoint.port} -j ACCEPT"
+        command = f"{name} -I INPUT -p udp --dport {MESH_PORT} -j ACCEPT; {name} -I INPUT -i {MESH_DEVICE} -j ACCEPT"
     elif name == FIREWALLD_NAME:
-        command = f"firewall-cmd --permanent --zone=trusted --add-source={source}; firewall-cmd --reload"
+        command = f"{firewalld_commands()}; firewall-cmd --reload"
     elif name == "ufw":
         return f"inv deploy --hosts {endpoint.host}"
     else:
-        command = f"nft list {name.removeprefix('nftables ')}, then allow TCP port {endpoint.port} from {source}"
+        table = name.removeprefix("nftables ")
+        command = f"nft list {table}, then allow UDP port {MESH_PORT} and the interface {MESH_DEVICE}"
     alternative = "" if name == FIREWALLD_NAME else ", or set firewall_coexist: true in hosts.yml"
     return f"{command} (see docs/RUNBOOK.md, Another firewall on a host){alternative}"

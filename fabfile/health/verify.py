@@ -302,9 +302,7 @@ def check_reachability(remotes: Mapping[str, Remote], health: ClusterHealth) -> 
     results, probe_errors = for_each_host(
         [remotes[name] for name in probes], lambda r: _probe_endpoints(r, probes[r.host.name])
     )
-    errors += [probe_error.first_line for probe_error in probe_errors] + describe_unreachable(
-        health, addresses, probes, results
-    )
+    errors += [probe_error.first_line for probe_error in probe_errors] + describe_unreachable(health, probes, results)
     count = sum(map(len, probes.values()))
     detail = "; ".join(errors) or f"{count} ports probed from {len(probes)} hosts"
     return PortReport(not errors, detail, tuple(unknown) if len(errors) == 1 else ())

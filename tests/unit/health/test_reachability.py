@@ -41,7 +41,7 @@ def describe(reason: str, *sources: str, port: Endpoint = WEB, **firewalls: Unma
     """Return the messages for `sources` that all failed to reach `port` with the same reason."""
     sources = sources or ("lb1",)
     probes = dict.fromkeys(sources, (port,))
-    return describe_unreachable(health(**firewalls), ADDRESSES, probes, dict.fromkeys(sources, (reason,)))
+    return describe_unreachable(health(**firewalls), probes, dict.fromkeys(sources, (reason,)))
 
 
 def test_hosts_probe_consul_ports_and_balancers_probe_instances() -> None:
@@ -93,10 +93,10 @@ def test_probe_result_is_escaped_and_truncated() -> None:
 @pytest.mark.parametrize(
     ("name", "command"),
     [
-        ("iptables", "iptables -I INPUT -p tcp -s 10.0.0.4 --dport 8080 -j ACCEPT"),
-        ("iptables-legacy", "iptables-legacy -I INPUT -p tcp -s 10.0.0.4 --dport 8080 -j ACCEPT"),
-        ("firewalld", "firewall-cmd --permanent --zone=trusted --add-source=10.0.0.4"),
-        ("nftables table inet mine", "nft list table inet mine, then allow TCP port 8080 from 10.0.0.4"),
+        ("iptables", "iptables -I INPUT -p udp --dport 8302 -j ACCEPT; iptables -I INPUT -i nexus-wg -j ACCEPT"),
+        ("iptables-legacy", "iptables-legacy -I INPUT -p udp --dport 8302 -j ACCEPT"),
+        ("firewalld", "--add-port=8302/udp; firewall-cmd --permanent --zone=trusted --add-interface=nexus-wg"),
+        ("nftables table inet mine", "nft list table inet mine, then allow UDP port 8302 and the interface nexus-wg"),
         ("ufw", "inv deploy --hosts w1"),
     ],
 )
@@ -135,7 +135,7 @@ def test_failures_are_grouped_by_host_and_reason_and_truncated() -> None:
     (line,) = describe("timed out after 2 s", "m1", "m2", "lb1")
     assert line.startswith("w1 is unreachable from lb1, m1, m2 on 8080 (service web): timed out after 2 s; ")
     many = tuple(Endpoint("w1", "10.0.0.3", 8000 + n, f"service s{n}") for n in range(40))
-    (line,) = describe_unreachable(health(), ADDRESSES, {"lb1": many}, {"lb1": ["Connection refused"] * 40})
+    (line,) = describe_unreachable(health(), {"lb1": many}, {"lb1": ["Connection refused"] * 40})
     assert " and 35 more: connection refused" in line
 
 
