@@ -15,14 +15,15 @@ ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
     *certificates.CERTIFICATE_CHECKS,
     *risks.RISK_CHECKS,
 )
+_CHECKS_OF_UNDEPLOYED_HOSTS = ("deployed", "mesh link")  # a failed link can be what stopped the deploy
 
 
 def diagnose(diagnostics: Diagnostics) -> Diagnosis:
-    """Return all findings, most severe first. A host that was never deployed gets only that finding."""
+    """Return all findings, most severe first. A host that was never deployed gets only that and its failed links."""
     undeployed = set(hosts.undeployed_hosts(diagnostics))
     results = _run_checks(diagnostics)
     if undeployed and len(undeployed) == len(diagnostics.health.hosts):
-        results = (pair for pair in results if pair[0].name == "deployed")
+        results = (pair for pair in results if pair[0].name in _CHECKS_OF_UNDEPLOYED_HOSTS)
     findings = group_findings(pair for pair in results if _is_relevant(pair, undeployed))
     return Diagnosis(diagnostics.health.cluster.name, findings, diagnostics.links)
 
@@ -38,7 +39,7 @@ def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], 
 
 def _is_relevant(pair: tuple[Check[Diagnostics], Issue], undeployed: set[str]) -> bool:
     check, issue = pair
-    return check.name == "deployed" or not issue.hosts or not undeployed.issuperset(issue.hosts)
+    return check.name in _CHECKS_OF_UNDEPLOYED_HOSTS or not issue.hosts or not undeployed.issuperset(issue.hosts)
 
 
 def render_checks_table() -> str:

@@ -65,8 +65,8 @@ class NewHost:
 def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool, command: str) -> None:
     """Add the host to hosts.yml and deploy it, or resume an interrupted run.
 
-    On failure, hosts.yml is reverted unless the host has already joined. Otherwise the quorum could depend on a manager
-    that hosts.yml does not list.
+    On failure, hosts.yml is reverted unless the host has already joined or has a mesh key. Otherwise the quorum could
+    depend on a manager that hosts.yml does not list, or a peer of the mesh could not be cleaned.
     """
     cluster, services = load_with_services(inventory, warn=False)  # the second load, with the new host, prints the warnings
     if host := new.find_existing(cluster):
@@ -94,6 +94,11 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
     def reason_to_keep() -> str:
         if confirmed_fleets and _has_joined(confirmed_fleets[0].cluster, chosen[0]):
             return f"{chosen[0]} has already joined, so it stays in {cluster.source.name}; run the command again to resume"
+        if confirmed_fleets and _has_mesh_key(confirmed_fleets[0].cluster, chosen[0]):
+            return (
+                f"{chosen[0]} is partly set up, so it stays in {cluster.source.name}; "
+                f"run the command again to resume, or undo it with inv host.remove {chosen[0]}"
+            )
         return ""
 
     with revert_on_failure(add, reason_to_keep):
@@ -190,6 +195,15 @@ def _has_joined(cluster: Cluster, name: str) -> bool:
             return query_first_server(list(fleet), is_member)
     except HostError:
         return cluster.host(name).has_role("manager")
+
+
+def _has_mesh_key(cluster: Cluster, name: str) -> bool:
+    """Return whether the network pass reached the host. It precedes the link test, which can fail."""
+    from ..facts.paths import MESH_KEY_FILE
+    from ..ssh.fleet import Fleet
+
+    with Fleet(cluster, [cluster.host(name)]) as fleet:
+        return any(MESH_KEY_FILE in facts.files for facts in fleet.probe()[0].values())
 
 
 def as_option_errors(error: InputError, file: str, name: str, command: str) -> InputError:

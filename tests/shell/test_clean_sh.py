@@ -669,3 +669,21 @@ def test_clean_killed_at_any_command_is_completed_by_next_run(shell: str, root: 
         killed = list(pool.map(trial, range(1, COMMANDS, 3 if shell == "dash" else 7)))
     assert killed.count(True) >= 5
     assert not killed[-1], "the trials do not reach the end"
+
+
+def test_clean_removes_a_network_only_generation(shell: str, root: Path, tmp_path: Path) -> None:
+    """A failed link test leaves this generation, which has no identity file."""
+    before, units = tree(root), ("nexus-network.service", "nexus-mesh.service")
+    network_only = Manifest(
+        directories=tuple(Directory(path, "0755", USER, GROUP) for path in ("/etc/nexus", "/usr/local/lib/nexus")),
+        files=(
+            file("/usr/local/lib/nexus/network.sh", b"#!/bin/sh\n", "0755"),
+            file("/etc/nexus/secret-mesh-key", b"key\n", "0600"),
+            *(file(f"/etc/systemd/system/{name}", UNIT.format(name, 1).encode()) for name in units),
+        ),
+        units=tuple(Unit(name) for name in units),
+    )
+    deploy(shell, root, network_only, tmp_path / "in")
+    assert parse_footprint(run(shell, root, "look").lines).is_present
+    assert run(shell, root, "clean", "keep").code == 0
+    assert tree(root) == before

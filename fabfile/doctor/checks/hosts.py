@@ -7,6 +7,7 @@ from statistics import median
 
 from ...common.formatting import format_bytes, join_truncated, sanitize_line
 from ...facts.model import Facts
+from ...facts.paths import IDENTITY_FILE, NETWORK_SCRIPT
 from ...hosts.maintenance.model import split_stale_units
 from ..model import Check, Diagnostics, Issue, Severity, host_exec_steps
 
@@ -54,8 +55,13 @@ def _check_deployed(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def undeployed_hosts(diagnostics: Diagnostics) -> tuple[str, ...]:
-    """Return the names of the hosts that have neither a current nor a pending generation."""
-    return tuple(name for name, facts in diagnostics.facts.items() if facts.current is None and facts.pending is None)
+    """Return the names of the hosts that have no generation, or only the network's, as after a failed link test."""
+
+    def is_undeployed(facts: Facts) -> bool:
+        paths = {file.path for file in facts.manifest.files}
+        return facts.pending is None and (facts.current is None or (NETWORK_SCRIPT in paths and IDENTITY_FILE not in paths))
+
+    return tuple(name for name, facts in diagnostics.facts.items() if is_undeployed(facts))
 
 
 def _check_interrupted_deploy(diagnostics: Diagnostics) -> Iterator[Issue]:

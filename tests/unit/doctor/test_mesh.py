@@ -14,7 +14,8 @@ from fabfile.doctor import collect
 from fabfile.doctor.diagnose import diagnose
 from fabfile.doctor.model import AutoFix
 from fabfile.doctor.views import render_link_matrix
-from fabfile.facts.paths import MESH_UNIT, NETWORK_UNIT
+from fabfile.facts.manifest import File, Manifest
+from fabfile.facts.paths import MESH_UNIT, NETWORK_SCRIPT, NETWORK_UNIT
 from fabfile.network.links import Link, LinkState
 from fabfile.network.sampling import sample_links
 from fabfile.workspace.vault.store import Vault
@@ -80,6 +81,12 @@ def test_cluster_from_before_the_mesh_gets_one_finding() -> None:
     old = replace(with_identity(), units={name: u for name, u in UNITS.items() if name not in (MESH_UNIT, NETWORK_UNIT)})
     [finding] = diagnose(make_diagnostics(facts=dict.fromkeys(MESH_KEYS, old), mesh_keys=MESH_KEYS)).findings
     assert (finding.check, finding.fix_steps) == ("mesh", ("inv deploy --hosts all",))
+
+
+def test_host_with_only_the_network_is_undeployed_and_its_links_are_reported() -> None:
+    facts = bare_facts(current="g1", manifest=Manifest(files=(File(NETWORK_SCRIPT, "a1"),)), units={MESH_UNIT: active()})
+    findings = diagnose(make_diagnostics(facts={"w2": facts}, links=links("w2"))).findings
+    assert [finding.check for finding in findings] == ["deployed", "mesh link"]
 
 
 def test_links_are_in_the_json() -> None:

@@ -55,6 +55,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     monkeypatch.setattr(trust, "trust_host", lambda *_, **__: None)
     monkeypatch.setattr(deploy_operations, "run_deploy", run_deploy)
     monkeypatch.setattr(add, "_has_joined", lambda *_: fake.joined)
+    monkeypatch.setattr(add, "_has_mesh_key", lambda *_: False)
     monkeypatch.setattr(queries, "fetch_services_health", lambda _: ServicesHealth(drained=fake.drained))
     return fake
 
@@ -98,6 +99,19 @@ def test_failed_add_restores_hosts_yml_unless_host_joined(joined: bool, run_cli:
     fake_cluster.error = None
     assert run_cli("host.add", "h", "--roles", "manager", "--yes")[0] == 0
     assert fake_cluster.deployed == ["m2: manager"]
+
+
+def test_host_stays_in_hosts_yml_after_a_failed_link_test(
+    run_cli: RunCli, fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without its entry, no command could remove its key and its firewall."""
+    monkeypatch.setattr(add, "_has_mesh_key", lambda *_: True)
+    fake_cluster.error = HostError("w2", "no mesh connection with m1")
+    code, _, err = run_cli("add-worker", "h", "--yes")
+    assert (code, "w2" in Path("hosts.yml").read_text(), "inv host.remove w2" in err) == (1, True, True)
+    fake_cluster.error = None
+    assert run_cli("add-worker", "h", "--yes")[0] == 0
+    assert fake_cluster.deployed == ["w2: worker"]
 
 
 def test_add_refuses_name_of_host_being_removed(run_cli: RunCli, fake_cluster: FakeCluster) -> None:
