@@ -90,7 +90,7 @@ def edit_possibly_loaded_at_start(unit: str, facts: Facts) -> str | None:
 
 
 def edit_possibly_reloaded(unit: str, facts: Facts) -> str | None:
-    """Return the path of an edited file that `unit` reads on a reload, if any. A reload leaves no trace, so it may be active.
+    """Return the path of an edited file that `unit` reloads, if any. A reload leaves no trace, so it may be active.
 
     Caddy needs no such check, because the load balancer agent corrects its configuration.
     """
