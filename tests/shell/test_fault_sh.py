@@ -112,6 +112,7 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
     fault = GAMEDAY_FAULTS[name]
     for unit in (WEB, ORCHESTRATOR, "nexus-worker.service", "caddy.service", "consul.service", "docker.service"):
         host.unit(unit)
+    host.unit("nexus-mesh.service")
     write_consul_config(host)
     args = script_arguments(fault, resolve_arguments(fault, {}), "web", ["198.18.9.2"] if fault.peers != "none" else [])
     result = host.arm(name, *args)
@@ -410,6 +411,7 @@ def test_concurrent_reverts_all_succeed(host: FaultyHost, shell: str) -> None:
         ("kill-service", ["web"], WEB),
         ("kill-agent", ["nexus-worker"], "nexus-worker.service"),
         ("kill-consul", [], "consul.service"),
+        ("kill-mesh", [], "nexus-mesh.service"),
         ("kill-primary", [], ORCHESTRATOR),
         ("kill-balancer", [], "caddy.service"),
     ],

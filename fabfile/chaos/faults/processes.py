@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS, DrillGuarantee
 
 from ...config.model.cluster import Role
-from .model import ANY_TARGET, Fault, FaultArgument, GamedayRun, steady_after_undo
+from ...facts.paths import MESH_UNIT
+from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun, steady_after_undo
 
 _ORCHESTRATOR_UNIT = "nexus-orchestrator.service"
 _AGENT_ROLES: Mapping[str, Role] = {
@@ -131,6 +132,21 @@ PROCESS_FAULTS = (
         guarantee=DrillGuarantee("no service stops; the Consul agent restarts within 10 s", 10, failed_requests=0),
         gameday_position=50,
         gameday_runs=(GamedayRun(), GamedayRun("raft-leader")),
+    ),
+    Fault(
+        name="kill-mesh",
+        description="Kills the main process of the WireGuard mesh on a host (SIGKILL).",
+        measures="Whether requests succeed and services stay in place, and how quickly the mesh restarts.",
+        target_kinds=SINGLE_HOST,
+        default_target="one",
+        unit=MESH_UNIT,
+        losses=frozenset({"quorum"}),
+        recovers_in_place=True,
+        ttl=60,
+        detection="unit_restarted",
+        recovery="steady",
+        guarantee=DrillGuarantee("no service moves; the mesh is back within 10 s", 10, failed_requests=0),
+        gameday_position=55,
     ),
     Fault(
         name="stop-primary",

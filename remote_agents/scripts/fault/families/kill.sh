@@ -1,5 +1,5 @@
 # Family kill: kill the main process of a unit (SIGKILL, or docker kill for a container). systemd should restart it.
-# faults: kill-service SERVICE; kill-agent AGENT; kill-balancer; kill-consul; kill-primary
+# faults: kill-service SERVICE; kill-agent AGENT; kill-balancer; kill-consul; kill-mesh; kill-primary
 families="$families kill"
 agents=' nexus-worker nexus-orchestrator nexus-balancer '
 
@@ -12,6 +12,7 @@ kill_handles() {
       ;;
     kill-balancer) unit=caddy.service ;;
     kill-consul) unit=consul.service ;;
+    kill-mesh) unit=nexus-mesh.service ;;
     kill-primary) unit=nexus-orchestrator.service ;;
     *) return 1 ;;
   esac

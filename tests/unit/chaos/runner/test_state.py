@@ -285,6 +285,7 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
         "kill-balancer",
         "kill-consul",
         "kill-consul on raft-leader",
+        "kill-mesh",
         "corrupt-config",
         "expire-certificate",
         "burn-cpu",
