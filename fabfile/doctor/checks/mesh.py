@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...common.formatting import join_truncated
-from ...deploy.mesh_migration import is_pending
+from ...deploy.plan.mesh_migration import is_pending
 from ...facts.identity import read_identities
 from ...facts.paths import MESH_PEERS_FILE, MESH_UNIT
 from ...network.links import explain_failures
