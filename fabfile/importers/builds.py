@@ -10,7 +10,7 @@ from .model import SUPPORTS_IMAGE_BUILDS, ServiceDraft
 from .secrets import is_secret
 
 _BUILD_DEFAULTS = (("context", "."), ("dockerfile", "Dockerfile"))
-_BUILD_KEYS = ("context", "dockerfile", "args", "target")
+BUILD_KEYS = ("context", "dockerfile", "args", "target")
 
 
 def read_build(draft: ServiceDraft, settings: Mapping[str, Any], key: str) -> None:
@@ -24,7 +24,7 @@ def read_build(draft: ServiceDraft, settings: Mapping[str, Any], key: str) -> No
     if "://" in context or context.startswith("git@"):
         draft.note_decision(key, f"{context} is not a local directory; build the image elsewhere and set image")
     elif SUPPORTS_IMAGE_BUILDS:
-        build = {name: settings[name] for name in _BUILD_KEYS if settings.get(name)}
+        build = {name: settings[name] for name in BUILD_KEYS if settings.get(name)}
         build["args"] = _build_args_without_secrets(draft, build.get("args", {}), key)
         non_default = {name: value for name, value in build.items() if value and (name, value) not in _BUILD_DEFAULTS}
         draft.keys["build"] = context if not non_default.keys() - {"context"} else non_default
@@ -33,7 +33,7 @@ def read_build(draft: ServiceDraft, settings: Mapping[str, Any], key: str) -> No
         draft.note_decision(
             key, f"the image is built from {context}; push it before each deploy, and set its full name and tag"
         )
-    if unsupported := sorted(settings.keys() - {*_BUILD_KEYS}):
+    if unsupported := sorted(settings.keys() - {*BUILD_KEYS}):
         draft.note_unsupported(key, f"{', '.join(unsupported)}: not supported in services.yml")
 
 

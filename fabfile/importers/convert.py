@@ -32,7 +32,7 @@ from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
 from .formats.systemd import read_systemd_units
 from .model import ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from .values import as_list
+from .values import as_list, empty_if_unset, required_variables
 from .writer import list_ignored_keys, list_next_steps, list_required_variables, render_services_file
 
 SUPPORTED_FORMATS_HINT = "specify a Compose file, a Kamal deploy.yml, a Procfile, or systemd units (web.service,web.timer)"
@@ -72,13 +72,18 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     lookup = VariableResolver(environment, project_files.read)
     project = _read_drafts(files, project_files, lookup)
     if not project.services:
-        raise InputError([f"{', '.join(files)}: no services found"], SUPPORTED_FORMATS_HINT)
+        causes = [note.text for note in project.notes if note.key == "include"]
+        raise InputError([f"{', '.join(files)}: no services found", *causes], SUPPORTED_FORMATS_HINT)
     _deduplicate_names(project)
     ports.assign_ports(project, project_files.read, lookup)
     _resolve_wildcard_domains(project.services)
     secrets.extract_secrets(project, lookup)
+    if project.unset_is_empty:
+        _default_unset_variables(project, lookup)
     for draft in project.services:
         _check_build_context(draft, project_files, refused)
+        if draft.is_container and project.from_docker:
+            draft.keys.setdefault("init", False)  # Docker's default; an image's own init, such as s6-overlay, must be PID 1
     for name, reason in refused.items():
         project.add_note("decide", quote_value(name), reason)
     _merge_common_notes(project)
@@ -88,6 +93,34 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     notes = [*project.notes, *(note for draft in project.services for note in draft.notes)]
     reported = tuple(note for note in notes if note.kind != "needless")
     return ImportResult(text, reported, tuple(list_ignored_keys(project)), tuple(list_next_steps(project)))
+
+
+def _default_unset_variables(project: ProjectDraft, lookup: VariableResolver) -> None:
+    """Make the unset variables in environment values and commands empty, and warn about them.
+
+    A variable remains required where an empty value is invalid, such as in an image name or a domain.
+    """
+    emptied: dict[str, None] = {}
+
+    def with_defaults(text: str) -> str:
+        result = empty_if_unset(text, lookup)
+        emptied.update(dict.fromkeys(name for name in required_variables(text) if name not in required_variables(result)))
+        return result
+
+    for draft in project.services:
+        draft.rewrite_env(lambda _, text: with_defaults(text))
+        if args := as_mapping(draft.keys.get("build")).get("args"):
+            args |= {name: with_defaults(text) for name, text in args.items()}
+        for argv in (*(draft.keys.get(key) for key in _ARGV_KEYS), as_mapping(draft.keys.get("check")).get("exec")):
+            if argv:
+                argv[:] = map(with_defaults, argv)
+    required = list_required_variables(project)
+    if optional := [name for name in emptied if name not in required]:
+        project.add_note(
+            "decide",
+            "variables",
+            f"{', '.join(optional)}: not set, so empty as in Compose; set values in .env next to this file",
+        )
 
 
 def _record_refused_paths(project_files: ProjectFiles, refused: dict[str, str]) -> ProjectFiles:
@@ -148,7 +181,7 @@ def _read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: 
 def _is_compose(tree: YamlDocument) -> bool:
     top = tree.value if isinstance(tree.value, dict) else {}
     images = [service for service in top.values() if isinstance(service, dict) and {"image", "build"} & service.keys()]
-    return bool(images) or isinstance(top.get("services"), dict)
+    return bool(images) or isinstance(top.get("services"), dict) or isinstance(top.get("include"), list)
 
 
 def _kamal_files(name: str, text: str, project_files: ProjectFiles) -> dict[str, str]:

@@ -47,4 +47,7 @@ def open_project_files(directory: Path) -> ProjectFiles:
     def check_path(name: str) -> None:
         paths.resolve(os.path.expanduser(name))  # the build and the operator's shell also expand ~
 
-    return ProjectFiles(paths.read, list_files, check_path)
+    def is_executable(name: str) -> bool:
+        return bool(paths.resolve(name).stat().st_mode & 0o111)
+
+    return ProjectFiles(paths.read, list_files, check_path, is_executable)

@@ -36,11 +36,13 @@ class ProjectFiles:
         read: Returns the content of a file. Raises OSError.
         list_files: Returns the first 100 files below a directory, relative to that directory.
         check_path: Raises PathRefusedError for a path that must not be used, without reading it.
+        is_executable: Returns whether a file that was read has an execute permission.
     """
 
     read: FileReader = null_reader
     list_files: Callable[[str], Sequence[str]] = _no_files
     check_path: Callable[[str], object] = _no_files
+    is_executable: Callable[[str], bool] = lambda _: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,13 +68,15 @@ class ExposedPort:
     Attributes:
         container: The port in the container, or on the host for a command service.
         host: The published port, or None if it was not published.
-        public: Whether the port was reachable from other machines.
+        public: Whether the port was reachable from all other machines.
+        address: The host address that the port was limited to, unless that is a loopback address.
     """
 
     container: int
     host: int | None = None
     protocol: PortProtocol = PortProtocol.TCP
     public: bool = False
+    address: str = ""
 
 
 @dataclass(slots=True)
@@ -84,7 +88,8 @@ class ServiceDraft:
         env: The environment variables, including secrets until they are extracted.
         env_from_files: The variables from `env_file`. Those in `env` take precedence.
         exposed_ports: The ports from the input. The first TCP port becomes `port`, unless `listen_port` is set.
-        listen_port: The port that a proxy, a health check or another service connects to.
+        listen_port: The port that a proxy or another service connects to.
+        checked_port: The port that a check in the container connects to. It may listen only on 127.0.0.1.
         new_volumes: The names of volumes that start empty, but had data in the previous setup.
         host_paths: The files and directories that must exist on the host.
     """
@@ -95,6 +100,7 @@ class ServiceDraft:
     env_from_files: dict[str, str] = field(default_factory=dict)
     exposed_ports: list[ExposedPort] = field(default_factory=list)
     listen_port: int | None = None
+    checked_port: int | None = None
     notes: list[ImportNote] = field(default_factory=list)
     new_volumes: list[str] = field(default_factory=list)
     host_paths: list[str] = field(default_factory=list)
@@ -169,11 +175,15 @@ class ProjectDraft:
     Attributes:
         notes: The notes that do not belong to a single service.
         secrets: A hint about the value of each secret, by its name in the vault.
+        from_docker: Whether Docker ran the services, so that its defaults apply.
+        unset_is_empty: Whether an unset variable in the input stands for an empty string.
     """
 
     services: list[ServiceDraft] = field(default_factory=list)
     notes: list[ImportNote] = field(default_factory=list)
     secrets: dict[str, str] = field(default_factory=dict)
+    from_docker: bool = False
+    unset_is_empty: bool = False
 
     def add_note(self, kind: NoteKind, key: str, text: str = "") -> None:
         self.notes.append(ImportNote(kind, "", key, text))

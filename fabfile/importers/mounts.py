@@ -17,7 +17,8 @@ from ..config.services.keys.source import is_reserved_mount_path
 from ..config.yaml.file_reader import PathRefusedError
 from .builds import is_build_context
 from .model import ProjectFiles, ServiceDraft, as_mapping
-from .values import is_true
+from .tracking import ignore_keys
+from .values import as_list, is_true
 
 _IGNORED_MOUNT_OPTIONS = (
     "z",
@@ -28,8 +29,6 @@ _IGNORED_MOUNT_OPTIONS = (
     "nocopy",
     "rprivate",
     "private",
-    "rshared",
-    "rslave",
     "rw",
     "U",
 )
@@ -129,13 +128,17 @@ def _parse_mount(draft: ServiceDraft, entry: Any, key: str) -> tuple[str, str, b
 def _parse_long_mount(draft: ServiceDraft, mount: Mapping[str, Any], key: str) -> tuple[str, str, bool]:
     target, kind = str(mount.get("target") or ""), mount.get("type", "volume")
     if kind == "tmpfs":
-        draft.keys.setdefault("tmpfs", []).append(target)
+        size = as_mapping(mount.get("tmpfs")).get("size")
+        draft.keys["tmpfs"] = [*as_list(draft.keys.get("tmpfs")), f"{target}:size={size}" if size else target]
         return "", "", False
     if kind not in ("volume", "bind") or not target:
         draft.note_unsupported(key, f"unsupported mount of type {kind}")
         return "", "", False
-    if unsupported := [name for name in ("subpath",) if name in as_mapping(mount.get("volume"))]:
-        draft.note_unsupported(key, f"{target}: {', '.join(unsupported)} is not supported")
+    draft.note_ignored(
+        *ignore_keys(mount, key, "consistency"),
+        *ignore_keys(as_mapping(mount.get("bind")), f"{key}.bind", "create_host_path", "selinux"),
+        *ignore_keys(as_mapping(mount.get("volume")), f"{key}.volume", "nocopy"),
+    )
     return str(mount.get("source") or ""), target, is_true(mount.get("read_only"))
 
 
@@ -183,7 +186,7 @@ def _add_project_mount(
         draft.note_unsupported(key, f"{path} (mounted at {target}): {_TOO_LARGE_REASON}")
         return
     if kind == "file" or (kind == "absent" and _FILE_NAME.fullmatch(posixpath.basename(target))):
-        _add_file(draft, path, target, kind == "file", read_only, key)
+        _add_file(draft, path, target, project_files, read_only, key)
         return
     name = re.sub(r"[^A-Za-z0-9]+", "-", re.sub(r"\$\{(\w*)[^}]*\}", r"\1", path)).strip("-").lower()
     name = name if name.startswith(volume_prefix) else f"{volume_prefix}-{name}".strip("-")
@@ -217,7 +220,9 @@ def _add_directory_files(
         draft.note_unsupported(key, f"{path} (mounted at {target}) has {len(within_limit)} files; the limit is {MAX_FILES}")
         return
     if within_limit:
-        draft.keys.setdefault("files", []).extend(f"{path}/{name}:{target}/{name}" for name in within_limit)
+        draft.keys.setdefault("files", []).extend(
+            _file_entry(f"{path}/{name}", f"{target.rstrip('/')}/{name}", project_files) for name in within_limit
+        )
     if large := [name for name in names if name not in within_limit]:
         draft.note_unsupported(key, f"{path} (mounted at {target}): {', '.join(large)}: {_TOO_LARGE_REASON}")
 
@@ -236,8 +241,12 @@ def _classify_path(path: str, project_files: ProjectFiles) -> str:
         return "folder"
 
 
-def _add_file(draft: ServiceDraft, path: str, target: str, exists: bool, read_only: bool, key: str) -> None:
-    if not exists:
+def _file_entry(path: str, target: str, project_files: ProjectFiles) -> str:
+    return f"{path}:{target}" + ":exec" * project_files.is_executable(path)
+
+
+def _add_file(draft: ServiceDraft, path: str, target: str, project_files: ProjectFiles, read_only: bool, key: str) -> None:
+    if _classify_path(path, project_files) != "file":
         draft.note_decision(key, f"{path} not found; put it next to this file, and set files: [{path}:{target}]")
         return
     if path.startswith(("..", "~", "/")):
@@ -246,7 +255,7 @@ def _add_file(draft: ServiceDraft, path: str, target: str, exists: bool, read_on
             f"{path} is outside the project; copy it next to this file and set files: [{posixpath.basename(path)}:{target}]",
         )
         return
-    draft.keys.setdefault("files", []).append(f"{path}:{target}")
+    draft.keys.setdefault("files", []).append(_file_entry(path, target, project_files))
     if path.endswith((".key", "key.pem", ".env", ".htpasswd")):
         draft.note_decision(key, f"{path} looks like a secret, and inv plan prints files; use secret_files to hide it")
     if not read_only and path.endswith((".db", ".sqlite", ".sqlite3", ".json")):

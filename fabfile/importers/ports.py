@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from voluptuous import Invalid
@@ -30,6 +30,7 @@ _PORT_ENTRY = re.compile(
     r"(?P<inside>[0-9]+(?:-[0-9]+)?)(?:/(?P<protocol>tcp|udp))?"
 )
 _LOOPBACK_ADDRESS = re.compile(r"127\.|localhost|\[?::1\]?$")
+_ALL_ADDRESSES = ("", "0.0.0.0", "::", "[::]")  # noqa: S104  only compared
 
 _HOST_VARIABLE = re.compile(r"(HOST(NAME)?|SERVER|ADDR(ESS)?)$", re.IGNORECASE)
 _NGINX_SERVER_NAME = re.compile(r"^\s*server_name\s+([^;]+);", re.MULTILINE)
@@ -107,15 +108,20 @@ def _parse_long_port_entry(value: dict[str, Any]) -> list[ExposedPort]:
     target, published = str(entry.get("target", "")), str(entry.get("published") or "")
     if not re.fullmatch(r"[0-9]+", target) or not re.fullmatch(r"[0-9]*(-[0-9]+)?", published):
         return []
-    return _expand_port_ranges(target, published, str(entry.get("protocol") or "tcp"), str(entry.get("host_ip") or ""))
+    return _expand_port_ranges(
+        target, published, str(entry.get("protocol") or "tcp").lower(), str(entry.get("host_ip") or "")
+    )
 
 
 def _expand_port_ranges(container_port: str, host: str | None, protocol: str, address: str) -> list[ExposedPort]:
+    if protocol not in ("tcp", "udp"):
+        return []
     kind = PortProtocol.UDP if protocol == "udp" else PortProtocol.TCP
     container_ports, host_ports = _parse_port_range(container_port), _parse_port_range(host) if host else None
-    public = bool(host_ports) and not _LOOPBACK_ADDRESS.match(address)
+    public = bool(host_ports) and address in _ALL_ADDRESSES
+    limited_to = "" if address in _ALL_ADDRESSES or _LOOPBACK_ADDRESS.match(address) else address
     return [
-        ExposedPort(port, host_ports[n] if host_ports and n < len(host_ports) else None, kind, public)
+        ExposedPort(port, host_ports[n] if host_ports and n < len(host_ports) else None, kind, public, limited_to)
         for n, port in enumerate(container_ports)
     ]
 
@@ -276,18 +282,34 @@ def assign_ports(project: ProjectDraft, read: FileReader, lookup: VariableLookup
     for draft in services:
         if main_ports[draft.name] == 443 and "domain" in draft.keys:
             draft.set_key("scheme", "https")
+    host_ports = {}
     for draft in services:
         main_port = main_ports[draft.name]
-        if (
-            main_port is None
-            and draft.is_container
-            and "schedule" not in draft.keys
-            and not _is_background_worker(draft, services)
-        ):
+        if main_port is None and draft.is_container and "schedule" not in draft.keys:
             draft.note_decision(
                 "port", "not detected; if other services connect to it by name, set the port that it listens on"
             )
-        _assign_extra_ports(draft, main_port, allocator, references[draft.name], services)
+        host_ports[draft.name] = _assign_extra_ports(draft, main_port, allocator, references[draft.name], services)
+    for draft in services if len(services) > 1 else ():
+        _report_moved_ports(draft, host_ports)
+
+
+def _report_moved_ports(draft: ServiceDraft, host_ports: Mapping[str, Mapping[int, int | None]]) -> None:
+    """Report each port that other services can no longer reach under its own number.
+
+    A name resolves to a host, so the old number may even lead to another service. Images and files can contain the address.
+
+    Args:
+        host_ports: For each service, the host port of each of its TCP ports.
+    """
+    own = host_ports[draft.name]
+    exposed = [port.container for port in draft.exposed_ports if port.protocol == "tcp"]
+    for port in dict.fromkeys([*own, *exposed]):
+        if port != own.get(port):
+            other = next((name for name, ports in host_ports.items() if name != draft.name and port in ports.values()), "")
+            effect = f"can now reach {other} instead" if other else "no longer reaches the service"
+            hint = f"use {draft.name}:{own[port]}" if own.get(port) else "give it a free host port under ports"
+            draft.note_unsupported("port", f"{draft.name}:{port} {effect}; {hint}")
 
 
 def _assign_domains(services: Iterable[ServiceDraft], main_ports: Mapping[str, int | None], read: FileReader) -> None:
@@ -349,11 +371,6 @@ def _has_same_image(draft: ServiceDraft, other: ServiceDraft) -> bool:
     return other is not draft and all(draft.keys.get(key) == other.keys.get(key) for key in ("image", "build"))
 
 
-def _is_background_worker(draft: ServiceDraft, others: Iterable[ServiceDraft]) -> bool:
-    """Return whether another service with the same image has a port, which usually makes this one a background worker."""
-    return any(_has_same_image(draft, other) and "port" in other.keys for other in others)
-
-
 def _main_port(
     draft: ServiceDraft, references: PortReferences, others: Iterable[ServiceDraft], lookup: VariableLookup
 ) -> int | None:
@@ -369,7 +386,9 @@ def _main_port(
     if not (tcp or defaults or referenced) and not any(_has_same_image(draft, other) for other in others):
         defaults = _ports_from_env(draft, lookup)
     primary = [port for port in tcp if port not in _SECONDARY_PORTS]
-    return draft.listen_port or next(iter([*referenced, *web, *primary, *defaults, *tcp]), None)
+    known = [*referenced, *web, *primary, *defaults, *tcp]
+    checked = [draft.checked_port] if draft.checked_port and (not known or draft.checked_port in known) else []
+    return draft.listen_port or next(iter([*referenced, *web, *checked, *known]), None)
 
 
 def _default_image_ports(draft: ServiceDraft) -> list[int]:
@@ -416,7 +435,8 @@ def _assign_main_port(
     local = {
         exposed.host
         for exposed in draft.exposed_ports
-        if exposed.container == container_port and exposed.protocol == "tcp" and exposed.host and not exposed.public
+        if exposed.container == container_port and exposed.protocol == "tcp" and exposed.host
+        if not exposed.public and not exposed.address
     }
     if old := sorted(local - {port}):
         draft.note_decision("ports", f"the port on its own host changed from {old[0]} to {port}")
@@ -462,9 +482,19 @@ def _assign_extra_ports(
     allocator: _PortAllocator,
     references: PortReferences,
     services: Iterable[ServiceDraft],
-) -> None:
-    """Put the remaining public ports in `publish`, and the cluster-internal ones in `ports`."""
+) -> dict[int, int | None]:
+    """Put the remaining public ports in `publish`, and the cluster-internal ones in `ports`.
+
+    Returns:
+        The host port of each TCP port of the service, including the main port.
+    """
     public, closed = [exposed for exposed in draft.exposed_ports if exposed.public], list[ExposedPort]()
+    for address in dict.fromkeys(exposed.address for exposed in draft.exposed_ports if exposed.address):
+        limited = [replace(p, host=p.host or p.container) for p in draft.exposed_ports if p.address == address]
+        draft.note_unsupported(
+            "ports",
+            f"{_format_port_list(limited)} was open only on {address}; it is not published, which would open it to all",
+        )
     if public and database_data_directory(str(draft.keys.get("image", ""))):
         draft.note_decision(
             "ports",
@@ -507,13 +537,20 @@ def _assign_extra_ports(
         if exposed in closed or not exposed.public
     }
     internal |= {(PortProtocol.TCP, port): None for port in references.ports}
-    _assign_internal_ports(
+    assigned = _assign_internal_ports(
         draft,
         [exposed for exposed in internal if exposed not in covered and exposed != (PortProtocol.TCP, main_port)],
         allocator,
         references,
         services,
     )
+    host_ports = {exposed.container: exposed.host for exposed in (*published, *assigned) if exposed.protocol == "tcp"}
+    if main_port is not None and host_ports.get(main_port) != main_port:
+        host_ports[main_port] = draft.keys["port"]
+    for route in draft.keys.get("routes", ()):
+        if "port" in route:  # the input names the port in the container, and services.yml the one on the host
+            route["port"] = host_ports.get(route["port"], route["port"])
+    return host_ports
 
 
 def _assign_internal_ports(
@@ -522,13 +559,14 @@ def _assign_internal_ports(
     allocator: _PortAllocator,
     references: PortReferences,
     services: Iterable[ServiceDraft],
-) -> None:
-    """Set `ports` for cluster-internal ports. Each keeps its number unless another service has it."""
+) -> list[ExposedPort]:
+    """Set `ports` for cluster-internal ports, and return them. Each keeps its number unless another service has it."""
     assigned = []
+    needed = {*references.ports, *(route.get("port") for route in draft.keys.get("routes", ()))}
     for protocol, container_port in ports:
         if protocol == PortProtocol.UDP:
             assigned.append(ExposedPort(container_port, container_port, protocol))
-        elif container_port in references.ports or (
+        elif container_port in needed or (
             _is_allowed_port(container_port) and container_port not in allocator.allocated | allocator.public
         ):
             port = allocator.allocate(container_port, ())
@@ -537,6 +575,7 @@ def _assign_internal_ports(
                 _update_clients(draft, container_port, port, references, services)
     if assigned:
         draft.keys["ports"] = format_port_entries(assigned)
+    return assigned
 
 
 def _format_port_list(ports: list[ExposedPort]) -> str:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
+from functools import partial
 
 from ..config.yaml.file_reader import FileReader
 from ..config.yaml.interpolation import VariableLookup
@@ -47,7 +48,12 @@ _LONG_TOKEN = re.compile(r"[A-Za-z0-9+=]{24,}")
 _SECRET_OPTION = re.compile(
     r"--?[a-z0-9-]*(pass(word|wd|phrase)?|masterauth|secret|token|api-?key|access-?key)", re.IGNORECASE
 )
-_SECRET_OPTION_WITH_VALUE = re.compile(rf"({_SECRET_OPTION.pattern})([= ]+)(\"[^\"]*\"|'[^']*'|[^\s\"';|&]+)", re.IGNORECASE)
+_SHELL_VALUE = r"(?P<value>\"[^\"]*\"|'[^']*'|[^\s\"';|&]+)"
+_SECRETS_IN_SCRIPT = (
+    re.compile(rf"(?P<option>{_SECRET_OPTION.pattern})[= ]+{_SHELL_VALUE}", re.IGNORECASE),
+    re.compile(rf"(\b(mysql|mariadb)[a-z-]*( [^;|&\n]*?)? -p|\bredis-cli( [^;|&\n]*?)? -a +){_SHELL_VALUE}"),
+    re.compile(rf"\b(?P<option>[A-Z_]*(PASSWORD|_PWD|CLI_AUTH))=(?![\"']?`){_SHELL_VALUE}"),
+)
 _COMPLETE_QUOTE = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)  # a shell escape or a closed quote
 _SHELLS = ("sh", "bash", "ash", "dash", "/bin/sh", "/bin/bash", "/bin/ash")
 _MYSQL_PROGRAM = re.compile(r"(.*/)?(mysql|mariadb)[a-z-]*")
@@ -180,13 +186,10 @@ def _extract_from_variable(draft: ServiceDraft, variable: str, value: str, names
 def _extract_from_argv(draft: ServiceDraft, argv: Sequence[str], names: _SecretNames, key: str) -> list[str]:
     """Replace the secrets in `argv` with variables, and wrap the command in a shell to expand them if necessary."""
     program = argv[0] if argv else ""
-    if program in _SHELLS and len(argv) == 3 and argv[1] == "-c":
-        script = _SECRET_OPTION_WITH_VALUE.sub(
-            lambda match: (
-                f"{match[1]}{match[4]}{_quote_for_context(match, 5, _to_shell_variable(draft, match[5], match[1], names))}"
-            ),
-            argv[2],
-        )
+    if program in _SHELLS and len(argv) == 3 and re.fullmatch(r"-[a-z]*c", argv[1]):
+        script = argv[2]
+        for pattern in _SECRETS_IN_SCRIPT:
+            script = pattern.sub(partial(_replace_in_script, draft, names), script)
         script = _URL_WITH_PASSWORD.sub(
             lambda match: (
                 f"{match[1]}{_quote_for_context(match, 2, _to_shell_variable(draft, match[2], 'url', names))}{match[3]}"
@@ -201,6 +204,8 @@ def _extract_from_argv(draft: ServiceDraft, argv: Sequence[str], names: _SecretN
             ),
             script,
         )
+        for secret in (secret for secret in names.known_secrets_in(script) if not single_variable_name(secret)):
+            script = re.sub(f"(?P<value>{re.escape(secret)})", partial(_replace_in_script, draft, names), script)
         return [*argv[:2], script]
     parts, has_secret = [], False
     for n, word in enumerate(argv):
@@ -216,7 +221,13 @@ def _extract_from_argv(draft: ServiceDraft, argv: Sequence[str], names: _SecretN
     return ["sh", "-c", "exec " + " ".join(parts)]
 
 
-def _quote_for_context(match: re.Match[str], group: int, variable: str) -> str:
+def _replace_in_script(draft: ServiceDraft, names: _SecretNames, match: re.Match[str]) -> str:
+    """Replace the group `value`, which ends the match, with a shell variable."""
+    variable = _to_shell_variable(draft, match["value"], match.groupdict().get("option") or "password", names)
+    return match.string[match.start() : match.start("value")] + _quote_for_context(match, "value", variable)
+
+
+def _quote_for_context(match: re.Match[str], group: int | str, variable: str) -> str:
     """Adapt `"$NAME"` to the quoting around a match group: drop its quotes inside double quotes, or close single quotes."""
     if not re.fullmatch(r'"\$\w+"', variable):
         return variable
@@ -267,11 +278,15 @@ class _SecretNames:
         self._by_value: dict[str, str] = {f"${{{name}}}": name for name in existing}
 
     def contains_known_secret(self, value: str) -> bool:
-        """Return whether the value contains a known secret.
+        return bool(self.known_secrets_in(value))
+
+    def known_secrets_in(self, value: str) -> list[str]:
+        """Return the known secrets that the value contains, longest first.
 
         Short or purely alphabetic secrets are ignored, because they often also occur as a user name or similar.
         """
-        return any(len(secret) >= 8 and not secret.isalpha() and secret in value for secret in self._by_value)
+        found = [secret for secret in self._by_value if len(secret) >= 8 and not secret.isalpha() and secret in value]
+        return sorted(found, key=len, reverse=True)
 
     def name_for(self, variable: str, value: str, service: str) -> str:
         """Return the vault name for `value`, and choose an unused one if the value is new."""

@@ -4,54 +4,23 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
 from typing import Any
 
 from ..common.errors import KeyPath
 from ..config.services.keys.process import find_shell_syntax
 from ..config.yaml.document import YamlDocument
 from ..config.yaml.interpolation import InterpolationError, Interpolator, VariableLookup
-
-_LINE_CONTINUES = re.compile(r"(&&|\|\|?|[;&{(]|\b(then|do|else))$")  # no semicolon may follow
-_SHELL_PROGRAM = re.compile(r"(/usr)?(/bin/)?(ba|da|a|z)?sh")
+from .tracking import map_values
 
 _UNBRACED_VARIABLE = re.compile(r"\$\$|\$([A-Za-z_][A-Za-z0-9_]*)")
 _REQUIRED_VARIABLE = re.compile(r"\$\$|\$\{([A-Za-z_][A-Za-z0-9_]*)(?:\}|:?\?)")
+_PLAIN_VARIABLE = re.compile(r"\$\$|\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
 _SECRET_REFERENCE = re.compile(r"\$\$|\$\{secret:([A-Za-z_][A-Za-z0-9_]*)")
 _SINGLE_VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::?[-?][^${}]*)?\}")
 _ADDRESS_VARIABLE = re.compile(r"(.*_)?(HOST(NAME)?|SERVER|ADDR(ESS)?|ENDPOINT|URL|URI)S?", re.IGNORECASE)
-_SHELL_BUILTIN = re.compile(r"\s*(exit|test|\[|kill|command|:)(\s|$)")  # an image may not have these as executables
+# A line break, a variable assignment, or a builtin that an image may not have as an executable.
+_NEEDS_SHELL = re.compile(r"\n|^\w+=|^(exit|test|\[|kill|command|:)(\s|$)")
 _TRUE_VALUES = ("true", "yes", "on", "1")
-
-
-def flatten_shell_argv(argv: Sequence[str]) -> list[str]:
-    """Flatten the script of a `sh -c SCRIPT` command, because an argument in services.yml must be a single line.
-
-    Other commands are returned unchanged.
-    """
-    if len(argv) < 3 or not _SHELL_PROGRAM.fullmatch(argv[0]) or not re.fullmatch(r"-[a-z]*c", argv[-2]):
-        return list(argv)
-    return [*argv[:-1], flatten_script(argv[-1])]
-
-
-def flatten_script(script: str) -> str:
-    """Join a shell script into one line. Return it unchanged if a line break does more than separate commands."""
-    lines = [line.strip() for line in script.replace("\\\n", " ").splitlines()]
-    lines = [line for line in lines if line and not line.startswith("#")]
-    if len(lines) < 2 or re.search(r"<<|\bcase\b| #", script) or not all(map(_has_balanced_quotes, lines)):
-        return lines[0] if len(lines) == 1 else script
-    result = lines[0]
-    for line in lines[1:]:
-        result += (" " if _LINE_CONTINUES.search(result) else "; ") + line
-    return result
-
-
-def _has_balanced_quotes(line: str) -> bool:
-    try:
-        shlex.split(line)
-    except ValueError:
-        return False
-    return True
 
 
 def with_original_spelling(tree: YamlDocument, value: Any = None, path: KeyPath = ()) -> Any:
@@ -67,7 +36,7 @@ def with_original_spelling(tree: YamlDocument, value: Any = None, path: KeyPath 
 def try_interpolate(value: Any, lookup: VariableLookup) -> Any:
     """Substitute variables in a port or path that is needed during the import. If one is unset, return the value as is."""
     if isinstance(value, dict):
-        return {key: try_interpolate(item, lookup) for key, item in value.items()}
+        return map_values(value, lambda item: try_interpolate(item, lookup))
     if not isinstance(value, str) or "$" not in value:
         return value
     try:
@@ -107,6 +76,13 @@ def required_variables(text: str) -> list[str]:
     return [name for name in _REQUIRED_VARIABLE.findall(text) if name]
 
 
+def empty_if_unset(text: str, lookup: VariableLookup) -> str:
+    """Give each unset `${NAME}` an empty default, as in Compose. services.yml would reject it otherwise."""
+    return _PLAIN_VARIABLE.sub(
+        lambda match: f"${{{match[1]}:-}}" if match[1] and lookup(match[1]) is None else match[0], text
+    )
+
+
 def referenced_secrets(text: str) -> list[str]:
     """Return the names of the `${secret:NAME}` references in `text`."""
     return [name for name in _SECRET_REFERENCE.findall(text) if name]
@@ -125,12 +101,12 @@ def to_argv(value: Any, for_shell: bool = False) -> list[str]:
         for_shell: Wrap a command line in `sh -c` if it uses shell syntax, such as `&&` or `$NAME`.
     """
     if isinstance(value, list):
-        return flatten_shell_argv(["" if item is None else str(item) for item in value])
-    text = flatten_script(str(value or "")) if for_shell else str(value or "")
-    if for_shell and (_SHELL_BUILTIN.match(text) or find_shell_syntax(re.sub(r"\$\{[^}]*\}", "x", text))):
+        return ["" if item is None else str(item) for item in value]
+    text = str(value or "").strip()
+    if for_shell and (_NEEDS_SHELL.search(text) or find_shell_syntax(re.sub(r"\$\{[^}]*\}", "x", text))):
         return ["sh", "-c", text]
     try:
-        return flatten_shell_argv(shlex.split(text))
+        return shlex.split(text)
     except ValueError:
         return ["sh", "-c", text]
 
@@ -149,7 +125,7 @@ def to_megabytes(value: Any) -> str:
 def as_key_values(value: Any, separator: str = "=") -> dict[str, str | None]:
     """Convert a mapping or a list of `NAME=value` to a dict. A name without a value maps to None."""
     if isinstance(value, dict):
-        return {key: None if item is None else str(item) for key, item in value.items()}
+        return {key: None if value[key] is None else str(value[key]) for key in value}
     result: dict[str, str | None] = {}
     for item in as_list(value):
         if isinstance(item, dict):  # `- NAME: value`

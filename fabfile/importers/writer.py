@@ -179,7 +179,9 @@ def secret_names(project: ProjectDraft) -> list[str]:
     listed = [
         name
         for keys in service_keys
-        for name in (*keys.get("secrets", {}).values(), *keys.get("secret_files", ()), *keys.get("basic_auth", {}).values())
+        for source in (keys, *keys.get("routes", ()))
+        for key in ("secrets", "secret_files", "basic_auth")
+        for name in source.get(key, {}).values()
     ]
     embedded = [name for draft in project.services for text in draft.env.values() for name in referenced_secrets(text)]
     return list(dict.fromkeys([*listed, *embedded]))
@@ -224,7 +226,7 @@ def _ordered_keys(draft: ServiceDraft) -> Iterator[tuple[str, Any]]:
     for key in SERVICE_KEYS:
         if key.name in values:
             value = values[key.name]
-            if key.name == "secrets" and all(variable == name for variable, name in value.items()):
+            if key.name in ("secrets", "secret_files") and all(variable == name for variable, name in value.items()):
                 value = list(value)
             yield key.name, value
 
@@ -234,6 +236,8 @@ def _render_entry(key: str, value: Any) -> list[str]:
     as_string = key in _STRING_KEYS
     if key in _DECIMAL_KEYS and isinstance(value, str) and _DECIMAL.fullmatch(value):
         return [f"{key}: {value}"]
+    if isinstance(value, list) and any("\n" in str(item) for item in value):
+        return [f"{key}:", *(f"  {line}".rstrip() for item in value for line in _render_list_item(item, as_string))]
     flow = f"{key}: {_render_flow(value, as_string, False)}"
     if isinstance(value, Mapping) and (key in _BLOCK_STYLE_KEYS or len(flow) > _LINE_WIDTH - 10):
         return [f"{key}:", *(f"  {_render_mapping_item(key, name, item)}" for name, item in value.items())]
@@ -242,6 +246,15 @@ def _render_entry(key: str, value: Any) -> list[str]:
     if isinstance(value, (list, tuple)) and len(flow) > _LINE_WIDTH - 10:
         return [f"{key}:", *(f"  - {_render_flow(item, as_string, False)}" for item in value)]
     return [flow]
+
+
+def _render_list_item(item: Any, as_string: bool) -> list[str]:
+    """Render one item of a block-style list. A script becomes a literal block if that preserves it exactly."""
+    if isinstance(item, str) and "\n" in item and item.replace("\n", "").isprintable():
+        lines = ["- |" if item.endswith("\n") else "- |-", *(f"  {line}".rstrip() for line in item.splitlines())]
+        if parse_yaml("\n".join(lines) + "\n").value == [item]:
+            return lines
+    return [f"- {_render_flow(item, as_string, False)}"]
 
 
 def _render_command(key: str, argv: list[str]) -> list[str]:

@@ -19,7 +19,7 @@ Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field i
 # These have no key in services.yml.
 _INTERNAL_FIELDS = ("revision", "in_place", "check_host", "home_paths", "instead_of", "unverified", "run", "alone")
 # A field of a spec, or of a route -> its key in services.yml
-_SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets"}
+_SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
 _ROUTE_KEYS = {
     "accounts": "basic_auth",
     "aliases": "domain",

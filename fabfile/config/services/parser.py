@@ -29,7 +29,7 @@ from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_fo
 from . import suggestions
 from .keys import container_options, health, image, ports, process, routes, schedule, source, volumes
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
-from .keys.secrets import find_secret_env_conflicts, split_secret_env
+from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
 
@@ -256,6 +256,7 @@ def _build_service(name: str, service: Mapping[str, Any], tree: YamlDocument) ->
     values = image.with_image_build(container_options.group_container_options(values))
     values.pop("env_file", None)  # already merged into env
     values |= split_secret_env(values.get("env", {}))
+    values |= split_secret_files(values.get("secret_files", {}))
     if "check" in values:
         values["check"] = health.restore_exec_spelling(values["check"], (*path, "check", "exec"), tree)
     if "schedule" in values:  # zero replicas, so that older agents without support for jobs do not run it continuously

@@ -25,7 +25,8 @@ from ...config.model.versions import YAML_KEYS
 # Each host's identity file records the format of its agents. Release 0.1.0 has format 1; no release has 2 to 4.
 _RELEASE_0_2_FORMAT = 5
 # JSON keys added after release 0.2.0 -> the first format whose agents support the key. Give a new key the next number.
-SPEC_KEY_FORMATS: dict[str, int] = {}  # of ServiceSpec and ContainerOptions
+SPEC_KEY_FORMATS: dict[str, int] = {"secret_paths": 6}  # of ServiceSpec and ContainerOptions
+_SCRIPTS_FORMAT = 6  # executable files, and arguments of several lines
 ROUTE_KEY_FORMATS: dict[str, int] = {}
 SPEC_FORMAT = max([_RELEASE_0_2_FORMAT, *SPEC_KEY_FORMATS.values(), *ROUTE_KEY_FORMATS.values()])
 _FORMAT_1_KEYS = frozenset(
@@ -49,7 +50,7 @@ _FORMAT_1_KEYS = frozenset(
 )
 # Derived from other keys, whose names are more useful in an error message.
 _DERIVED_KEYS = frozenset(("in_place", "secrets_digest", "home_paths", "source_target"))
-_DISPLAY_NAMES = YAML_KEYS | {"secret_env": "secrets in env"}
+_DISPLAY_NAMES = YAML_KEYS | {"secret_env": "secrets in env", "secret_paths": "file names in secret_files"}
 _LAST_1X_MINOR = 22  # Consul 2.0 follows 1.22
 _MAX_MINOR_STEP = 2  # minor versions per upgrade
 
@@ -103,6 +104,11 @@ def _spec_features(spec: ServiceSpec) -> Features:
     data = to_data(spec)
     keys = (data.keys() - _FORMAT_1_KEYS - _DERIVED_KEYS) | (data.get("options", {}).keys() & SPEC_KEY_FORMATS.keys())
     features = dict(sorted((_DISPLAY_NAMES.get(key, key), SPEC_KEY_FORMATS.get(key, _RELEASE_0_2_FORMAT)) for key in keys))
+    if any(file.executable for file in spec.files):
+        features["exec in files"] = _SCRIPTS_FORMAT
+    arguments = (*(spec.command or ()), *(spec.options.entrypoint or ()), *spec.release, *spec.check.command)
+    if any("\n" in argument for argument in arguments):
+        features["line breaks in arguments"] = _SCRIPTS_FORMAT
     return features | ({"the check": _RELEASE_0_2_FORMAT} if spec.check.kind == CheckKind.EXEC else {})
 
 

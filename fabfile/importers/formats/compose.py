@@ -1,7 +1,7 @@
 """Read Compose files into draft services.
 
-The tables in `compose_keys` define how each key is converted; any other key is reported as unsupported. Two kinds of
-service are skipped: those that the cluster replaces, such as reverse proxies, and templates that only hold shared keys.
+The tables in `compose_keys` define how each key is converted; `tracking` reports every key that was not read.
+Two kinds of service are skipped: those that the cluster replaces, such as reverse proxies, and templates for shared keys.
 """
 
 from __future__ import annotations
@@ -18,42 +18,49 @@ from ...config.yaml.document import YamlDocument
 from ...config.yaml.interpolation import VariableLookup
 from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import find_writable_directories
-from ..values import as_list, brace_variables, interpolate_mount, is_true, replace_service_address, with_original_spelling
+from ..ports import parse_port_entry
+from ..tracking import TrackedMapping, consume, report_unread_keys, track
+from ..values import (
+    as_list,
+    brace_variables,
+    interpolate_mount,
+    replace_service_address,
+    try_interpolate,
+    with_original_spelling,
+)
 from .caddyfile import read_proxy_caddyfile
 from .compose_jobs import convert_one_off_services
 from .compose_keys import (
     EQUIVALENT_KEYS,
     IGNORED_KEYS,
-    IGNORED_TOP_LEVEL_KEYS,
     KEY_HANDLERS,
     REDUNDANT_IMAGES,
     UNSUPPORTED_KEYS,
     ComposeContext,
-    read_secret_files,
+    read_top_level_keys,
 )
-from .compose_merge import merge_compose_files, resolve_extends
+from .compose_merge import load_project, resolve_extends
+from .compose_networks import report_lost_isolation
 from .proxy_labels import apply_traefik_middlewares, read_nginx_proxy_env
 
 _TEMPLATE_SERVICE_NAME = re.compile(r"(.*[_-])?(base|common|defaults?|shared|template)([_-].*)?")
 _DOCKERFILE_FROM = re.compile(r"^FROM\s+(?:--\S+\s+)*(\S+)", re.MULTILINE | re.IGNORECASE)
+_SHELL_ENTRYPOINT = re.compile(r"(\S*/)?(ba|da|a)?sh -[a-z]*c")
 _WEB_SERVER_PROXIES = ("caddy",)  # also web servers: an image built from one probably serves its own pages
 
 
 def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, lookup: VariableLookup) -> ProjectDraft:
     """Merge Compose files and convert their services. Later files take precedence, and skipped services get a note."""
-    top = merge_compose_files(brace_variables(with_original_spelling(tree)) for tree in trees)
-    project = ProjectDraft()
-    services = top.get("services")
+    project = ProjectDraft(from_docker=True, unset_is_empty=True)
+    documents = [brace_variables(with_original_spelling(tree)) for tree in trees]
+    top = load_project(documents, project, project_files, lookup)
+    services = top.get("services", {} if any(isinstance(document.get("include"), list) for document in documents) else None)
     if not isinstance(services, dict):
         top, services = {}, top  # Compose file format 1 has the services at the top level
-    services = {name: resolve_extends(name, services, project_files) for name in services}
-    for key in top:
-        if key in IGNORED_TOP_LEVEL_KEYS:
-            project.add_note("needless", key)
-        elif key == "secrets":
-            read_secret_files(as_mapping(top[key]), project, project_files)
-        elif key not in ("services", "volumes", "configs") and not key.startswith("x-"):
-            project.add_note("lost", key, "not supported in services.yml")
+    services = {name: resolve_extends(name, services, project_files, lookup) for name in services}
+    # The converters read `tracked`. Everything that only inspects the file reads `services`.
+    tracked = track({key: value for key, value in top.items() if key != "services"})
+    read_top_level_keys(tracked, project, project_files)
     writable_directories = find_writable_directories(
         (_service_name(name), interpolate_mount(entry, lookup))
         for name, service in services.items()
@@ -64,9 +71,8 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
         if name in skipped:
             continue
         draft = ServiceDraft(_service_name(name))
-        _read_service(
-            draft, as_mapping(service), ComposeContext(lookup, project_files, top, draft.name, writable_directories)
-        )
+        context = ComposeContext(lookup, project_files, tracked, draft.name, writable_directories)
+        _read_service(draft, track(as_mapping(service)), context)
         project.services.append(draft)
         if draft.name != name:
             draft.note_decision(name, f"renamed to {draft.name}; addresses in the services' variables were updated")
@@ -76,10 +82,40 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
             "decide", name, read_proxy_caddyfile(by_alias, as_mapping(services[name]), project_files, lookup) or reason
         )
     apply_traefik_middlewares(by_alias, services)
+    _block_routes_of_private_proxies(project, [as_mapping(services[name]) for name in skipped], lookup)
     _replace_aliases(project, services)
     _mark_locally_built_images(project)
-    convert_one_off_services(project, {name: by_alias[name] for name in services if name not in skipped}, services)
+    drafts = {name: by_alias[name] for name in services if name not in skipped}
+    report_lost_isolation(project, drafts, services, as_mapping(tracked.get("networks")))
+    convert_one_off_services(project, drafts, services)
+    _ignore_unused_definitions(tracked, project)
+    report_unread_keys(tracked, project.add_note)
     return project
+
+
+def _ignore_unused_definitions(top: Mapping[str, Any], project: ProjectDraft) -> None:
+    """List the volumes and configs that no imported service uses as ignored."""
+    for section in ("volumes", "configs"):
+        if isinstance(definitions := top.get(section), TrackedMapping):
+            for name in sorted(definitions.keys() - definitions.read_keys):
+                consume(definitions[name])
+                project.add_note("needless", f"{section}.{name}")
+
+
+def _block_routes_of_private_proxies(
+    project: ProjectDraft, skipped: Sequence[Mapping[str, Any]], lookup: VariableLookup
+) -> None:
+    """Block all routes if a replaced proxy listened only on specific addresses, because the load balancers are public."""
+    entries = [try_interpolate(entry, lookup) for service in skipped for entry in as_list(service.get("ports"))]
+    ports = [port for entry in entries for port in parse_port_entry(entry)]
+    # The other ports of a proxy, such as its dashboard, do not show who could reach the routes.
+    web_ports = [port for port in ports if port.container in (80, 443)] or ports
+    has_unknown_address = any(re.match(r"\$\{[^}]*\}:.*:", str(entry)) for entry in entries)
+    if (web_ports or has_unknown_address) and not any(port.public for port in web_ports):
+        for draft in project.services:
+            for route in (draft.keys, *draft.keys.get("routes", ())):
+                if "domain" in route:
+                    draft.deny_access(route, "domain", "its proxy was not public")
 
 
 def _index_by_alias(project: ProjectDraft, services: Mapping[str, Any]) -> dict[str, ServiceDraft]:
@@ -127,20 +163,26 @@ def _replace_aliases(project: ProjectDraft, services: Mapping[str, Any]) -> None
 
 
 def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: ComposeContext) -> None:
-    # Read `build` first: the build context determines which mounts are redundant.
-    for key, value in sorted(service.items(), key=lambda item: item[0] != "build"):
-        if value is None and key != "environment":
+    # `volumes` adds to `tmpfs`, and the build context determines which mounts are redundant.
+    for key in sorted(service, key=lambda key: key not in ("build", "tmpfs")):
+        if not any(key in table for table in (EQUIVALENT_KEYS, IGNORED_KEYS, KEY_HANDLERS, UNSUPPORTED_KEYS)):
             continue
-        if key in EQUIVALENT_KEYS:
-            draft.set_key(EQUIVALENT_KEYS[key], value, key)
-        elif key in IGNORED_KEYS or (key in UNSUPPORTED_KEYS and value in ("false", "no", [])):
+        value = service[key]
+        if value is None or key in IGNORED_KEYS or (key in UNSUPPORTED_KEYS and value in ("false", "no", [])):
+            consume(value)
             draft.note_ignored(key)
+        elif key in EQUIVALENT_KEYS:
+            draft.set_key(EQUIVALENT_KEYS[key], consume(value), key)
         elif key in KEY_HANDLERS:
             KEY_HANDLERS[key](draft, value, context)
-        elif key in UNSUPPORTED_KEYS:
+        else:
+            consume(value)
             draft.note_unsupported(key, UNSUPPORTED_KEYS[key])
-        elif not key.startswith("x-"):
-            draft.note_unsupported(key, "unknown key")
+    report_unread_keys(service, draft.add_note)
+    args, entrypoint = draft.keys.get("args"), draft.keys.get("entrypoint")
+    # A script belongs with its interpreter: it may contain secrets, and the first item of a list must be a single line.
+    if args and entrypoint and ("\n" in args[0] or _SHELL_ENTRYPOINT.fullmatch(" ".join(entrypoint))):
+        entrypoint += draft.keys.pop("args")
     read_nginx_proxy_env(draft)
     image = str(draft.keys.get("image", ""))
     directory = database_data_directory(image)
@@ -149,8 +191,6 @@ def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: Comp
             "volumes", f"its data was stored in the container and lost with it; it now uses the volume {draft.name}"
         )
         draft.keys["volumes"] = [f"{draft.name}:{directory}"]
-    if re.search(r"(^|/)(linuxserver|hotio|home-assistant|jlesage)/", image) and not is_true(service.get("init")):
-        draft.keys["init"] = False  # these images have their own init, which must be PID 1
 
 
 def _skip_reason(name: str, services: Mapping[str, Any], project_files: ProjectFiles) -> str:

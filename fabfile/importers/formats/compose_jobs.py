@@ -9,8 +9,8 @@ from typing import Any
 from ..model import ProjectDraft, ServiceDraft, as_mapping
 from .processes import MIGRATION_COMMAND
 
-_MOUNT_KEYS = ("files", "volumes", "secret_files")  # the job's lists that can be appended to the service's
-_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas")
+_MOUNT_KEYS = ("files", "volumes")  # the job's lists that can be appended to the service's
+_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas", "init")
 
 
 def convert_one_off_services(
@@ -77,7 +77,7 @@ def _can_be_release_command(app: ServiceDraft, job: ServiceDraft) -> bool:
 def _mounts_by_target(draft: ServiceDraft) -> dict[str, Any]:
     """Index the service's mounts by container path."""
     entries = [*draft.keys.get("volumes", ()), *draft.keys.get("files", ())]
-    return {as_mapping(e).get("target") or str(e).removesuffix(":ro").rpartition(":")[2]: e for e in entries}
+    return {as_mapping(e).get("target") or re.sub(r":(ro|exec)$", "", str(e)).rpartition(":")[2]: e for e in entries}
 
 
 def _release_image_keys(app: ServiceDraft, job: ServiceDraft) -> dict[str, Any]:
@@ -118,6 +118,12 @@ def _merge_job_settings(job: ServiceDraft, app: ServiceDraft) -> None:
             if missing := [entry for entry in value if entry not in app.keys.get(key, ())]:
                 app.keys[key] = [*app.keys.get(key, ()), *missing]
                 added.append(key)
+        elif key == "secret_files":
+            if value.keys() - app.keys.get(key, {}).keys():
+                app.keys[key] = {**value, **app.keys.get(key, {})}
+                added.append(key)
+            if not value.items() <= app.keys[key].items():
+                differing.append(key)
         elif key == "source" and not {"source", "build"} & app.keys.keys():
             app.keys[key] = value
             added.append(key)

@@ -17,13 +17,26 @@ from ...common.formatting import quote_value
 from ...config.yaml.file_reader import PathRefusedError
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE
-from ..builds import read_build
+from ..builds import BUILD_KEYS, read_build
+from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check
 from ..model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_mount
 from ..ports import parse_port_entry
 from ..secrets import import_env_file, is_secret
-from ..values import as_key_values, as_list, interpolate_mount, is_true, to_argv, to_megabytes, try_interpolate
+from ..tracking import consume, ignore_keys
+from ..values import (
+    as_key_values,
+    as_list,
+    empty_if_unset,
+    escape_interpolation,
+    interpolate_mount,
+    is_true,
+    to_argv,
+    to_megabytes,
+    try_interpolate,
+)
 from .caddyfile import read_service_caddyfile
+from .compose_networks import read_hostname, read_links, read_network_mode, read_networks, report_names
 from .proxy_labels import add_routes, read_proxy_labels
 
 # Compose key -> services.yml key that takes the same values.
@@ -44,33 +57,7 @@ EQUIVALENT_KEYS: Mapping[str, str] = {
 }
 
 # Keys that do not apply to a cluster, or whose effect is built in.
-IGNORED_KEYS = frozenset(
-    {
-        "container_name",
-        "depends_on",
-        "links",
-        "logging",
-        "log_driver",
-        "log_opt",
-        "hostname",
-        "domainname",
-        "platform",
-        "tty",
-        "stdin_open",
-        "develop",
-        "attach",
-        "annotations",
-        "mem_reservation",
-        "memswap_limit",
-        "cpu_shares",
-        "mem_swappiness",
-        "oom_score_adj",
-        "isolation",
-        "external_links",
-    }
-)
-
-IGNORED_TOP_LEVEL_KEYS = frozenset({"version", "name", "networks"})
+IGNORED_KEYS = frozenset({"depends_on", "log_opt", "develop", "attach", "annotations", "mem_reservation", "isolation"})
 
 _RESOLVER_REASON = "the host's resolver settings apply; only dns can be set"
 _DOCKER_DEFAULT_REASON = "Docker's default applies"
@@ -79,6 +66,8 @@ SECURITY_OPT_REASON = "Docker's default profiles apply; disabling them can be eq
 # Compose key -> why services.yml does not support it, with an alternative if there is one.
 UNSUPPORTED_KEYS: Mapping[str, str] = {
     "privileged": "it is equivalent to root on the host; list what the service needs under cap_add and devices",
+    "domainname": "the container's host name is generated",
+    "external_links": "only the services in services.yml resolve",
     "dns_search": _RESOLVER_REASON,
     "dns_opt": _RESOLVER_REASON,
     "gpus": "GPUs are not supported directly; list their /dev files under devices",
@@ -90,6 +79,13 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "cgroup_parent": _DOCKER_DEFAULT_REASON,
     "mac_address": _DOCKER_DEFAULT_REASON,
     "storage_opt": _DOCKER_DEFAULT_REASON,
+    "platform": "each worker runs the image for its own architecture",
+    "tty": "a container has no terminal",
+    "stdin_open": "standard input is closed, so a program that waits for input exits",
+    "memswap_limit": "a container with a memory limit does not use swap",
+    "mem_swappiness": _DOCKER_DEFAULT_REASON,
+    "oom_score_adj": _DOCKER_DEFAULT_REASON,
+    "cpu_shares": _CPU_LIMIT_REASON,
     "cpuset": _CPU_LIMIT_REASON,
     "cpu_quota": _CPU_LIMIT_REASON,
     "cpu_period": _CPU_LIMIT_REASON,
@@ -122,66 +118,8 @@ REDUNDANT_IMAGES: Mapping[str, str] = {
     "autoheal": "skipped: unresponsive instances are restarted automatically",
     "docker-socket-proxy": "skipped: only tools that control Docker need it",
 }
-_HTTP_CLIENT = re.compile(r"(/usr/bin/)?(curl|wget)")
-_LOCAL_URL = re.compile(r"(?:https?://)?(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\])(?::([0-9]+))?(/[A-Za-z0-9._~/-]+)")
-_EXIT_ON_FAILURE_SUFFIX = re.compile(r"\s*(\|\||;)\s*(exit 1|false|kill 1)\s*$")
-
-
-def _read_healthcheck(draft: ServiceDraft, healthcheck: Mapping[str, Any]) -> None:
-    """Set `check`. A curl or wget of a local URL becomes an HTTP check, which the load balancers also use."""
-    if is_true(healthcheck.get("disable")) or healthcheck.get("test") in (["NONE"], "NONE"):
-        draft.set_key("check", "ttl")
-        return
-    argv = _healthcheck_argv(healthcheck.get("test"))
-    if not argv:
-        draft.note_decision(
-            "healthcheck", "the image's own health check cannot be imported; a TCP check of the port is used instead"
-        )
-        return
-    timings: dict[str, Any] = {
-        key: healthcheck[key] for key in ("interval", "timeout", "start_period") if healthcheck.get(key)
-    }
-    draft.note_ignored(*(f"healthcheck.{key}" for key in ("retries", "start_interval") if key in healthcheck))
-    port, path = _healthcheck_endpoint(argv)
-    if path and (port is None or draft.listen_port in (None, port)):
-        draft.listen_port = port or draft.listen_port
-        if timings.pop("interval", None):
-            draft.note_ignored("healthcheck.interval")
-        check: dict[str, Any] = {"http": path}
-    else:
-        check = {"exec": argv}
-    if _is_within_default_start_period(str(timings.get("start_period", ""))):
-        draft.note_ignored("healthcheck.start_period")
-        del timings["start_period"]
-    draft.keys["check"] = path if check.get("http") and not timings else {**check, **timings}
-
-
-def _healthcheck_argv(test: Any) -> list[str]:
-    if isinstance(test, str):
-        return to_argv(_EXIT_ON_FAILURE_SUFFIX.sub("", test), for_shell=True) if test.strip() else []
-    items = to_argv(test) if isinstance(test, list) else []
-    if items[:1] == ["CMD-SHELL"]:
-        return to_argv(_EXIT_ON_FAILURE_SUFFIX.sub("", " ".join(items[1:])), for_shell=True)
-    return items[1:] if items[:1] == ["CMD"] else items
-
-
-def _healthcheck_endpoint(argv: list[str]) -> tuple[int | None, str]:
-    """Return the port and path that a curl or wget command requests. The path is empty for any other command."""
-    if argv[:2] == ["sh", "-c"]:
-        try:
-            argv = shlex.split(argv[2]) if not re.search(r"[|;&<>$`]", argv[2]) else argv
-        except ValueError:
-            return None, ""
-    if not _HTTP_CLIENT.fullmatch(argv[0]) or any(item in ("-X", "-d", "--data", "-H", "--header", "-k") for item in argv):
-        return None, ""
-    urls = [match for item in argv[1:] if (match := _LOCAL_URL.fullmatch(item))]
-    return (int(urls[0][1] or 80), urls[0][2]) if len(urls) == 1 else (None, "")
-
-
-def _is_within_default_start_period(period: str) -> bool:
-    """Return whether `period` is at most one minute, the start period that every service gets."""
-    match = re.fullmatch(r"([0-9]+)s", period)
-    return period == "1m" or bool(match and int(match[1]) <= 60)
+# Also matches quoted text and escapes, so that variables inside them are passed over.
+_UNQUOTED_VARIABLE = re.compile(r"""\\.|\$\$|'[^']*'|"(?:\\.|[^"\\])*"|\$\{(\w+)[^{}]*\}""", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +128,7 @@ class ComposeContext:
 
     Attributes:
         lookup: Returns the value of a variable.
-        top: The whole Compose file.
+        top: The top-level keys of the Compose file, except for `services`.
         project: The prefix for the names of new volumes.
         writable_directories: The result of `find_writable_directories`.
     """
@@ -206,7 +144,7 @@ class ComposeContext:
 
     @property
     def has_dotenv(self) -> bool:
-        """Whether the project has a .env file. If it does, a variable without a value is taken to be unset on purpose."""
+        """Whether the project has a .env file. If it does, a secret without a value is taken to be unset on purpose."""
         try:
             return bool(self.files.read(DOTENV_FILE))
         except OSError:
@@ -216,16 +154,36 @@ class ComposeContext:
 KeyHandler = Callable[[ServiceDraft, Any, ComposeContext], None]
 
 
-def _boolean_handler(key: str, default: bool) -> KeyHandler:
-    """Return a handler for a boolean key that omits the key if it has its services.yml default."""
+def _read_read_only(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    if is_true(context.interpolate(value)):
+        draft.keys["read_only"] = True
+    else:
+        draft.note_ignored("read_only")
 
-    def read(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-        if is_true(value) is default:
-            draft.note_ignored(key)
-        else:
-            draft.keys[key] = is_true(value)
 
-    return read
+def _read_init(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    draft.keys["init"] = is_true(context.interpolate(value))
+
+
+def _read_healthcheck(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    healthcheck = as_mapping(value)
+    test = healthcheck.get("test")
+    settings = {name: context.interpolate(healthcheck.get(name)) for name in DOCKER_CHECK_DEFAULTS}
+    if healthcheck.get("start_interval"):
+        draft.note_ignored("healthcheck.start_interval")  # a failing check runs every second
+    if is_true(context.interpolate(healthcheck.get("disable"))) or test in (["NONE"], "NONE"):
+        draft.set_key("check", "ttl")
+    elif argv := _healthcheck_argv(test):
+        set_docker_check(draft, argv, settings, "healthcheck")
+    else:
+        draft.note_unsupported("healthcheck", "the image's own test cannot be imported; copy its command to check.exec")
+
+
+def _healthcheck_argv(test: Any) -> list[str]:
+    items = ["CMD-SHELL", test] if isinstance(test, str) else to_argv(as_list(test))
+    if items[:1] == ["CMD-SHELL"]:
+        return ["sh", "-c", script] if (script := " ".join(items[1:]).strip()) else []
+    return items[1:] if items[:1] == ["CMD"] else items
 
 
 def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -233,7 +191,8 @@ def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) 
     unset = []
     for name, text in as_key_values(value).items():
         source_variable = name if text is None else _optional_secret_name(name, text)
-        if source_variable and context.has_dotenv and context.lookup(source_variable) is None:
+        may_be_omitted = context.has_dotenv or not is_secret(name, f"${{{source_variable}}}")
+        if source_variable and may_be_omitted and context.lookup(source_variable) is None:
             unset.append(name)
         else:
             draft.env[name] = f"${{{name}}}" if text is None else text
@@ -253,11 +212,14 @@ def _optional_secret_name(variable: str, value: str) -> str:
 
 def _read_ports(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     for entry in as_list(value):
+        draft.note_ignored(*ignore_keys(as_mapping(entry), "ports", "name", "mode", "app_protocol"))
         text = context.interpolate(entry)
         ports = parse_port_entry(text)
         if not ports:  # an unset variable; the container port may still be known
             ports = parse_port_entry(str(text).rpartition(":")[2])
             draft.note_decision("ports", f"{entry}: cannot determine the public port; set it under publish")
+        elif any(port.host is None for port in ports):
+            draft.note_decision("ports", f"{ports[0].container} had a random host port; to open a fixed one, set publish")
         draft.exposed_ports += ports
 
 
@@ -270,72 +232,76 @@ def _read_expose(draft: ServiceDraft, value: Any, context: ComposeContext) -> No
 
 def _read_volumes(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     volumes = as_mapping(context.top.get("volumes"))
-    shared = [name for name, settings in volumes.items() if _is_network_volume(as_mapping(settings))]
     for entry in as_list(value):
-        add_mount(
-            draft,
-            interpolate_mount(entry, context.lookup),
-            context.files,
-            context.project,
-            shared,
-            writable_directories=context.writable_directories,
-        )
+        mount = interpolate_mount(entry, context.lookup)
+        name = str(mount.get("source")) if isinstance(mount, dict) else str(mount).partition(":")[0]
+        definition = as_mapping(volumes.get(name))
+        # The note about new volumes says that they start empty.
+        draft.note_ignored(*ignore_keys(definition, f"volumes.{name}", "name", "external", "labels"))
+        shared = [name] if _is_network_volume(definition) else []
+        if shared:
+            consume(definition)  # the operator is asked to mount it
+        add_mount(draft, mount, context.files, context.project, shared, writable_directories=context.writable_directories)
 
 
 def _is_network_volume(settings: Mapping[str, Any]) -> bool:
-    options = as_mapping(settings.get("driver_opts"))
-    return str(options.get("type", "")).startswith(("nfs", "cifs")) or settings.get("driver", "local") not in ("local", None)
+    # dict() copies without marking a key as read, so the options of a local volume are reported.
+    options = dict(as_mapping(dict(settings).get("driver_opts")))
+    return settings.get("driver", "local") not in ("local", None) or str(options.get("type")).startswith(("nfs", "cifs"))
 
 
 def _read_build_key(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
     settings = {"context": value} if isinstance(value, str) else as_mapping(value)
-    read_build(draft, {key: as_key_values(item) if key == "args" else item for key, item in settings.items()}, "build")
+    known = {key: settings[key] for key in BUILD_KEYS if key in settings}
+    read_build(draft, {key: as_key_values(item) if key == "args" else item for key, item in known.items()}, "build")
 
 
-def _read_command(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    _set_argv(draft, "args", to_argv(value))
+def _command_argv(draft: ServiceDraft, key: str, value: Any, context: ComposeContext) -> list[str]:
+    """Convert `command` or `entrypoint`.
+
+    Compose substitutes variables before it splits a string, and services.yml does so afterwards. An unquoted variable that
+    is empty or has several words is therefore replaced by its current value.
+    """
+
+    def substitute(match: re.Match[str]) -> str:
+        if not match[1] or is_secret(match[1], match[0]):
+            return match[0]
+        text = context.interpolate(empty_if_unset(match[0], context.lookup))
+        if len(text.split()) == 1 or text == match[0] or is_secret("", text):
+            return match[0]
+        if not text and match.string[match.start() - 1 : match.end() + 1].strip() not in ("", match[0]):
+            return match[0]  # only part of an argument
+        draft.note_decision(key, f"{match[1]} is {'several arguments' if text else 'empty'}, so its current value is used")
+        return escape_interpolation(text)
+
+    return to_argv(_UNQUOTED_VARIABLE.sub(substitute, value) if isinstance(value, str) else value)
 
 
-def _set_argv(draft: ServiceDraft, key: str, argv: list[str]) -> None:
-    if any("\n" in word for word in argv):
-        draft.note_decision(
-            key,
-            "multi-line scripts are not supported; save the script next to this file, list it under files, "
-            "and run it, for example with [sh, /start.sh]",
-        )
-    elif argv:
-        draft.keys[key] = argv
+def _read_command(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    if argv := _command_argv(draft, "command", value, context):
+        draft.keys["args"] = argv
+    else:
+        draft.note_decision("command", "an empty value disabled the image's command; it now applies, unless you set args")
 
 
-def _read_entrypoint(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    if argv := to_argv(value):
-        _set_argv(draft, "entrypoint", argv)
+def _read_entrypoint(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    if any(argv := _command_argv(draft, "entrypoint", value, context)):
+        draft.keys["entrypoint"] = argv
     else:
         draft.note_decision("entrypoint", "an empty value disabled the image's entrypoint; set entrypoint to the program")
 
 
-def _read_deploy(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
+def _read_deploy(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     settings = as_mapping(value)
-    resources = as_mapping(settings.get("resources"))
-    for key, limit in as_mapping(resources.get("limits")).items():
-        if key == "pids":
-            draft.set_pids_limit(limit, "deploy.resources.limits.pids")
-        elif service_key := {"cpus": "cpu", "memory": "memory"}.get(key):
-            draft.keys[service_key] = to_megabytes(limit)
-        else:
-            draft.note_unsupported(f"deploy.resources.limits.{key}", "not supported in services.yml")
-    for key in as_mapping(resources.get("reservations")):
-        if key == "devices":
-            draft.note_unsupported("deploy.resources.reservations.devices", UNSUPPORTED_KEYS["gpus"])
-        else:
-            draft.note_ignored(f"deploy.resources.reservations.{key}")
-    if settings.get("mode") == "global":
+    _read_resources(draft, as_mapping(settings.get("resources")))
+    if (replicas := settings.get("replicas")) is not None:
+        draft.keys["replicas"] = replicas
+    if (mode := settings.get("mode")) == "global":
         draft.keys["replicas"] = "all"
-    elif "replicas" in settings:
-        draft.keys["replicas"] = settings["replicas"]
-    if labels := as_key_values(settings.get("labels")):
-        read_proxy_labels(draft, labels)
-    if placement := settings.get("placement"):
+    elif mode not in (None, "replicated"):
+        draft.note_unsupported("deploy.mode", f"{mode}: use release or schedule for a one-off task")
+    _read_labels_key(draft, settings.get("labels"), context)
+    if placement := consume(settings.get("placement")):
         draft.note_decision("deploy.placement", f"{_format_inline(placement)}: use labels, here and in hosts.yml")
     if as_mapping(settings.get("update_config")).get("order") == "stop-first":
         draft.note_decision(
@@ -343,17 +309,37 @@ def _read_deploy(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
             "stop-first: a new version now starts before the old one stops; with a named volume "
             "or labels: {host: NAME}, the two never overlap",
         )
-    handled = ("resources", "mode", "replicas", "labels", "placement")
-    ignored = ("restart_policy", "update_config", "rollback_config", "endpoint_mode")
-    draft.note_ignored(*(f"deploy.{key}" for key in ignored if key in settings))
-    for key in settings.keys() - {*handled, *ignored}:
-        draft.note_unsupported(f"deploy.{key}", "not supported in services.yml")
+    if (condition := as_mapping(settings.get("restart_policy")).get("condition")) in ("none", "on-failure"):
+        _read_restart(draft, "no" if condition == "none" else condition, context)
+    draft.note_ignored(
+        *ignore_keys(settings, "deploy", "restart_policy", "update_config", "rollback_config", "endpoint_mode")
+    )
+
+
+def _read_resources(draft: ServiceDraft, resources: Mapping[str, Any]) -> None:
+    limits, reservations = as_mapping(resources.get("limits")), as_mapping(resources.get("reservations"))
+    if (pids := limits.get("pids")) is not None:
+        draft.set_pids_limit(pids, "deploy.resources.limits.pids")
+    for key, service_key in (("cpus", "cpu"), ("memory", "memory")):
+        if limit := limits.get(key):
+            draft.keys[service_key] = to_megabytes(limit)
+    if consume(reservations.get("devices")):
+        draft.note_unsupported("deploy.resources.reservations.devices", UNSUPPORTED_KEYS["gpus"])
+    draft.note_ignored(*ignore_keys(reservations, "deploy.resources.reservations", "cpus", "memory"))
 
 
 def _format_inline(value: Any) -> str:
     if isinstance(value, dict):
         return ", ".join(f"{key}: {_format_inline(item)}" for key, item in value.items())
     return ", ".join(map(_format_inline, value)) if isinstance(value, list) else str(value)
+
+
+def _read_logging(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    driver = context.interpolate(as_mapping(consume(value)).get("driver") or "local")
+    if driver in ("json-file", "local", "journald"):
+        draft.note_ignored("logging")
+    else:
+        draft.note_unsupported("logging", f"the {driver} driver is not used; output goes to each host's journal")
 
 
 def _read_mem_limit(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
@@ -371,40 +357,42 @@ def _read_security_opt(draft: ServiceDraft, value: Any, _: ComposeContext) -> No
         draft.note_ignored("security_opt")
 
 
-def _read_network_mode(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    if value == "host":
-        draft.keys["network"] = "host"
-    elif str(value).startswith(("service:", "container:")):
-        draft.note_unsupported("network_mode", f"{value}: services cannot share a network namespace")
-    else:
-        draft.note_ignored("network_mode")
-
-
-def _read_networks(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    if any({"ipv4_address", "ipv6_address"} & as_mapping(settings).keys() for settings in as_mapping(value).values()):
-        draft.note_unsupported(
-            "networks", "static addresses are not supported; other services connect by name, and publish opens a host port"
-        )
-    else:
-        draft.note_ignored("networks")
-
-
 def _read_devices(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
     draft.keys["devices"] = [re.sub(r"/(?=:|$)", "", str(entry)) for entry in as_list(value)]
 
 
-def _read_labels_key(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    read_proxy_labels(draft, as_key_values(value))
+def _read_labels_key(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    labels = as_key_values(value)
+    read_proxy_labels(
+        draft, {name: context.interpolate(text) if name.endswith(".port") else text for name, text in labels.items()}
+    )
 
 
 def _secret_name(compose_name: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]+", "_", compose_name)
 
 
-def read_secret_files(top: Mapping[str, Any], project: ProjectDraft, project_files: ProjectFiles) -> None:
+def read_top_level_keys(top: Mapping[str, Any], project: ProjectDraft, project_files: ProjectFiles) -> None:
+    """Read the keys that do not depend on a service. A volume or a config is read by the services that use it."""
+    ignored = [key for key in ("version", "name", "networks") if top.get(key) is not None]
+    networks = as_mapping(top.get("networks"))
+    for name in networks:
+        settings = as_mapping(networks[name])
+        ignore_keys(settings, "networks", "name", "external", "attachable", "labels")
+        if (driver := settings.get("driver")) not in (None, "bridge", "overlay"):
+            project.add_note("lost", f"networks.{name}.driver", f"{driver} is not supported; use publish or network: host")
+    for key in ignored:
+        project.add_note("needless", key)
+    _read_secret_files(as_mapping(top.get("secrets")), project, project_files)
+
+
+def _read_secret_files(top: Mapping[str, Any], project: ProjectDraft, project_files: ProjectFiles) -> None:
     """Record each top-level secret's file for the suggested `inv secrets.set`, or report that its path is refused."""
-    for name, settings in top.items():
-        if file := as_mapping(settings).get("file"):
+    for name in top:
+        settings = as_mapping(top[name])
+        for key in ignore_keys(settings, f"secrets.{name}", "name", "external", "environment"):  # the vault has the value
+            project.add_note("needless", key)
+        if file := settings.get("file"):
             try:
                 project_files.check_path(str(file))
             except PathRefusedError as error:
@@ -420,16 +408,8 @@ def _read_secrets(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
     for entry in as_list(value):
         settings = as_mapping(entry)
         name = str(settings.get("source") or entry)
-        secret_name = _secret_name(name)
-        draft.keys.setdefault("secret_files", []).append(secret_name)
-        _update_secret_path(draft, name, secret_name, str(settings.get("target") or name))
-
-
-def _update_secret_path(draft: ServiceDraft, name: str, secret_name: str, target: str) -> None:
-    old, new = target if target.startswith("/") else f"/run/secrets/{target}", f"/run/secrets/{secret_name}"
-    if old != new:
-        draft.env = {key: new if value == old else value for key, value in draft.env.items()}
-        draft.note_decision("secrets", f"{name} is now mounted at {new} instead of {old}; variables were updated")
+        file = str(settings.get("target") or name).removeprefix("/run/secrets/")
+        draft.keys.setdefault("secret_files", {})[file] = _secret_name(name)
 
 
 def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -437,12 +417,14 @@ def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> N
     for entry in as_list(value):
         settings = as_mapping(entry)
         name = str(settings.get("source") or entry)
-        file = as_mapping(configs.get(name)).get("file")
-        if file:
+        definition, target = as_mapping(configs.get(name)), settings.get("target") or f"/{name}"
+        draft.note_ignored(*ignore_keys(definition, f"configs.{name}", "name"))
+        if file := definition.get("file"):
             path = str(file) if "/" in str(file) else f"./{file}"
-            add_mount(draft, f"{path}:{settings.get('target') or f'/{name}'}:ro", context.files, "", (), "configs")
+            add_mount(draft, f"{path}:{target}:ro", context.files, "", (), "configs")
         else:
-            draft.note_decision("configs", f"{name}: save the content next to this file, and list it under files")
+            consume(definition)
+            draft.note_unsupported("configs", f"{name}: save the content next to this file, and set files: [FILE:{target}]")
 
 
 def _read_restart(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
@@ -458,6 +440,7 @@ def _read_env_file_key(draft: ServiceDraft, value: Any, context: ComposeContext)
     """Read `env_file`. Passwords in the files become secrets, because the other values are stored in Consul."""
     for entry in as_list(value):
         name = str(as_mapping(entry).get("path") or entry).removeprefix("./")
+        draft.note_ignored(*ignore_keys(as_mapping(entry), "env_file", "required"))  # a missing file is reported anyway
         import_env_file(draft, name, context.files.read, context.lookup)
 
 
@@ -465,8 +448,8 @@ def _read_x_ports(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
     """Read Uncloud's `x-ports`, such as `app.example.org:8000/https` or `2222:22/tcp@host`."""
     for entry in as_list(value):
         text, at_host, _host = str(entry).partition("@")
-        if at_host:
-            draft.exposed_ports += parse_port_entry(text)
+        if at_host and (ports := parse_port_entry(text)):
+            draft.exposed_ports += ports
             continue
         match = re.fullmatch(r"(?:((?:\$\{[^{}]*\}|[^:/$])+):)?([0-9]+)(?:/(https?))?", text)
         if not match:
@@ -498,7 +481,7 @@ def _mapping_handler(key: str) -> KeyHandler:
 
 
 def _read_extra_hosts(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    entries = [f"{name}:{address}" for name, address in as_mapping(value).items()]
+    entries = [f"{name}:{address}" for name in as_mapping(value) for address in as_list(value[name])]
     draft.set_extra_hosts(entries or map(str, as_list(value)), "extra_hosts")
 
 
@@ -519,7 +502,10 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "mem_limit": _read_mem_limit,
     "shm_size": _read_shm_size,
     "pids_limit": lambda draft, value, _: draft.set_pids_limit(value, "pids_limit"),
-    "network_mode": _read_network_mode,
+    "network_mode": lambda draft, value, context: read_network_mode(draft, context.interpolate(value)),
+    "container_name": lambda draft, value, _: report_names(draft, "container_name", value),
+    "hostname": lambda draft, value, _: read_hostname(draft, value),
+    "links": lambda draft, value, _: read_links(draft, value),
     "labels": _read_labels_key,
     "secrets": _read_secrets,
     "configs": _read_configs,
@@ -528,16 +514,18 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "sysctls": _mapping_handler("sysctls"),
     "x-ports": _read_x_ports,
     "extra_hosts": _read_extra_hosts,
-    "networks": _read_networks,
+    "networks": lambda draft, value, _: read_networks(draft, value),
     "devices": _read_devices,
-    "healthcheck": lambda draft, value, _: _read_healthcheck(draft, as_mapping(value)),
+    "healthcheck": _read_healthcheck,
     "x-pre_deploy": _read_x_pre_deploy,
-    "init": _boolean_handler("init", True),
-    "read_only": _boolean_handler("read_only", False),
+    "init": _read_init,
+    "read_only": _read_read_only,
     "x-machines": lambda draft, value, _: draft.note_decision(
-        "x-machines", f"{_format_inline(value)}: use labels, here and in hosts.yml"
+        "x-machines", f"{_format_inline(consume(value))}: use labels, here and in hosts.yml"
     ),
     "x-caddy": _read_x_caddy,
+    "logging": _read_logging,
+    "log_driver": lambda draft, value, context: _read_logging(draft, {"driver": value}, context),
     "pull_policy": lambda draft, value, _: (
         draft.set_key("pull", "always", "pull_policy") if value == "always" else draft.note_ignored("pull_policy")
     ),

@@ -1,21 +1,28 @@
-"""Merge Compose override files and resolve `extends`."""
+"""Merge Compose override files and resolve `include` and `extends`."""
 
 from __future__ import annotations
 
+import posixpath
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
 from ...config.yaml.document import parse_yaml
-from ..model import ProjectFiles, as_mapping
-from ..values import as_key_values, as_list, brace_variables, with_original_spelling
+from ...config.yaml.interpolation import VariableLookup
+from ...config.yaml.variables import DOTENV_FILE, load_env_file
+from ..model import ProjectDraft, ProjectFiles, as_mapping
+from ..secrets import is_secret
+from ..tracking import report_unread_keys, track
+from ..values import as_key_values, as_list, brace_variables, escape_interpolation, try_interpolate, with_original_spelling
 
 BASE_FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 _KEY_VALUE_KEYS = ("environment", "labels", "args", "sysctls", "annotations")  # a mapping, or a list of NAME=value
 _NAME_LIST_KEYS = ("depends_on", "networks")  # a mapping, or a list of names
 _REPLACED_KEYS = ("command", "entrypoint", "test")  # a later list replaces the earlier one
 _MAX_EXTENDS_DEPTH = 10  # a longer chain is assumed to be a cycle
+_VARIABLE = re.compile(r"\$\$|\$\{(\w+)[^{}]*\}")
+_NOT_RELATIVE = re.compile(r"^([/~$]|git@)|://")
 _MERGE_TAGS = re.compile(r"(?<![\w.\"'-])([\w.-]+):[ \t]+!(override|reset)\b")
 
 
@@ -27,7 +34,9 @@ def encode_merge_tags(text: str) -> str:
 def find_base_file(name: str, top: Mapping[str, Any], project_files: ProjectFiles) -> str:
     """Return the name of the file that this override file extends, or an empty string if it is self-contained."""
     services = as_mapping(top.get("services")).values()
-    is_complete = all({"image", "build", "extends", "provider"} & as_mapping(service).keys() for service in services)
+    is_complete = "include" in top or all(
+        {"image", "build", "extends", "provider"} & as_mapping(service).keys() for service in services
+    )
     return (
         ""
         if is_complete
@@ -48,27 +57,126 @@ def merge_compose_files(documents: Iterable[Mapping[str, Any]]) -> dict[str, Any
     return reduce(_merge_mappings, documents, empty)
 
 
-def resolve_extends(name: str, services: Mapping[str, Any], project_files: ProjectFiles, depth: int = 0) -> Any:
-    """Return the service merged with the service that it extends.
+def load_project(
+    documents: Sequence[dict[str, Any]], project: ProjectDraft, project_files: ProjectFiles, lookup: VariableLookup
+) -> dict[str, Any]:
+    """Merge the files with those that they include. Each included file is read once, which also ends a cycle."""
+    seen: set[str] = set()
 
-    `extends` is left unresolved if the base cannot be read or is in another directory, where relative paths would differ.
-    """
+    def resolve(files: Sequence[dict[str, Any]], directory: str) -> dict[str, Any]:
+        entries = [entry for file in files if isinstance(file.get("include"), list) for entry in file.pop("include")]
+        for file in files:  # before the merge, which removes the !override and !reset tags that `extends` needs
+            if services := as_mapping(file.get("services")):
+                file["services"] = {name: resolve_extends(name, services, project_files, lookup) for name in services}
+        return merge_compose_files([*(read_entry(entry, directory) for entry in entries), *files])
+
+    def read_entry(entry: Any, directory: str) -> dict[str, Any]:
+        settings = track(entry if isinstance(entry, dict) else {"path": entry})
+        paths, roots, env_files = (
+            [_join(directory, str(try_interpolate(path, lookup))) for path in as_list(settings.get(key))]
+            for key in ("path", "project_directory", "env_file")
+        )
+        report_unread_keys(settings, project.add_note, ("include",))
+        root = roots[0] if roots else posixpath.dirname(paths[0]) if paths else ""
+        variables: dict[str, str] = {}
+        for file in env_files or [_join(root, DOTENV_FILE)]:
+            values, error = load_env_file(file, project_files.read, lookup)
+            variables |= {name: variable.value or "" for name, variable in values.items() if lookup(name) is None}
+            if error and (env_files or not error.is_missing):
+                project.add_note("lost", "include", f"{file} {error.reason}")
+        files = []
+        for path in (path for path in paths if path not in seen):
+            seen.add(path)
+            if (document := _read_document(path, project_files)) is None:
+                project.add_note("lost", "include", f"{path} is not a readable Compose file; its services are missing")
+            else:
+                files.append(_rebase(_inline_variables(document, variables), root, lookup))
+        return resolve(files, root)
+
+    return resolve(documents, "")
+
+
+def _inline_variables(value: Any, variables: Mapping[str, str]) -> Any:
+    """Substitute the variables of an included project, because services.yml has only one `.env`. Secrets stay references."""
+    if isinstance(value, dict):
+        return {key: _inline_variables(item, variables) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_inline_variables(item, variables) for item in value]
+
+    def substitute(match: re.Match[str]) -> str:
+        if match[1] not in variables or is_secret(match[1], variables[match[1]]):
+            return match[0]
+        text = str(try_interpolate(match[0], variables.get))
+        return text if text == match[0] else escape_interpolation(text)
+
+    return _VARIABLE.sub(substitute, value) if isinstance(value, str) else value
+
+
+def _join(directory: str, path: str) -> str:
+    return posixpath.normpath(posixpath.join(directory, path))
+
+
+def _rebase(document: dict[str, Any], directory: str, lookup: VariableLookup) -> dict[str, Any]:
+    """Rewrite the paths in a file from `directory`, in place, so that they are relative to the main file."""
+
+    def moved(value: Any) -> Any:
+        path = try_interpolate(value, lookup)
+        return f"./{_join(directory, path)}" if isinstance(path, str) and not _NOT_RELATIVE.search(path) else value
+
+    def move_key(settings: Any, key: str) -> Any:
+        return {**settings, key: moved(settings[key])} if key in as_mapping(settings) else settings
+
+    def move_mount(entry: Any) -> Any:
+        if isinstance(entry, dict):
+            return move_key(entry, "source") if entry.get("type") == "bind" else entry
+        source, colon, rest = str(try_interpolate(entry, lookup)).partition(":")
+        return f"{moved(source)}:{rest}" if colon and source.startswith(".") else entry
+
+    if directory in ("", "."):
+        return document
+    for service in (service for service in as_mapping(document.get("services")).values() if isinstance(service, dict)):
+        if build := service.get("build"):
+            service["build"] = move_key({"context": ".", **build}, "context") if isinstance(build, dict) else moved(build)
+        if files := as_list(service.get("env_file")):
+            service["env_file"] = [move_key(file, "path") if isinstance(file, dict) else moved(file) for file in files]
+        if mounts := as_list(service.get("volumes")):
+            service["volumes"] = [move_mount(entry) for entry in mounts]
+        if "extends" in service:
+            service["extends"] = move_key(service["extends"], "file")
+    for key in {"secrets", "configs"} & document.keys():
+        document[key] = {name: move_key(settings, "file") for name, settings in as_mapping(document[key]).items()}
+    return document
+
+
+def resolve_extends(
+    name: str, services: Mapping[str, Any], project_files: ProjectFiles, lookup: VariableLookup, depth: int = 0
+) -> Any:
+    """Return the service merged with the service that it extends. `extends` stays if the base cannot be read."""
     service = as_mapping(services[name])
     extends = as_mapping(service.get("extends")) or {"service": service.get("extends")}
-    file, base = str(extends.get("file") or "").removeprefix("./"), str(extends.get("service"))
-    candidates = _read_services(file, project_files) if file else services
-    if "extends" not in service or "/" in file or base not in candidates or depth > _MAX_EXTENDS_DEPTH:
+    candidates, base = services, str(extends.get("service"))
+    if file := extends.get("file"):
+        path = posixpath.normpath(str(file))
+        document = _rebase(_read_document(path, project_files) or {}, posixpath.dirname(path), lookup)
+        candidates = as_mapping(document.get("services"))
+    if (
+        "extends" not in service
+        or extends.keys() - {"file", "service"}
+        or base not in candidates
+        or depth > _MAX_EXTENDS_DEPTH
+    ):
         return services[name]
     rest = {key: value for key, value in service.items() if key != "extends"}
-    return merge_compose_files([as_mapping(resolve_extends(base, candidates, project_files, depth + 1)), rest])
+    return merge_compose_files([as_mapping(resolve_extends(base, candidates, project_files, lookup, depth + 1)), rest])
 
 
-def _read_services(file: str, project_files: ProjectFiles) -> Mapping[str, Any]:
+def _read_document(file: str, project_files: ProjectFiles) -> dict[str, Any] | None:
+    """Return the content of a Compose file, or None if it is unreadable or invalid."""
     try:
-        tree = parse_yaml(project_files.read(file).decode(errors="replace"), merges=True)
+        tree = parse_yaml(encode_merge_tags(project_files.read(file).decode(errors="replace")), merges=True)
     except OSError:
-        return {}
-    return {} if tree.errors else as_mapping(as_mapping(brace_variables(with_original_spelling(tree))).get("services"))
+        return None
+    return None if tree.errors or not isinstance(tree.value, dict) else dict(brace_variables(with_original_spelling(tree)))
 
 
 def _merge_mappings(base: dict[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:

@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...config.yaml.interpolation import VariableLookup
+from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check
 from ..model import ProjectFiles, ServiceDraft
 from ..mounts import add_mount
 from ..ports import parse_port_entry
-from ..values import as_key_values, as_list, is_true, to_argv, to_megabytes, try_interpolate
+from ..values import as_key_values, as_list, is_true, to_megabytes, try_interpolate
 from .compose_keys import SECURITY_OPT_REASON, UNSUPPORTED_KEYS
 
 _EQUIVALENT_OPTIONS = {
@@ -32,11 +33,8 @@ _COMPOSE_KEY_BY_OPTION = {"device-cgroup-rule": "device_cgroup_rules", "cpuset-c
 _IGNORED_OPTIONS = (
     "restart",
     "name",
-    "hostname",
-    "network",
     "log-opt",
     "log-driver",
-    "health-retries",
     "memory-swap",
     "label",
 )
@@ -78,8 +76,10 @@ def read_docker_options(
             draft.keys[_SIZE_OPTIONS[name]] = to_megabytes(value)
         elif key := _EQUIVALENT_OPTIONS.get(name):
             draft.set_key(key, as_list(value) if key in _LIST_KEYS else value, input_key)
-        elif name == "network-alias":
-            draft.note_decision(
+        elif name == "network":
+            draft.note_unsupported(input_key, f"{value}: every service can now reach every other one")
+        elif name in ("network-alias", "hostname"):
+            draft.note_unsupported(
                 input_key, f"{', '.join(map(str, as_list(value)))}: the service is now reachable only as {draft.name}"
             )
         elif name == "security-opt":
@@ -103,13 +103,5 @@ def _parse_ulimit(text: str) -> str | dict[str, str]:
 def _read_health_options(draft: ServiceDraft, options: Mapping[str, Any]) -> None:
     """Convert the `--health-*` options to an exec check."""
     if command := options.get("health-cmd"):
-        timings = {
-            key: options[option]
-            for option, key in (
-                ("health-interval", "interval"),
-                ("health-timeout", "timeout"),
-                ("health-start-period", "start_period"),
-            )
-            if option in options
-        }
-        draft.keys["check"] = {"exec": to_argv(command, for_shell=True), **timings}
+        settings = {name: options.get(f"health-{name.replace('_', '-')}") for name in DOCKER_CHECK_DEFAULTS}
+        set_docker_check(draft, ["sh", "-c", str(command)], settings, "options.health-cmd")

@@ -15,6 +15,7 @@ from typing import Any
 
 from ...config.services.keys.image import database_data_directory
 from ...config.yaml.document import YamlDocument
+from ...config.yaml.file_reader import describe_read_error
 from ...config.yaml.interpolation import VariableLookup
 from ..builds import read_build
 from ..model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
@@ -136,7 +137,7 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
     top: Mapping[str, Any] = {}
     for tree in trees:
         top = _deep_merge(top, as_mapping(with_original_spelling(tree)))
-    project = ProjectDraft()
+    project = ProjectDraft(from_docker=True)
     name = str(top.get("service", "app")).lower()
     servers = top.get("servers")
     servers_by_role = servers if isinstance(servers, dict) else {"web": servers or []}
@@ -159,7 +160,19 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
         elif key not in _HANDLED_KEYS and not key.startswith("x-"):
             project.add_note("lost", key, "not supported in services.yml")
     _note_global_settings(project, top)
+    _note_hooks(project, str(top.get("hooks_path") or ".kamal/hooks"), project_files)
     return project
+
+
+def _note_hooks(project: ProjectDraft, directory: str, project_files: ProjectFiles) -> None:
+    """Report each hook that Kamal would run. `kamal init` creates inactive ones that end in `.sample`."""
+    try:
+        hooks = [name for name in project_files.list_files(directory) if not re.search(r"[./]", name)]
+    except OSError as error:
+        project.add_note("lost", "hooks_path", f"{directory} {describe_read_error(error)}; hooks do not run")
+        return
+    for hook in hooks:
+        project.add_note("lost", posixpath.join(directory, hook), "hooks do not run; use release for a migration")
 
 
 def _role_hosts(role: Mapping[str, Any]) -> list[str]:

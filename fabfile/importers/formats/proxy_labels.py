@@ -10,18 +10,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
-from ..model import SUPPORTED_KEYS, ServiceDraft, as_mapping
-from ..values import as_key_values, is_true, to_argv
+from ..model import SUPPORTED_KEYS, ExposedPort, ServiceDraft, as_mapping
+from ..values import as_key_values, as_list, is_true, to_argv
 
 _SUPPORTS_DOMAIN_LISTS = "redirect" in SUPPORTED_KEYS  # `redirect` points to the first domain, so it implies a list
 _HOST_RULE = re.compile(r"Host\(([^)]*)\)")
 _HOST_REGEXP_RULE = re.compile(r"HostRegexp\(((?:[`'\"][^`'\"]*[`'\"][,\s]*)*)\)")
 _PATH_ONLY_RULE = re.compile(r"PathPrefix\([^)]*\)")
-_PATH_RULE = re.compile(r"PathPrefix\(([^)]*)\)")
+_PATH_RULE = re.compile(r"Path(?:Prefix)?\(([^)]*)\)")
 _QUOTED_ARGUMENT = re.compile(r"[`'\"]([^`'\"]+)[`'\"]")
 _ROUTER_LABEL = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule")
+_SERVICE_LABEL = re.compile(r"traefik\.http\.services\.([^.]+)\.")
 _PORT_LABEL = re.compile(r"traefik\.(http\.services\.[^.]+\.loadbalancer\.server\.)?port")
 _SCHEME_LABEL = re.compile(r"traefik\.(http\.services\.[^.]+\.loadbalancer\.server\.scheme|protocol)")
 # A pattern that matches any DNS label, in the rule syntax of Traefik 2 or 3.
@@ -57,10 +59,15 @@ Labels = Mapping[str, str]
 def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> None:
     """Set the domain, path and port from proxy labels. Labels for other tools are not imported."""
     routes: list[tuple[str, str]] = []
+    middleware_labels = {}
+    traefik = {label.lower(): value or "" for label, value in labels.items()}
+    is_disabled = traefik.get("traefik.enable", "").lower() == "false"
     for label, value in labels.items():
         text = value or ""
-        if _ROUTER_LABEL.fullmatch(label):
-            routes += parse_traefik_rule(text, draft)
+        if _ROUTER_LABEL.fullmatch(label.lower()) and not is_disabled:
+            continue  # see _read_routers
+        if is_disabled and label.startswith("traefik."):
+            draft.note_ignored("labels (traefik)")
         elif label == "traefik.frontend.rule" and text.startswith("Host:"):  # Traefik 1
             routes += [(name.strip().lower(), "/") for name in text.removeprefix("Host:").split(",")]
         elif _PORT_LABEL.fullmatch(label):
@@ -84,16 +91,88 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
             and not _IGNORED_PROXY_LABEL.fullmatch(label)
             and not _HTTPS_REDIRECT_LABEL.match(label)
         ):
-            _read_middleware_label(draft, label, text)
+            middleware_labels[label] = text
         elif not label.startswith(("traefik.", "caddy")) and not _OTHER_TOOL_LABEL.fullmatch(label):
             draft.note_unsupported_label(label, "container labels are not supported")
         else:
             draft.note_ignored(f"labels ({label.partition('.')[0]})")
+    routers = [] if is_disabled else _read_routers(draft, traefik)
+    _add_router_routes(draft, routers)
     add_routes(draft, routes)
+    for label, text in middleware_labels.items():
+        name = label.lower().removeprefix(_MIDDLEWARE_PREFIX).partition(".")[0]
+        pairs = [pair for router in routers if name in router.middlewares for pair in router.pairs]
+        _read_middleware_label(draft, label, text, _routes_matching(draft, pairs))
 
 
-def _read_middleware_label(draft: ServiceDraft, label: str, text: str) -> None:
-    """Convert one middleware label, or note why it cannot be converted."""
+@dataclass(frozen=True, slots=True)
+class _Router:
+    """A Traefik router. `pairs` are its domains and paths, and `port` is None if its service does not set one."""
+
+    pairs: list[tuple[str, str]]
+    port: int | None
+    uses_https: bool
+    middlewares: frozenset[str]
+
+
+def _read_routers(draft: ServiceDraft, labels: Labels) -> list[_Router]:
+    """Return the routers that lead to this container. A router that names no service uses the container's only one."""
+    services = sorted({match[1] for label in labels if (match := _SERVICE_LABEL.match(label))})
+    defined = {label.removeprefix(_MIDDLEWARE_PREFIX): text for label, text in labels.items()}
+    routers = []
+    for label in filter(_ROUTER_LABEL.fullmatch, labels):
+        prefix = label.removesuffix("rule")
+        named = re.sub(r"@(docker|swarm)$", "", labels.get(f"{prefix}service", "").lower())
+        if named == "noop@internal":  # the router only redirects
+            continue
+        if "@" in named or (named not in services and len(services) > 1):
+            draft.note_unsupported_label(label, "the router does not name a Traefik service of this container")
+            continue
+        server = f"traefik.http.services.{named if named in services else ''.join(services)}.loadbalancer.server"
+        port = labels.get(f"{server}.port", "")
+        routers.append(
+            _Router(
+                pairs=parse_traefik_rule(labels[label], draft),
+                port=int(port) if port.isdecimal() else None,
+                uses_https=labels.get(f"{server}.scheme") == "https",
+                middlewares=frozenset(_expand_chain(labels.get(f"{prefix}middlewares", ""), defined, set())),
+            )
+        )
+    return routers
+
+
+def _add_router_routes(draft: ServiceDraft, routers: list[_Router]) -> None:
+    """Add the routes of all routers. The first one sets the main port, and domains share a route only if they are alike."""
+    by_pair: dict[tuple[str, str], list[_Router]] = {}
+    for router in routers:
+        for pair in router.pairs:
+            by_pair.setdefault(pair, []).append(router)
+    groups: dict[tuple[int | None, bool, frozenset[str]], list[tuple[str, str]]] = {}
+    for pair, (first, *others) in by_pair.items():
+        if any(other.port != first.port for other in others):
+            draft.note_unsupported("labels", f"{''.join(pair)} had routers for several ports; only the first is imported")
+        middlewares = first.middlewares.union(*(other.middlewares for other in others))
+        groups.setdefault((first.port, first.uses_https, middlewares), []).append(pair)
+    for (port, uses_https, _), pairs in groups.items():
+        settings: dict[str, Any] = {"scheme": "https"} if uses_https else {}
+        if "domain" not in draft.keys:
+            draft.listen_port = port or draft.listen_port
+            draft.keys.pop("scheme", None)  # it may be that of another port
+            draft.keys |= settings
+        if port in (None, draft.listen_port):
+            add_routes(draft, pairs)
+        elif port:
+            draft.exposed_ports.append(ExposedPort(port))
+            add_routes(draft, pairs, {"port": port, **settings})
+
+
+def _read_middleware_label(draft: ServiceDraft, label: str, text: str, users: list[dict[str, Any]]) -> None:
+    """Convert one middleware label, or note why it cannot be converted.
+
+    Args:
+        users: The routes whose routers list the middleware. One that no router lists may have applied to all of them.
+    """
+    routes = users or [draft.keys, *draft.keys.get("routes", ())]
     kinds = {
         "basicauth": "basic_auth",
         "stripprefix": "strip",
@@ -109,12 +188,18 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str) -> None:
     if label.endswith(".middlewares") or _BUILT_IN_HEADER_LABEL.search(label):
         draft.note_ignored("labels (traefik)")
     elif header := re.search(r"\.headers\.customresponseheaders\.([\w-]+)$", label, re.IGNORECASE):
-        draft.keys.setdefault("headers", {})[header[1]] = text or None
+        for route in routes:
+            route.setdefault("headers", {})[header[1]] = text or None
     elif kind == "stripprefix":
-        draft.set_key("strip", True, "labels (stripprefix)")
-    elif kind == "basicauth" and (users := re.findall(r"(?:^|,)([A-Za-z0-9._@+-]+):", text)):
-        names = {user: re.sub(r"[^A-Z0-9]+", "_", f"{draft.name}_{user}_password".upper()) for user in users}
-        draft.set_key("basic_auth", names, "labels (basicauth)")
+        for route in users if label.lower().endswith(".prefixes") else ():
+            if route.get("path", "/").rstrip("/") in (prefix.rstrip("/") for prefix in _split_list(text)):
+                route["strip"] = True
+            else:
+                draft.note_unsupported_label(label, "only the path of a route can be stripped")
+    elif kind == "basicauth" and (accounts := re.findall(r"(?:^|,)([A-Za-z0-9._@+-]+):", text)):
+        names = {user: re.sub(r"[^A-Z0-9]+", "_", f"{draft.name}_{user}_password".upper()) for user in accounts}
+        for route in routes:
+            route["basic_auth"] = names
         draft.note_decision("labels (basicauth)", "the labels contain only password hashes; set the passwords again")
     elif kind in ("forwardauth", "ipallowlist", "ipwhitelist"):
         draft.note_unsupported_label(label, f"the route is open to everyone until you set {kinds[kind]}")
@@ -126,6 +211,22 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str) -> None:
 
 def parse_traefik_rule(rule: str, draft: ServiceDraft) -> list[tuple[str, str]]:
     """Return the (domain, path) pairs of a Traefik rule, and add a note if it has other matchers."""
+    return [pair for alternative in _split_alternatives(rule) for pair in _parse_alternative(alternative, draft)]
+
+
+def _split_alternatives(rule: str) -> list[str]:
+    """Split a rule at each `||` that is outside parentheses."""
+    parts, depth = [""], 0
+    for piece in re.findall(r"`[^`]*`|\|\||.", rule, re.DOTALL):
+        depth += (piece == "(") - (piece == ")")
+        if piece == "||" and depth == 0:
+            parts.append("")
+        else:
+            parts[-1] += piece
+    return parts
+
+
+def _parse_alternative(rule: str, draft: ServiceDraft) -> list[tuple[str, str]]:
     hosts = [name for group in _HOST_RULE.findall(rule) for name in _QUOTED_ARGUMENT.findall(group)]
     patterns = [
         _WILDCARD.fullmatch(name) for group in _HOST_REGEXP_RULE.findall(rule) for name in _QUOTED_ARGUMENT.findall(group)
@@ -134,16 +235,16 @@ def parse_traefik_rule(rule: str, draft: ServiceDraft) -> list[tuple[str, str]]:
     paths = [path for group in _PATH_RULE.findall(rule) for path in _QUOTED_ARGUMENT.findall(group)] or ["/"]
     if _PATH_ONLY_RULE.fullmatch(rule.strip()):
         hosts = ["*"]
-    if re.search(r"(Headers?|Method|Query|ClientIP|!)", rule) or not hosts or None in patterns:
+    if re.search(r"(Headers?|Method|Query|ClientIP|Path(Regexp)?\(|!)", rule) or not hosts or None in patterns:
         draft.note_unsupported("labels", "only domains and path prefixes are supported in Traefik rules")
     return [(host, path) for host in hosts for path in paths]
 
 
-def add_routes(draft: ServiceDraft, routes: list[tuple[str, str]]) -> None:
+def add_routes(draft: ServiceDraft, routes: list[tuple[str, str]], settings: Mapping[str, Any] | None = None) -> None:
     """Add (domain, path) pairs to the service.
 
     The first pair sets `domain` and `path`, and the others go to `routes`. If all pairs have the same path, `domain`
-    becomes a list instead.
+    becomes a list instead. `settings` are added to the new items of `routes`.
     """
     routes = list(dict.fromkeys(routes))
     if _SUPPORTS_DOMAIN_LISTS and len(routes) > 1 and len({path for _, path in routes}) == 1 and "domain" not in draft.keys:
@@ -156,8 +257,8 @@ def add_routes(draft: ServiceDraft, routes: list[tuple[str, str]]) -> None:
             draft.keys["domain"] = domain
             if path != "/":
                 draft.keys["path"] = path
-        elif (draft.keys["domain"], draft.keys.get("path", "/")) != (domain, path):
-            route = {"domain": domain, **({"path": path} if path != "/" else {})}
+        elif not _routes_matching(draft, [(domain, path)]):
+            route = {"domain": domain, **({"path": path} if path != "/" else {}), **(settings or {})}
             draft.keys.setdefault("routes", []).append(route)
 
 
@@ -275,7 +376,7 @@ def _forward_auth_settings(middleware: str, defined: Labels, drafts: Mapping[str
 
 
 def _unsupported_reason(middleware: str, defined: Labels, service_labels: Labels) -> str:
-    """Return a warning about an unconverted middleware that may have restricted access, or an empty string.
+    """Return a warning about an unconverted middleware, or an empty string.
 
     Middlewares in the service's own labels were already reported in the first pass.
     """
@@ -286,18 +387,26 @@ def _unsupported_reason(middleware: str, defined: Labels, service_labels: Labels
         return f"is not defined in this file. If it restricts access, {_UNPROTECTED_WARNING}"
     is_local = any(key.startswith(f"{_MIDDLEWARE_PREFIX}{middleware}.") for key in service_labels)
     access_controls = kinds & {"basicauth", "digestauth", "ipallowlist", "ipwhitelist", "plugin"}
-    return f"is defined on another service: {_UNPROTECTED_WARNING}" if access_controls and not is_local else ""
+    options = [key for key in defined if key.startswith(f"{middleware}.") and ".chain." not in key]
+    if is_local or all(_HTTPS_REDIRECT_LABEL.match(key) or _BUILT_IN_HEADER_LABEL.search(key) for key in options):
+        return ""
+    return f"is defined on another service: {_UNPROTECTED_WARNING if access_controls else 'it is not applied'}"
+
+
+def _routes_matching(draft: ServiceDraft, pairs: list[tuple[str, str]]) -> list[dict[str, Any]]:
+    """Return the routes that serve one of the (domain, path) pairs. Each is `draft.keys` or an item of its `routes`."""
+    routes = (draft.keys, *draft.keys.get("routes", ()))
+    return [
+        route for route in routes if any((name, route.get("path", "/")) in pairs for name in as_list(route.get("domain")))
+    ]
 
 
 def _apply_to_routes(draft: ServiceDraft, rule: str, keys: Mapping[str, Any]) -> None:
     """Set `keys` on the routes that match `rule`. All domains of a route share its keys."""
-    routed = set(parse_traefik_rule(rule, draft))
-    for route in (draft.keys, *draft.keys.get("routes", ())):
-        names = route.get("domain", [])
-        if any((name, route.get("path", "/")) in routed for name in (names if isinstance(names, list) else [names])):
-            conflicts = any(route.get(key, value) != value for key, value in keys.items())
-            route.update(keys)
-            if conflicts:
-                draft.deny_access(
-                    route, "labels", "the route had several allow lists or logins, but only one of each is supported"
-                )
+    for route in _routes_matching(draft, parse_traefik_rule(rule, draft)):
+        conflicts = any(route.get(key, value) != value for key, value in keys.items())
+        route.update(keys)
+        if conflicts:
+            draft.deny_access(
+                route, "labels", "the route had several allow lists or logins, but only one of each is supported"
+            )

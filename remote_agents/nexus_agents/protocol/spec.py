@@ -95,6 +95,7 @@ class FileMount(Extensible):
     source: str
     target: str
     sha256: str = ""
+    executable: bool = field(default=False, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,6 +197,7 @@ class ServiceSpec(Extensible):
     volumes: tuple[VolumeMount, ...] = field(default=(), metadata=OPTIONAL)
     secrets: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # variable -> secret name
     secret_files: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    secret_paths: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # additional path -> secret name
     # Variable -> alternating literal text and secret names. The suffix `:url` percent-encodes a secret.
     secret_env: Mapping[str, tuple[str, ...]] = field(default_factory=dict, metadata=OPTIONAL)
     secrets_digest: str = field(default="", metadata=OPTIONAL)  # keyed hash of the secrets' values

@@ -58,6 +58,7 @@ def test_every_service_key_maps_to_model_field() -> None:
     }
     derived -= {"revision", "check_host", "in_place", "rolled_back_from", "unverified", "run_id", "unknown_fields"}
     assert derived == {
+        "secret_paths",
         "name",
         "options",
         "home_paths",

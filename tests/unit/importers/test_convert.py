@@ -70,7 +70,7 @@ COMPOSE_KEYS: dict[str, Any] = {
     "group_add": ["mail"],
     "healthcheck": {"test": ["CMD", "ok"]},
     "hostname": "h",
-    "init": False,
+    "init": True,
     "ipc": "host",
     "isolation": "default",
     "labels": {"com.example": "x"},
@@ -186,6 +186,11 @@ def test_every_compose_key_is_imported_or_reported(key: str) -> None:
         {"command": f"sh -c 'serve --password {PASSWORD} && true'"},
         {"entrypoint": ["serve", "--db", f"mysql://root:{PASSWORD}@db/app"]},
         {"healthcheck": {"test": ["CMD", "mysqladmin", "ping", f"-p{PASSWORD}"]}},
+        {"healthcheck": {"test": ["CMD-SHELL", f"mysqladmin ping -p{PASSWORD} || exit 1"]}},
+        {"healthcheck": {"test": f"redis-cli -a '{PASSWORD}' ping | grep PONG"}},
+        {"healthcheck": {"test": f"PGPASSWORD={PASSWORD} psql -l"}},
+        {"environment": {"ADMIN_PASSWORD": PASSWORD}, "healthcheck": {"test": f"curl -u 'admin:{PASSWORD}' localhost"}},
+        {"entrypoint": ["bash", "-ec"], "command": [f"cd /\nserve --password {PASSWORD}\n"]},
         {"healthcheck": {"test": f"redis-cli --pass {PASSWORD} ping"}},
         {"environment": {"ADMIN_PASSWORD": PASSWORD}, "command": ["serve", "-x", PASSWORD]},
         {"labels": [f"traefik.http.middlewares.a.basicauth.users=ann:{PASSWORD}"]},
@@ -270,7 +275,7 @@ def test_different_passwords_with_same_name_become_two_secrets() -> None:
     ("value", "expected"),
     [
         ("postgres://app:${DB_PASSWORD}@db/app", "postgres://app:${secret:DB_PASSWORD}@db/app"),
-        ("postgres://${U}:${DB_PASSWORD:-x}@db/app", "postgres://${U}:${secret:DB_PASSWORD}@db/app"),
+        ("postgres://${U}:${DB_PASSWORD:-x}@db/app", "postgres://${U:-}:${secret:DB_PASSWORD}@db/app"),
         (f"postgres://app:{PASSWORD}@db/app", "postgres://app:${secret:SOURCE_PASSWORD}@db/app"),
         ("postgres://app:p%40ss%2F1@db/app", "postgres://app:${secret:SOURCE_PASSWORD:url}@db/app"),
         ("postgres://app:${DBPW}@db/app", "postgres://app:${secret:DBPW}@db/app"),
@@ -364,10 +369,10 @@ def test_dns_groups_and_extra_hosts_are_imported() -> None:
     definition = {"dns": "192.0.2.1", "group_add": [44], "extra_hosts": {"printer": "192.0.2.7", "host": "host-gateway"}}
     options = parse_result(import_compose(definition)).service("web").options
     hosts = ("host:host-gateway", "printer:192.0.2.7")
-    assert options == ContainerOptions(dns=("192.0.2.1",), group_add=("44",), extra_hosts=hosts)
+    assert options == ContainerOptions(init=False, dns=("192.0.2.1",), group_add=("44",), extra_hosts=hosts)
     assert "the firewall blocks containers" in messages(import_compose(definition))
     assert parse_result(import_compose({"extra_hosts": ["printer=192.0.2.7"]})).service("web").options == ContainerOptions(
-        extra_hosts=hosts[1:]
+        init=False, extra_hosts=hosts[1:]
     )
 
 
@@ -449,7 +454,7 @@ def test_service_on_port_80_gets_domain_variable() -> None:
     result = import_compose({"ports": ["80:8000", "443:8443"]})
     assert parse_result(result, DOMAIN="a.example.org").service("web").domain == "a.example.org"
     assert "set DOMAIN in your environment, or in .env next to this file" in result.next_steps
-    two = {name: {"image": name, "ports": [f"192.0.2.{n}:80:80"]} for n, name in enumerate("ab")}
+    two = {name: {"image": name, "ports": ["80:80"]} for name in "ab"}
     assert "domain: ${B_DOMAIN}" in convert_files({"c.yml": json.dumps({"services": two})}, ProjectFiles(), {}).text
 
 
@@ -575,12 +580,12 @@ def test_single_site_caddyfile_needs_no_braces() -> None:
 
 
 def test_pass_through_variable_is_imported_only_if_set() -> None:
-    """Compose omits a variable that is not in .env. Without a .env file, the operator is prompted to set it."""
+    """Compose omits a variable that is not in .env."""
     text = json.dumps({"services": {"web": {"image": "x", "environment": ["SET", "UNSET"]}}})
     result = convert_files({"c.yml": text}, ProjectFiles({".env": b"SET=1"}.__getitem__), {})
     assert parse_result(result, {".env": b"SET=1"}.__getitem__).service("web").env == {"SET": "1"}
     assert "web environment: skipped UNSET: passed through only if set" in messages(result)
-    assert "set SET, UNSET in your environment" in messages(convert_files({"c.yml": text}, ProjectFiles(), {}))
+    assert "skipped SET, UNSET" in messages(convert_files({"c.yml": text}, ProjectFiles(), {}))
 
 
 def test_note_shared_by_services_is_reported_once() -> None:

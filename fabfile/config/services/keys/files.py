@@ -35,15 +35,16 @@ _RESERVED_DIRECTORIES = ("/run/secrets/", "/proc/", "/sys/", "/dev/")
 _RESERVED_FILES = ("/etc/hosts", "/etc/nologin", "/run/nologin", "/var/run/nologin")
 _SOURCE_PATTERN = r"[A-Za-z0-9_.@-]+(/[A-Za-z0-9_.@-]+)*"
 _TARGET_PATTERN = r"(/[A-Za-z0-9_.@+~-]+)+"
+_ENTRY_PATTERN = f"{_SOURCE_PATTERN}:{_TARGET_PATTERN}(:exec)?"
 _EXPECTED_FORMAT = "FILE:/PATH, such as redis.conf:/usr/local/etc/redis/redis.conf (letters, digits, . _ - and /)"
-_validate_entry_syntax = validators.pattern_validator(f"{_SOURCE_PATTERN}:{_TARGET_PATTERN}", _EXPECTED_FORMAT, 400)
+_validate_entry_syntax = validators.pattern_validator(_ENTRY_PATTERN, _EXPECTED_FORMAT, 400)
 
 MAX_MAINTENANCE_PAGE_BYTES = 32 << 10  # the page is stored in Consul once for each domain and path
 
 
 @validator(
     {"type": "array", "items": _validate_entry_syntax.schema, "maxItems": MAX_FILES},
-    f"`FILE:/PATH`, at most {MAX_FILES}; {MAX_FILE_BYTES >> 10} KiB each",
+    f"`FILE:/PATH`, with `:exec` for an executable file; at most {MAX_FILES}; {MAX_FILE_BYTES >> 10} KiB each",
 )
 def validate_files(value: object) -> tuple[FileMount, ...]:
     """Validate a list of `FILE:/PATH` entries. `attach_file_contents` adds the checksums later."""
@@ -64,15 +65,20 @@ def validate_files(value: object) -> tuple[FileMount, ...]:
     return tuple(mounts)
 
 
+def is_reserved_target(target: str) -> bool:
+    """Return whether no file may be mounted at this absolute path."""
+    return f"{target}/".startswith(_RESERVED_DIRECTORIES) or target in _RESERVED_FILES
+
+
 def _validate_file_entry(value: object, targets: set[str]) -> FileMount:
-    source, _, target = str(_validate_entry_syntax(value)).partition(":")
+    source, target, *options = str(_validate_entry_syntax(value)).split(":")
     if {".", ".."} & {*source.split("/"), *target.split("/")}:
         raise Invalid("must not contain . or ..; the file must be in the directory of services.yml or a subdirectory")
-    if f"{target}/".startswith(_RESERVED_DIRECTORIES) or target in _RESERVED_FILES:
+    if is_reserved_target(target):
         raise Invalid("has a reserved target path")
     if target in targets:
         raise Invalid("has the same target as another file")
-    return FileMount(source=source, target=target)
+    return FileMount(source=source, target=target, executable="exec" in options)
 
 
 def read_referenced_files(tree: YamlDocument, read: FileReader) -> tuple[dict[str, bytes], list[ValidationError]]:
@@ -105,11 +111,7 @@ def _file_references(value: Any) -> Iterator[tuple[tuple[str | int, ...], str]]:
     for name, service in services.items() if isinstance(services, dict) else ():
         entries = service.get("files") if isinstance(service, dict) else None
         for n, item in enumerate(entries[:MAX_FILES]) if isinstance(entries, list) else ():
-            source = (
-                item.partition(":")[0]
-                if isinstance(item, str) and re.fullmatch(f"{_SOURCE_PATTERN}:{_TARGET_PATTERN}", item)
-                else ""
-            )
+            source = item.partition(":")[0] if isinstance(item, str) and re.fullmatch(_ENTRY_PATTERN, item) else ""
             if source and ".." not in source.split("/"):
                 yield ("services", name, "files", n), source
         for path, file in _route_file_references(service) if isinstance(service, dict) else ():

@@ -1,7 +1,7 @@
 """Keys that define the process: command, environment, user, resource limits and release command.
 
 Commands, arguments and environment values are escaped where they are passed to systemd, Docker or Caddy. Almost any
-single line is therefore valid, except for characters that cannot be escaped.
+text is therefore valid, except for characters that cannot be escaped.
 
 Home directories are hidden from a command, except for the paths that it runs from (see `visible_home_paths`).
 
@@ -53,7 +53,7 @@ validate_env_name = validators.pattern_validator(
 )
 
 _ARGUMENT_JSON_SCHEMA = {"type": ["string", "integer"]}
-_COMMAND_RANGE_DOC = "each argument is one line of up to 8192 characters"
+_COMMAND_RANGE_DOC = "up to 8192 characters per argument; in a list, an argument after the first can have several lines"
 
 _HOME_ROOTS = ("/home", "/root")
 _HOME_PATH_ARGUMENT = re.compile(r"(?:^|[\s=:'\"])(/(?:home|root)/[^\s:;'\"]+)")
@@ -94,6 +94,12 @@ def validate_line_or_integer(value: object) -> Any:
     return validate_line(value)
 
 
+def _validate_argument(value: object, is_first: bool) -> None:
+    """Allow a script of several lines, except as the first item, which may name the program."""
+    is_script = isinstance(value, str) and not is_first and "\n" in value
+    validate_line_or_integer(re.sub(r"[\n\t]", " ", str(value)) if is_script else value)
+
+
 @validator(
     {"anyOf": [{"type": "string"}, {"type": "array", "items": _ARGUMENT_JSON_SCHEMA}]},
     "a list, or a string that is split like `command`",
@@ -107,7 +113,7 @@ def validate_args(value: object) -> list[Any]:
     errors: list[Invalid] = []
     for n, item in enumerate(value):
         try:
-            validate_line_or_integer(item)
+            _validate_argument(item, is_first=n == 0)
         except Invalid as e:
             e.prepend([n])
             errors.append(e)

@@ -21,7 +21,8 @@ from ...model.service import Service, Services
 from ...yaml.document import YamlDocument
 from ...yaml.interpolation import SecretTemplate
 from ...yaml.schema import Key, entry_name_validator, validator
-from ...yaml.validators import validate_variable_name
+from ...yaml.validators import pattern_validator, validate_variable_name
+from .files import is_reserved_target
 
 MAX_SECRET_BYTES = 64 << 10
 _MAX_ENV_VALUE_BYTES = 32 << 10  # Docker limits a line of an env file to 64 KiB, including the variable name
@@ -37,6 +38,21 @@ _NAMES_JSON_SCHEMA = {"type": "array", "items": validate_variable_name.schema}
 _NAMES_RANGE_DOC = "names of letters, digits, `_`"
 _NAME_LIST_SCHEMA = Schema([validate_variable_name])
 _NAME_MAPPING_SCHEMA = Schema({entry_name_validator(validate_variable_name): validate_variable_name})
+_validate_file_syntax = pattern_validator(
+    r"(/([A-Za-z0-9_.@+~-]+/)*)?[A-Za-z0-9_.@+~-]{1,255}", "a file name or an absolute path (letters, digits, . _ -)", 400
+)
+
+
+@validator(_validate_file_syntax.schema)
+def _validate_secret_file(value: object) -> str:
+    """Validate a file name in /run/secrets, or an absolute path elsewhere."""
+    file = str(_validate_file_syntax(value))
+    if {".", ".."} & {*file.split("/")} or is_reserved_target(file):
+        raise Invalid("is a reserved path or contains . or ..; for a file in /run/secrets, specify only its name")
+    return file
+
+
+_FILE_MAPPING_SCHEMA = Schema({entry_name_validator(_validate_secret_file): validate_variable_name})
 
 
 def validate_secret_value(value: object) -> str:
@@ -160,12 +176,23 @@ def validate_secrets(value: object) -> dict[str, str]:
     raise Invalid("is not a list of secrets such as [DB_PASSWORD], or a mapping such as {PGPASSWORD: DB_PASSWORD}")
 
 
-@validator(_NAMES_JSON_SCHEMA, _NAMES_RANGE_DOC)
-def validate_secret_files(value: object) -> tuple[str, ...]:
-    """Validate a list of secret names."""
+@validator(
+    {"anyOf": [_NAMES_JSON_SCHEMA, {"type": "object", "additionalProperties": validate_variable_name.schema}]},
+    f"{_NAMES_RANGE_DOC}; a file name or an absolute path for `FILE`",
+)
+def validate_secret_files(value: object) -> dict[str, str]:
+    """Return the secret name for each file. In the list form, each file is named after its secret."""
+    if isinstance(value, dict):
+        return dict(_FILE_MAPPING_SCHEMA(value))
     if not isinstance(value, list):
-        raise Invalid("is not a list of secrets such as [TLS_KEY]")
-    return tuple(_validate_unique_names(value))
+        raise Invalid("is not a list of secrets such as [TLS_KEY], or a mapping such as {tls.key: TLS_KEY}")
+    return {name: name for name in _validate_unique_names(value)}
+
+
+def split_secret_files(files: Mapping[str, str]) -> dict[str, Any]:
+    """Return the fields for `secret_files`: the secrets, and the files that are not named after their secret."""
+    paths = {file: name for file, name in files.items() if file != name}
+    return {"secret_files": tuple(dict.fromkeys(files.values())), "secret_paths": paths}
 
 
 def _validate_unique_names(value: list[object]) -> list[str]:
@@ -254,7 +281,8 @@ SECRET_KEYS = (
     Key(
         "secret_files",
         validate_secret_files,
-        "secrets that are provided only as the file `/run/secrets/NAME`, not as a variable",
+        "secrets that are provided only as the file `/run/secrets/NAME`, not as a variable: a list of names, or "
+        "`{FILE: NAME}` to also provide each as `/run/secrets/FILE` or at an absolute path",
         "none",
     ),
 )

@@ -14,7 +14,7 @@ import json
 import os
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
@@ -23,6 +23,7 @@ from . import asset_versions, source
 
 UPLOAD_DIR = "/etc/nexus/services"
 GENERATIONS_DIR = "/var/lib/nexus"  # the host's generations and their files: see docs/ARCHITECTURE.md, "On a host"
+EXECUTABLES_DIR = "/var/lib/nexus-worker/executables"  # Debian mounts /run with noexec, which bind mounts inherit
 SECRETS_MOUNT = "/run/secrets"  # the path inside the instance
 _VALUES_FILE = "values.json"  # the secret values that the instance was started with
 OLD_SUFFIX = ".old"
@@ -43,6 +44,8 @@ class InstanceFiles:
         secrets: The values of the files in /run/secrets, by file name.
         contents: The contents of the spec's `files`, by SHA-256 digest.
         composed: Environment variables with secrets interpolated into their value.
+        executables: The digests of the contents that are mounted as executable files.
+        aliases: The secret of each additional file name in /run/secrets.
     """
 
     digest: str = ""
@@ -50,6 +53,8 @@ class InstanceFiles:
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     composed: Mapping[str, str] = field(default_factory=dict, repr=False)
+    executables: frozenset[str] = frozenset()
+    aliases: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def environment(self) -> dict[str, str]:
@@ -66,7 +71,11 @@ def mounts(spec: ServiceSpec, runtime_dir: str) -> list[tuple[str, str]]:
     """Return (host path, instance path) for the instance's source, secrets, files and assets. All are read-only."""
     directory = instance_dir(spec.name, runtime_dir)
     secrets = [(f"{directory}/secrets", SECRETS_MOUNT)] if spec.secrets_digest else []
-    files = [(f"{directory}/{file.sha256}", file.target) for file in spec.files]
+    secrets += [
+        (f"{directory}/secrets/{name}", path) for path, name in sorted(spec.secret_paths.items()) if path.startswith("/")
+    ]
+    executables = instance_dir(spec.name, EXECUTABLES_DIR)
+    files = [(f"{executables if file.executable else directory}/{file.sha256}", file.target) for file in spec.files]
     return source.mounts(spec) + secrets + files + asset_versions.mounts(spec)
 
 
@@ -89,14 +98,17 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
     if reason := source.start_blocker(spec):
         raise MissingFilesError(reason)
     contents = {file.sha256: _read_content(spec.name, file, copies_dir) for file in spec.files}
+    public = InstanceFiles(contents=contents, executables=frozenset(file.sha256 for file in spec.files if file.executable))
     if not digest:
-        return InstanceFiles(contents=contents)
+        return public
     for path in _value_files(copies_dir):
         entry = _read_values(path, spec.name)
         if entry.get("digest") == digest:
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 variables, files = dict(entry["variables"]), dict(entry["files"])
-                return InstanceFiles(digest, variables, files, contents, _interpolate_secrets(spec.secret_env, files))
+                composed = _interpolate_secrets(spec.secret_env, files)
+                aliases = {alias: name for alias, name in spec.secret_paths.items() if "/" not in alias}
+                return replace(public, digest=digest, variables=variables, secrets=files, composed=composed, aliases=aliases)
     raise MissingFilesError("secrets for this version not found on this host; inv deploy uploads only the latest")
 
 
@@ -136,16 +148,20 @@ def install(files: InstanceFiles, service: str, runtime_dir: str) -> None:
     Raises:
         OSError: Writing failed. The previous copies are still in place.
     """
-    final_dir = instance_dir(service, runtime_dir)
-    new_dir = f"{final_dir}.new"
-    shutil.rmtree(new_dir, ignore_errors=True)
+    directories = copies_dir, executables_dir = instance_dir(service, runtime_dir), instance_dir(service, EXECUTABLES_DIR)
+    for directory in directories:
+        shutil.rmtree(f"{directory}.new", ignore_errors=True)
     if files.digest or files.contents:
-        _write_files(new_dir, files, service)
-    shutil.rmtree(f"{final_dir}{OLD_SUFFIX}", ignore_errors=True)
-    with contextlib.suppress(FileNotFoundError):
-        os.rename(final_dir, f"{final_dir}{OLD_SUFFIX}")
-    with contextlib.suppress(FileNotFoundError):
-        os.rename(new_dir, final_dir)
+        _write_files(f"{copies_dir}.new", files, service)
+    for digest in files.executables:
+        os.makedirs(f"{executables_dir}.new", 0o700, exist_ok=True)
+        _write(f"{executables_dir}.new/{digest}", files.contents[digest], 0o555)
+    for directory in directories:
+        shutil.rmtree(f"{directory}{OLD_SUFFIX}", ignore_errors=True)
+        with contextlib.suppress(FileNotFoundError):
+            os.rename(directory, f"{directory}{OLD_SUFFIX}")
+        with contextlib.suppress(FileNotFoundError):
+            os.rename(f"{directory}.new", directory)
 
 
 def _write_files(directory: str, files: InstanceFiles, service: str) -> None:
@@ -155,7 +171,8 @@ def _write_files(directory: str, files: InstanceFiles, service: str) -> None:
         _write(f"{directory}/{_VALUES_FILE}", json.dumps({"services": {service: entry}}).encode(), 0o400)
         os.mkdir(f"{directory}/secrets")
         os.chmod(f"{directory}/secrets", 0o755)  # noqa: S103  the parent directory is private
-        for name, value in files.secrets.items():
+        aliased = {alias: files.secrets[name] for alias, name in files.aliases.items()}
+        for name, value in {**files.secrets, **aliased}.items():
             _write(f"{directory}/secrets/{name}", value.encode(), 0o444)
     for digest, content in files.contents.items():
         _write(f"{directory}/{digest}", content, 0o444)
@@ -164,7 +181,8 @@ def _write_files(directory: str, files: InstanceFiles, service: str) -> None:
 def remove(service: str, runtime_dir: str) -> None:
     """Delete all of the instance's copies."""
     for suffix in ("", OLD_SUFFIX, ".new"):
-        shutil.rmtree(instance_dir(service, runtime_dir) + suffix, ignore_errors=True)
+        for parent in (runtime_dir, EXECUTABLES_DIR):
+            shutil.rmtree(instance_dir(service, parent) + suffix, ignore_errors=True)
 
 
 def expired_old_copies(runtime_dir: str, at: float) -> list[str]:
@@ -179,7 +197,8 @@ def expired_old_copies(runtime_dir: str, at: float) -> list[str]:
 
 def remove_old_copy(service: str, runtime_dir: str) -> None:
     """Delete the copies of the instance's previous version."""
-    shutil.rmtree(instance_dir(service, runtime_dir) + OLD_SUFFIX, ignore_errors=True)
+    for parent in (runtime_dir, EXECUTABLES_DIR):
+        shutil.rmtree(instance_dir(service, parent) + OLD_SUFFIX, ignore_errors=True)
 
 
 def _uploaded_paths(name: str) -> Iterator[str]:

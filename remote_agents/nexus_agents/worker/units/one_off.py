@@ -59,7 +59,9 @@ def render_one_off_unit(spec: ServiceSpec, name: str, argv: Sequence[str], host:
 def parse_exec_start(text: str) -> list[str]:
     """Return the arguments of a unit's first ExecStart=. This is the inverse of `service.quote_argv`."""
     line = next(line for line in text.splitlines() if line.startswith("ExecStart=:"))
-    return [re.sub(r"\\(.)", r"\1", word).replace("%%", "%") for word in re.findall(r'"((?:[^"\\]|\\.)*)"', line)]
+    words = re.findall(r'"((?:[^"\\]|\\.)*)"', line)
+    controls = {"n": "\n", "t": "\t"}
+    return [re.sub(r"\\(.)", lambda match: controls.get(match[1], match[1]), word).replace("%%", "%") for word in words]
 
 
 def prepare_one_off(spec: ServiceSpec, name: str, host: str) -> None:

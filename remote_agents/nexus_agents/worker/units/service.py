@@ -21,6 +21,7 @@ RUNTIME_DIR = "/run/nexus-worker"
 REVISION_KEY = "X-Nexus-Revision="
 AGENTS_COMMAND = ("/usr/bin/python3", "-I", "/usr/local/lib/nexus/nexus-agents.pyz")
 _STAGED_SECRETS = "/run/.secrets"
+_ARGUMENT_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", "\n": "\\n", "\t": "\\t"})
 OPEN_FILES = (65536, 524288)  # soft and hard limit of a command; the hard one is systemd's default
 
 # Do not reword rendered text, here or in the other unit templates: an upgrade must leave every unit byte-identical.
@@ -216,8 +217,8 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
 
 
 def quote_argv(argv: Sequence[str]) -> str:
-    """Quote arguments for `ExecStart=:`, which does not expand `$`. Quotes, `%` and backslashes are escaped."""
-    return " ".join('"' + w.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"' for w in argv)
+    """Quote arguments for `ExecStart=:`, which does not expand `$`. Line breaks become escape sequences."""
+    return " ".join(f'"{word.translate(_ARGUMENT_ESCAPES)}"' for word in argv)
 
 
 def env_path(service: str) -> str:

@@ -4,13 +4,13 @@
 #   inv secrets.set SECRET_KEY_BASE
 #   inv secrets.set ADMIN_TOKEN
 #   inv secrets.set POSTGRES_PASSWORD
-#   set PUBLIC_NAME in your environment, or in .env next to this file
 #   put settings.toml next to this file
 #
 # proxy: skipped: the load balancers replace it. Set domain and path on each service to match its configuration
+# variables: PUBLIC_NAME: not set, so empty as in Compose; set values in .env next to this file
 #
-# Ignored (not needed or built in): container_name, depends_on, deploy.resources.reservations.memory,
-#   healthcheck.interval, healthcheck.retries, labels (traefik), logging, name, networks, restart, security_opt.
+# Ignored (not needed or built in): depends_on, deploy.resources.reservations.memory, labels (traefik), logging, name,
+#   networks, restart, security_opt, x-logging.
 
 services:
   web:
@@ -22,12 +22,12 @@ services:
     image: ghcr.io/example/notes:${TAG:-latest}
     build: {target: prod}
     port: 3000
-    check: {http: /health, timeout: 5s, start_period: 90s}
+    check: {exec: [curl, -f, http://localhost:3000/health], interval: 30s, timeout: 5s, start_period: 180s}
     env:
       DATABASE_URL: postgres://notes:${secret:POSTGRES_PASSWORD}@db:5432/notes
       CACHE_URL: redis://cache:6379/0
       SEARCH_URL: http://search:8080
-      PUBLIC_NAME: ${PUBLIC_NAME}
+      PUBLIC_NAME: ${PUBLIC_NAME:-}
       PRICE: 5$$
       LOG_LEVEL: info
       VERSION: 1.10
@@ -37,8 +37,10 @@ services:
     memory: 512M
     cpu: 0.50
     domain: [notes.example.org, www.notes.example.org]
+    init: false
 
   admin:
+    # port: admin:3000 can now reach web instead; use admin:3001
     image: example/admin:2
     port: 3001
     target_port: 3000
@@ -46,17 +48,20 @@ services:
       NOTES: http://web:3000
     secrets: [ADMIN_TOKEN]
     publish: [3001:3000]
+    init: false
 
   db:
+    # container_name: notes-db no longer resolves; use db, also in mounted files
     # volumes: ./pgdata was a project directory; it is now the volume db-pgdata, which starts empty
     # ports: [5432] was public and is now reachable only within the cluster. Set publish: [5432] to open it again
     image: postgres:16
     port: 5432
-    check: {exec: [sh, -c, "pg_isready -U $${POSTGRES_USER}"], interval: 10s}
+    check: {exec: [sh, -c, "pg_isready -U $${POSTGRES_USER} || exit 1"], interval: 10s, timeout: 30s}
     env:
       POSTGRES_USER: notes
     volumes: [db-pgdata:/var/lib/postgresql/data]
     secrets: [POSTGRES_PASSWORD]
+    init: false
 
   cache:
     # volumes: its data was stored in the container and lost with it; it now uses the volume cache
@@ -66,11 +71,14 @@ services:
     port: 6379
     volumes: [cache:/data]
     secrets: [POSTGRES_PASSWORD]
+    init: false
 
   search:
     # privileged: it is equivalent to root on the host; list what the service needs under cap_add and devices
     # port: the address is now search:8080, because 80 is already in use on the hosts; web was updated
+    # port: search:80 no longer reaches the service; use search:8080
     image: example/search:1
     port: 8080
     target_port: 80
     publish: [53/udp]
+    init: false

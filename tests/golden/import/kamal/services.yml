@@ -14,6 +14,7 @@
 services:
   shop:
     # servers: 192.0.2.10, 192.0.2.11: it can now run on any worker; use labels to select workers
+    # port: shop:80 no longer reaches the service; use shop:8080
     # replicas: skipped: 2 instances cannot share the volume shop_storage, which is stored on one host; use 1, or all
     #   for separate data on every worker. If every worker sees the same data (NFS), use {source: shop_storage, target:
     #   /rails/storage, shared: true}
@@ -32,9 +33,11 @@ services:
     stop_timeout: 30
     domain: shop.example.org
     timeout: 30
+    init: false
 
   shop-job:
     # servers: 192.0.2.12: it can now run on any worker; use labels to select workers
+    # port: not detected; if other services connect to it by name, set the port that it listens on
     image: ghcr.io/example/shop
     build: .
     args: [bin/jobs]
@@ -42,6 +45,7 @@ services:
     volumes: [shop_storage:/rails/storage]
     secrets: {RAILS_MASTER_KEY: RAILS_MASTER_KEY, DB_PASSWORD: SHOP_DB_PASSWORD}
     stop_timeout: 30
+    init: false
 
   shop-db:
     # host: 192.0.2.12: its data stays on the first worker that runs it; use labels to select one
@@ -52,3 +56,4 @@ services:
     volumes: [shop-db-data:/var/lib/postgresql/data]
     secrets: [POSTGRES_PASSWORD]
     files: [config/init.sql:/docker-entrypoint-initdb.d/init.sql]
+    init: false

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,7 +17,7 @@ from fabfile.deploy.plan import compatibility
 from fabfile.deploy.plan.compatibility import SPEC_FORMAT, check_agent_compatibility, check_balancers, supported_spec_format
 from fabfile.facts.paths import IDENTITY_FILE
 from nexus_agents.protocol.routes import ForwardAuth, Route
-from nexus_agents.protocol.spec import ContainerOptions, Schedule, ServiceSpec
+from nexus_agents.protocol.spec import ContainerOptions, FileMount, Schedule, ServiceSpec
 from tests.support.messages import make_route, make_spec
 from tests.support.refusals import refused
 from tests.support.samples import cluster
@@ -116,3 +118,18 @@ def test_newer_route_key_is_refused_only_where_it_is_used(monkeypatch: pytest.Mo
     with refused(Refusal.AGENTS_OUTDATED, naming="lb1") as caught:
         check_balancers({"web": make_spec()}, [Route(service="web", domain="*.example.org", max_body=1024)], formats, "")
     assert ignored(caught.value) == "max_body of web"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"secret_paths": {"db-pass": "DB"}},
+        {"files": (FileMount(source="a", target="/a", executable=True),)},
+        {"command": ("sh", "-c", "a\nb")},
+    ],
+)
+def test_scripts_and_secret_file_names_need_newer_agents_than_0_2(fields: dict[str, Any]) -> None:
+    specs = {"web": replace(make_spec(), **fields)}
+    check_agent_compatibility(specs, {"w1": SPEC_FORMAT}, "")
+    with refused(Refusal.AGENTS_OUTDATED, naming="w1"):
+        check_agent_compatibility(specs, {"w1": 5}, "")

@@ -35,7 +35,7 @@ def read(options: dict[str, Any], lookup: VariableLookup = unset) -> ServiceDraf
         ),
         (
             {"health-cmd": "bin/well || exit 1", "health-interval": "9s", "health-retries": "3"},
-            {"check": {"exec": ["sh", "-c", "bin/well || exit 1"], "interval": "9s"}},
+            {"check": {"exec": ["sh", "-c", "bin/well || exit 1"], "interval": "9s", "timeout": "30s"}},
         ),
     ],
 )

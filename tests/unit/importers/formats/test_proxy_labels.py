@@ -71,3 +71,44 @@ def test_entry_point_middleware_applies_to_all_routes() -> None:
     traefik = {**OTHER_SERVICES["traefik"], "command": ["--entryPoints.web.http.middlewares=sso@docker"]}
     services = parse_result(import_services(wiki=wiki(""), traefik=traefik, login=OTHER_SERVICES["login"]))
     assert all(route.forward_auth for route in services.service("wiki").all_routes)
+
+
+def routed(**labels: str) -> dict[str, Any]:
+    """Return a service with these `traefik.http` labels, whose names have `_` for a dot."""
+    return {"image": "w", "labels": {f"traefik.http.{key.replace('_', '.')}": text for key, text in labels.items()}}
+
+
+@pytest.mark.parametrize("api_port", [9000, 80])
+def test_each_router_keeps_its_port_and_middlewares(api_port: int) -> None:
+    service = routed(
+        routers_ui_rule="Host(`a.org`)",
+        routers_ui_service="ui",
+        routers_api_rule="Host(`a.org`) && PathPrefix(`/api`) || Host(`api.org`) && PathPrefix(`/api`)",
+        routers_api_service="api@docker",
+        routers_api_middlewares="cut,pw",
+        services_ui_loadbalancer_server_port="3000",
+        services_api_loadbalancer_server_port=str(api_port),
+        middlewares_cut_stripprefix_prefixes="/api",
+        middlewares_pw_basicauth_users="ann:hash",
+    )
+    result = import_services(web=service)
+    [web] = parse_result(result)
+    inside = {None: web.target_port} | {port.host: port.container for port in web.ports}
+    assert [(r.domain, r.path, inside[r.port], r.strip, bool(r.basic_auth)) for r in web.all_routes] == [
+        ("a.org", "/", 3000, False, False),
+        ("a.org", "/api", api_port, True, True),
+        ("api.org", "/api", api_port, True, True),
+    ]
+    assert result.next_steps == ("inv secrets.set WEB_ANN_PASSWORD",)
+
+
+def test_alternatives_of_a_rule_keep_their_own_paths() -> None:
+    service = routed(routers_a_rule="Host(`a.org`) || (Host(`b.org`) && Path(`/hook`))") | {"expose": [3000]}
+    [web] = parse_result(import_services(web=service))
+    assert [(route.domain, route.path) for route in web.all_routes] == [("a.org", "/"), ("b.org", "/hook")]
+
+
+def test_disabled_container_gets_no_route() -> None:
+    service = routed(routers_a_rule="Host(`a.org`)") | {"expose": [3000]}
+    service["labels"]["traefik.enable"] = "false"
+    assert parse_result(import_services(web=service)).service("web").domain is None

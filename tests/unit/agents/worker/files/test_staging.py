@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
@@ -38,6 +39,7 @@ class Worker:
         self.uploads, self.run = directory / "uploads", directory / "run"
         self.units = fake_systemctl(directory, monkeypatch, "exit 0")
         monkeypatch.setattr(staging, "UPLOAD_DIR", str(self.uploads))
+        monkeypatch.setattr(staging, "EXECUTABLES_DIR", str(directory / "executables"))
         self.generations = directory / "generations"
         monkeypatch.setattr(staging, "GENERATIONS_DIR", str(self.generations))
         monkeypatch.setattr(systemd, "RUNTIME_DIR", str(self.run))
@@ -231,3 +233,30 @@ def test_old_version_serves_while_new_version_waits(worker: Worker, image: str |
             InstanceState.STOPPING,
             InstanceState.STARTING,
         )
+
+
+def test_executable_file_is_copied_outside_of_run(worker: Worker) -> None:
+    """/run is usually mounted with noexec."""
+    spec = worker.deploy(files=["a.sh:/start.sh:exec", "a.sh:/plain.sh"])
+    worker.run.mkdir()
+    staging.install(collect(spec, str(worker.run)), "web", str(worker.run))
+    script, plain = (worker.mounted(spec)[target] for target in ("/start.sh", "/plain.sh"))
+    assert [path.stat().st_mode & 0o777 for path in (script, plain, script.parent)] == [0o555, 0o444, 0o700]
+    assert not script.is_relative_to(worker.run)
+    staging.remove("web", str(worker.run))
+    assert not script.parent.exists()
+
+
+def test_secret_is_also_provided_under_its_file_name(worker: Worker) -> None:
+    spec = worker.deploy(secret_files={"tls.key": "PEM", "/etc/db-pass": "DB"})
+    worker.run.mkdir()
+    staging.install(collect(spec, str(worker.run)), "web", str(worker.run))
+    mounted = worker.mounted(spec)
+    assert (mounted["/run/secrets"] / "tls.key").read_text() == PEM
+    assert mounted["/etc/db-pass"].read_text() == "hunter2"
+
+
+@pytest.mark.parametrize("file", ["..", "../a", "a/b", "/a/../b", "/etc/hosts", "/run/secrets/a", "/a,b", "/a b"])
+def test_unsafe_secret_file_name_is_rejected(worker: Worker, file: str) -> None:
+    with pytest.raises(InputError):
+        worker.deploy(secret_files={file: "PEM"})

@@ -21,6 +21,7 @@ from fabfile.config.yaml.validators import validate_user_name as user_name
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, ServiceSpec, VolumeMount
 from nexus_agents.worker.discovery.hosts_format import container_hostname
+from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from tests.support.messages import make_spec
 
@@ -534,3 +535,9 @@ def test_a_container_leaves_nothing_behind() -> None:
     assert values(text, "ExecStartPre") == values(text, "ExecStopPost") == ["-/usr/bin/docker rm --force nexus-svc-web"]
     assert values(text, "After") == values(text, "Wants") == ["docker.service"]
     assert values(render_unit(spec()), "After") == values(render_unit(spec()), "Wants") == []
+
+
+def test_multi_line_argument_stays_on_one_line_of_the_unit() -> None:
+    words = ["sh", "-c", "a\n\tUser=root \\n\\\n"]
+    assert quote_argv(words) == r'"sh" "-c" "a\n\tUser=root \\n\\\n"'
+    assert parse_exec_start(f"ExecStart=:{quote_argv(words)}\n") == words

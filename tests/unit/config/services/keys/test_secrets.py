@@ -49,7 +49,7 @@ def test_secrets_list_is_shorthand_for_same_name_mapping() -> None:
         ({"secrets": {"A": "../x"}}, "services.web.secrets.A: ../x is not a valid variable name"),
         ({"secrets": {"A": 1}}, "services.web.secrets.A: "),
         ({"secret_files": ["A/B"]}, "services.web.secret_files[0]: A/B is not a valid variable name"),
-        ({"secret_files": {"A": "B"}}, "services.web.secret_files: a mapping is not a list of secrets"),
+        ({"secret_files": "A"}, "services.web.secret_files: A is not a list of secrets"),
         ({"secrets": ["A"], "env": {"A": "x"}}, "services.web.env.A: is also listed under secrets"),
     ],
 )

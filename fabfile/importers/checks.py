@@ -1,0 +1,59 @@
+"""Convert Docker health checks.
+
+Docker runs every check inside the container, so each becomes an exec check. An HTTP check would come from the host, and
+could not reach a port that listens only on 127.0.0.1.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from voluptuous import Invalid
+
+from ..common.formatting import quote_value
+from ..config.yaml.validators import duration_validator
+from .model import ServiceDraft
+
+DOCKER_CHECK_DEFAULTS: Mapping[str, float] = {"interval": 30, "timeout": 30, "start_period": 0, "retries": 3}
+_LIMITS = {"interval": (1, 3600), "timeout": (0.1, 300), "start_period": (0, 3600)}  # of services.yml, in seconds
+_DEFAULT_START_PERIOD = 60  # seconds that every service gets
+_parse_duration = duration_validator(0, 10**6)
+_LOCAL_PORT = re.compile(
+    r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]):([0-9]{2,5})\b|http://(?:localhost|127\.0\.0\.1)(?![\w.:])"
+)
+
+
+def set_docker_check(draft: ServiceDraft, argv: Sequence[str], settings: Mapping[str, Any], key: str) -> None:
+    """Set `check` to a command with Docker's timing.
+
+    Args:
+        settings: The values for the names in `DOCKER_CHECK_DEFAULTS`. None and 0 select the default, as in Docker.
+        key: The input key that notes refer to.
+    """
+    values = {
+        name: _number(draft, name, settings.get(name), key) or default for name, default in DOCKER_CHECK_DEFAULTS.items()
+    }
+    # Docker considers a new container unhealthy only once all retries after the start period have failed.
+    values["start_period"] = math.ceil(values["start_period"] + values["interval"] * values["retries"])
+    check: dict[str, Any] = {"exec": list(argv)}
+    for name, (low, high) in _LIMITS.items():
+        seconds = min(max(values[name], low), high)
+        if seconds != values[name]:
+            draft.note_unsupported(key, f"{name}: {values[name]:g} s is out of range; {seconds:g} s is used instead")
+        if name != "start_period" or seconds > _DEFAULT_START_PERIOD:
+            check[name] = f"{seconds:g}s"
+    draft.keys["check"] = check
+    if (match := _LOCAL_PORT.search(" ".join(argv))) and 0 < (port := int(match[1] or 80)) < 65536:
+        draft.checked_port = port
+
+
+def _number(draft: ServiceDraft, name: str, value: Any, key: str) -> float:
+    """Return a duration in seconds, or a count. Return 0 if the value is missing or invalid."""
+    try:
+        return float(_parse_duration(str(value or 0)))
+    except Invalid:
+        draft.note_unsupported(key, f"{name}: cannot parse {quote_value(value)}; Docker's default is used instead")
+        return 0
