@@ -25,6 +25,37 @@ volumes:
 """
 
 
+SCRIPT_COMPOSE = f"""
+services:
+  script:
+    image: {DEMO_IMAGE}
+    entrypoint: [/start.sh]
+    command:
+      - |
+        echo "first line"
+        /bin/busybox cat /run/secrets/db-pass
+        exec /bin/busybox sleep 9999
+    volumes: [./start.sh:/start.sh:ro]
+    secrets: [db-pass]
+secrets:
+  db-pass: {{file: ./password}}
+"""
+
+
+def test_imported_script_keeps_its_mode_lines_and_secret_name(services_lab: Lab) -> None:
+    lab, directory = services_lab, services_lab.inventory.parent
+    (directory / "compose.yml").write_text(SCRIPT_COMPOSE)
+    (directory / "password").write_text("correct-horse")
+    (directory / "start.sh").write_text('#!/bin/busybox sh\nexec /bin/busybox sh -c "$1"\n')
+    (directory / "start.sh").chmod(0o755)
+    imported = lab.inv("service.import", str(directory / "compose.yml")).stdout
+    lab.inv_ok("secrets.set", "db_pass", "--file", str(directory / "password"))
+    with extra_services(lab, imported.partition("\nservices:\n")[2]):
+        host = service_host(lab, "script")
+        lab.eventually(host, "journalctl -o cat -u nexus-svc-script | grep -x 'first line'")
+        lab.eventually(host, "docker exec nexus-svc-script /bin/busybox grep correct-horse /run/secrets/db-pass")
+
+
 def test_two_imported_services_share_their_volume(services_lab: Lab, tmp_path: Path) -> None:
     """The reader is healthy only once the writer has created a file. A live backup stops neither."""
     lab, pids = services_lab, "systemctl show -P MainPID nexus-svc-reader nexus-svc-writer"
