@@ -107,10 +107,8 @@ def plan(
     """Show what deploy would change, as diffs. Exit code 2 if there are changes, 1 on error."""
     from ..consul_client.secrets_version import check_vault_current
     from ..facts.managers import running_managers
-    from ..network.packages import require_available
     from ..ssh.fleet import Fleet
     from ..workspace.vault.service_secrets import require_secrets
-    from . import plan_file
     from .operations import with_packed_sources
     from .plan.observe import (
         check_consul_upgrade,
@@ -122,6 +120,9 @@ def plan(
     )
     from .views import plan_json, show_plan
 
+    if out:
+        from . import plan_file
+
     file = plan_file.plan_output_path(out) if out else None
     cluster, services = load_with_services(inventory_)
     selected = select_hosts(cluster, hosts)
@@ -129,7 +130,8 @@ def plan(
     services = with_packed_sources(cluster, services)
     with Fleet(cluster) as fleet:
         facts, errors = probe_hosts(fleet, selected)
-        from .plan.planner import plan_deploy  # after the probe, which imports these while it waits for the hosts
+        from ..network.packages import require_available  # after the probe, which imports these while it waits
+        from .plan.planner import plan_deploy
         from .uploads.resolve_images import resolve_service_images
 
         if not adopt:
@@ -175,9 +177,11 @@ def deploy(
     debug: bool = False,
 ) -> None:
     """Apply hosts.yml to the hosts: show the plan, confirm, roll out in safe waves, and verify."""
-    from . import plan_file
     from .operations import DeployOptions, run_deploy
     from .views import JsonProgress
+
+    if plan_:
+        from . import plan_file
 
     saved_plan = plan_file.read_plan(plan_) if plan_ else None
     if saved_plan and hosts:

@@ -20,7 +20,6 @@ from ..config.model.service import Published, Service, Services, startup_allowan
 from ..console.output import confirm, print_message
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
 from ..facts.managers import running_managers
-from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.service_secrets import require_secrets
@@ -150,7 +149,8 @@ def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], optio
     """Observe the hosts and the cluster, and build the plan. Raises if a precondition fails."""
     cluster = fleet.cluster
     facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
-    from .plan.planner import plan_deploy  # after the probe, which imports these while it waits for the hosts
+    from ..network.packages import require_available  # after the probe, which imports these while it waits for the hosts
+    from .plan.planner import plan_deploy
     from .release_commands import ReleaseCommandRetry
     from .uploads.resolve_images import resolve_service_images
 

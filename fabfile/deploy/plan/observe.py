@@ -54,7 +54,7 @@ def probe_hosts(
 
 def _import_planner() -> None:
     """Import what planning needs. This takes about as long as a probe, so the two run at the same time."""
-    for module in (".planner", "..uploads.resolve_images", "..release_commands", "jinja2"):
+    for module in (".planner", "..uploads.resolve_images", "..release_commands", "...network.packages", "jinja2"):
         import_module(module, __package__)
 
 
