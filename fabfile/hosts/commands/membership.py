@@ -212,7 +212,7 @@ def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bo
 
 
 def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
-    """Remove the host from firewalls, tokens and Consul. Does not wait for services, which may be missing its volumes."""
+    """Remove the host from the mesh, tokens and Consul. Does not wait for services, which may be missing its volumes."""
     from ...deploy.operations import DeployOptions, run_deploy
     from ...ssh.fleet import Fleet
     from ..remove import purge_host

@@ -1,4 +1,4 @@
-"""Failures of add-worker on the lab, which must leave hosts.yml unchanged."""
+"""Failures of add-worker on the lab: each leaves hosts.yml unchanged, or names the command that restores it."""
 
 from __future__ import annotations
 
@@ -34,20 +34,24 @@ def test_add_worker_requires_fingerprint_even_with_yes(lab: Lab) -> None:
     assert lab.inventory.read_bytes() == before
 
 
-def test_add_worker_restores_hosts_yml_when_deploy_fails(restored_lab: Lab) -> None:
-    """The deploy fails because the new host's disk is full."""
+def test_add_worker_that_fails_after_the_network_pass_is_undone_by_host_remove(restored_lab: Lab) -> None:
+    """The new host's disk has space for the firewall and the mesh, but not for Consul."""
     lab = restored_lab
     before = lab.inventory.read_bytes()
     lab.run("spare", "mkdir -p /var/lib/nexus && mount -t tmpfs -o size=5m tmpfs /var/lib/nexus")
     try:
         result = lab.inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+        assert result.returncode == 1
+        assert "inv host.remove w3" in result.stderr
+        assert lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split() == ["/usr/local/bin:"]
+        lab.inv_ok("host.remove", "w3", "--yes")
+        assert lab.inventory.read_bytes() == before
+        assert "nexus" not in lab.run("spare", "ip -o link; nft list tables")
+        assert "w3" not in {line.split()[0] for line in lab.run("m1", "cat /etc/nexus/mesh.peers").splitlines()}
     finally:
+        lab.inventory.write_bytes(before)
         lab.run("spare", "umount /var/lib/nexus && rm -rf /var/lib/nexus")
-        installed = lab.run("spare", "ls /usr/local/bin /etc/consul.d 2>/dev/null", check=False).split()
-        wipe(lab, ["spare"])  # the firewall and the mesh are small enough to be deployed before the disk fills up
-    assert result.returncode == 1
-    assert lab.inventory.read_bytes() == before
-    assert installed == ["/usr/local/bin:"]
+        wipe(lab, ["spare"])
 
 
 def test_add_worker_refuses_unreachable_address(lab: Lab) -> None:
