@@ -16,6 +16,7 @@ from typing import Any
 from ...common.strict_json import JsonError, parse_json_object
 from ...config.model.secrets import Secrets
 from ...facts.manifest import Manifest
+from ...facts.paths import MESH_PEERS_FILE
 from .diff import HostPlan, UnitAction
 
 PLAN_FORMAT = 1
@@ -100,11 +101,11 @@ def secret_inputs(secrets: Secrets) -> dict[str, str]:
 
 
 def manifest_input(desired: Manifest) -> str:
-    """Return a host's manifest as a plan input, without its secret files and its certificate."""
+    """Return a host's manifest as a plan input, without the files that contain the generated keys of new hosts."""
     files = (
         f"{f.path} {f.mode} {f.owner} {f.group} {f.sha256}"
         for f in desired.files
-        if not (f.is_secret or f.path == _HOST_CERTIFICATE)
+        if not (f.is_secret or f.path in (_HOST_CERTIFICATE, MESH_PEERS_FILE))
     )
     return "\n".join((*files, *(unit.name for unit in desired.units)))
 

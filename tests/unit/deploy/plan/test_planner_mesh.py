@@ -20,6 +20,7 @@ from fabfile.deploy.plan.diff import UnitAction
 from fabfile.deploy.plan.mesh_migration import find_old_address_warnings
 from fabfile.deploy.plan.network import network_only_plan
 from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
+from fabfile.deploy.plan.saved import manifest_input
 from fabfile.deploy.views import plan_json, plan_lines
 from fabfile.facts.identity import consul_address, read_identities
 from fabfile.facts.manifest import File, Manifest, text_file
@@ -265,6 +266,16 @@ def test_migration_is_refused_together_with_a_new_manager_role(old_site: Site, m
 def test_services_that_name_a_host_address_get_a_warning(old_site: Site, settings: dict[str, object], count: int) -> None:
     spec = from_data(ServiceSpec, {"name": "app", "revision": "1", **settings})
     assert len(list(find_old_address_warnings([spec], old_site.plan("m1 w1").addresses))) == count
+
+
+def test_saved_plan_does_not_depend_on_the_keys_of_a_new_host(site: Site) -> None:
+    """The machine that applies the plan may generate its own."""
+    site.deploy("m1 w1")
+    first = site.plan("m1 w1 w2").host_plans["m1"].desired
+    Vault(site.state).reset_host_credentials("w2")
+    second = site.plan("m1 w1 w2").host_plans["m1"].desired
+    assert first != second
+    assert manifest_input(first) == manifest_input(second)
 
 
 def test_reinstalled_machine_is_not_a_duplicate_of_itself(site: Site) -> None:
