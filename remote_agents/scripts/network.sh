@@ -84,8 +84,7 @@ END
 # Read `wg show dump`. Print `save LINE` for each connected peer, and the arguments of `wg set` for the others.
 # With keepalives, a working link has a handshake every 2 minutes.
 review_peers() {
-  awk -v self="$name" -v peers="$peers" -v round="$1" '
-    BEGIN { srand(); now = srand() }   # the default seed is the current time
+  awk -v self="$name" -v peers="$peers" -v round="$1" -v now="$(date +%s)" '
     NR > 1 { endpoint[$1] = $3; handshake[$1] = $5 }
     END {
       while ((getline < peers) > 0) {
