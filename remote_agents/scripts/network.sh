@@ -26,10 +26,11 @@ create_bridge() {
   # A host that was left out of hosts.yml for a while can return with another subnet.
   case "$(ip -4 -o address show dev "$bridge")" in '' | *" $address/24 "*) ;; *) ip -4 address flush dev "$bridge" ;; esac
   # While the mesh is down, its packets must not follow the default route unencrypted.
+  # systemd-networkd deletes unknown routes when it restarts, unless their protocol is `kernel`.
   ip -batch - <<END
 address replace $address/24 dev $bridge
 link set dev $bridge up
-route replace unreachable $range metric 1000
+route replace unreachable $range proto kernel metric 1000
 END
 }
 
@@ -75,7 +76,7 @@ configure() {
   ip -batch - <<END
 address replace $address/32 dev $device
 link set dev $device mtu $(mesh_mtu) up
-route replace $range dev $device src $address
+route replace $range dev $device proto kernel src $address
 END
   load_peers
   [ -z "${NOTIFY_SOCKET:-}" ] || systemd-notify --ready
