@@ -10,6 +10,7 @@ LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 export DEBIAN_FRONTEND=noninteractive
+export NEEDRESTART_SUSPEND=1   # on Ubuntu, apt would restart services, on all hosts at once
 
 fail() {
   printf '%s\n' "$*" >&2

@@ -9,6 +9,7 @@ LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 export DEBIAN_FRONTEND=noninteractive
+export NEEDRESTART_SUSPEND=1   # on Ubuntu, apt would restart services, on all hosts at once
 
 @fetch_lists.sh@
 
