@@ -81,6 +81,7 @@ class Refusal(Enum):
     PARTIAL_SECURITY_UPGRADE = auto()
     OPERATOR_LOCKOUT = auto()
     PARTIAL_MESH_MIGRATION = auto()
+    MESH_MIGRATION_PENDING = auto()
     MESH_PEER_UNKNOWN = auto()
     NETWORK_RANGE_CHANGED = auto()
     NETWORK_RANGE_FULL = auto()

@@ -38,6 +38,7 @@ def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug
     """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
     from ...consul_client.secrets_version import check_vault_current
     from ...deploy.operations import DeployOptions, run_deploy
+    from ...deploy.plan.mesh_migration import require_finished
     from ...health.queries import manager_remotes
     from ...ssh.fleet import Fleet
     from ...workspace.maintenance_history import record_rotation
@@ -57,6 +58,7 @@ def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug
     require_secrets(cluster, services)
     with Fleet(cluster) as fleet:
         check_vault_current(manager_remotes(fleet), cluster)
+        require_finished(cluster, fleet.probe(manager_remotes(fleet))[0])
     if kind == "tokens":
         print_message(
             "This also deletes every ACL token and auth method that Nexus Ops did not create. `inv doctor` lists them."

@@ -11,7 +11,7 @@ from ...common.errors import HostError, MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...facts.addresses import UNSPECIFIED, HostAddress
-from ...facts.identity import HostIdentity, consul_addresses
+from ...facts.identity import HostIdentity, consul_addresses, read_identities
 from ...facts.model import Facts
 from ...facts.paths import NETWORK_UNIT
 from ..desired.firewall import cluster_addresses
@@ -23,6 +23,16 @@ def is_pending(cluster: Cluster, identities: Mapping[str, HostIdentity]) -> bool
     """Return whether a deploy must start or resume the migration. Only managers count: a worker must not trigger it."""
     managers = (identities.get(host.name) for host in cluster.hosts_with_role("manager"))
     return any(identity and identity.had_role("manager") and not identity.network for identity in managers)
+
+
+def require_finished(cluster: Cluster, facts: Mapping[str, Facts]) -> None:
+    """Raise RefusedError if the migration is pending. For commands that deploy only after an irreversible step."""
+    if is_pending(cluster, read_identities(facts)):
+        raise RefusedError(
+            Refusal.MESH_MIGRATION_PENDING,
+            "the cluster is from an older release and is not on the mesh yet",
+            f"first run inv deploy --hosts all; if a host is permanently lost, delete it from {cluster.source.name} before",
+        )
 
 
 def require_all_hosts(cluster: Cluster, selected: Collection[Host], errors: Sequence[HostError]) -> None:

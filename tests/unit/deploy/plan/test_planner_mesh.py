@@ -17,7 +17,7 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.plan.checks import check_duplicate_names
 from fabfile.deploy.plan.diff import UnitAction
-from fabfile.deploy.plan.mesh_migration import find_old_address_warnings
+from fabfile.deploy.plan.mesh_migration import find_old_address_warnings, require_finished
 from fabfile.deploy.plan.network import network_only_plan
 from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
 from fabfile.deploy.plan.saved import manifest_input
@@ -276,6 +276,13 @@ def test_saved_plan_does_not_depend_on_the_keys_of_a_new_host(site: Site) -> Non
     second = site.plan("m1 w1 w2").host_plans["m1"].desired
     assert first != second
     assert manifest_input(first) == manifest_input(second)
+
+
+def test_other_commands_are_refused_until_the_migration_is_finished(old_site: Site) -> None:
+    with refused(Refusal.MESH_MIGRATION_PENDING):
+        require_finished(old_site.cluster("m1 w1"), old_site.facts)
+    old_site.deploy("m1 w1")
+    require_finished(old_site.cluster("m1 w1"), old_site.facts)
 
 
 def test_reinstalled_machine_is_not_a_duplicate_of_itself(site: Site) -> None:
