@@ -15,6 +15,8 @@ from ..deploy.plan.binaries import resolve_binaries
 from ..deploy.plan.observe import probe_hosts
 from ..deploy.plan.service_requirements import hosts_without_engine
 from ..facts.identity import read_identities
+from ..network.checks import check_range_unused, missing_packages
+from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import find_host_entry, set_host_addresses
@@ -73,6 +75,9 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
     trust_host(updated, new, fingerprint=fingerprint, yes=yes, replace=True)
     with Fleet(updated, [new]) as fleet:
         facts, _ = probe_hosts(fleet, [new])
+        check_range_unused(cluster, facts, {})
+        if packages := missing_packages(facts[new.name], cluster.has_mesh):
+            require_available(fleet, {new.name: packages})
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
     plan_checks.check_docker_installable(hosts_without_engine(services, [new], facts), facts)

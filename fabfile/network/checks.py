@@ -42,21 +42,22 @@ def check_range_unchanged(cluster: Cluster, identities: Mapping[str, HostIdentit
 
 
 def check_range_unused(cluster: Cluster, joining: Mapping[str, Facts], addresses: Mapping[str, HostAddress]) -> None:
-    """Raise InputError if the range overlaps a route of a host in `joining`, or contains an address of any host."""
+    """Raise InputError if the range overlaps a route of a host in `joining`, or contains one of `addresses`."""
     if problems := list(_overlaps(IPv4Network(cluster.network), joining, addresses)):
         raise InputError(
             problems,
-            f"for a new cluster, set network_range in {cluster.source.name} to an unused private range; "
+            f"if the cluster is not on the mesh yet, set network_range in {cluster.source.name} to an unused private range; "
             "otherwise renumber the host's network; nothing was changed",
         )
 
 
 def _overlaps(network: IPv4Network, joining: Mapping[str, Facts], addresses: Mapping[str, HostAddress]) -> Iterator[str]:
-    for name, address in addresses.items():
+    for name in {**addresses, **joining}:
+        address = addresses.get(name)
         routes = joining[name].routes if name in joining else ()
         if route := next((route for route in routes if route.network.overlaps(network)), None):
             yield f"{name}: the cluster network {network} overlaps its route to {route.network} on {route.device}"
-        elif used := next((a for a in (address.bind, address.advertise) if ip_address(a) in network), None):
+        elif address and (used := next((a for a in (address.bind, address.advertise) if ip_address(a) in network), None)):
             yield f"{name}: the cluster network {network} contains its address {used}"
 
 

@@ -170,7 +170,7 @@ def plan_deploy(
     host_addresses = resolve_addresses(cluster, facts, state.addresses())
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
-    network_checks.check_range_unused(cluster, joining, host_addresses)
+    network_checks.check_range_unused(cluster, joining, {h.name: host_addresses[h.name] for h in selected})
     checks.check_ssh_port_conflicts(cluster, services, facts)
     check_quorum_preserved(cluster, facts, selected)
     checks.check_admin_access(cluster, facts, host_addresses)
