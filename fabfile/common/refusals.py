@@ -83,6 +83,7 @@ class Refusal(Enum):
     PARTIAL_MESH_MIGRATION = auto()
     MESH_MIGRATION_PENDING = auto()
     MESH_PEER_UNKNOWN = auto()
+    MESH_SUBNET_CHANGED = auto()
     NETWORK_RANGE_CHANGED = auto()
     NETWORK_RANGE_FULL = auto()
     FIREWALLD_UNSUPPORTED = auto()

@@ -9,9 +9,9 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import join_truncated
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
-from ..config.model.network import MeshNode
+from ..config.model.network import BRIDGE_DEVICE, MeshNode
 from ..facts.addresses import HostAddress
-from ..facts.identity import HostIdentity
+from ..facts.identity import HostIdentity, consul_address
 from ..facts.manifest import Manifest
 from ..facts.model import Facts
 from ..facts.paths import MESH_PEERS_FILE
@@ -59,6 +59,18 @@ def _overlaps(network: IPv4Network, joining: Mapping[str, Facts], addresses: Map
             yield f"{name}: the cluster network {network} overlaps its route to {route.network} on {route.device}"
         elif address and (used := next((a for a in (address.bind, address.advertise) if ip_address(a) in network), None)):
             yield f"{name}: the cluster network {network} contains its address {used}"
+
+
+def check_managers_keep_subnets(cluster: Cluster, facts: Mapping[str, Facts], addresses: Mapping[str, HostAddress]) -> None:
+    """Raise RefusedError if the vault assigns a manager another address than its Consul uses in the cluster network."""
+    for name in (host.name for host in cluster.hosts_with_role("manager") if host.name in facts):
+        deployed, desired = consul_address(facts[name]) or "", addresses[name].mesh
+        if deployed != desired and (BRIDGE_DEVICE, deployed) in facts[name].addresses:
+            raise RefusedError(
+                Refusal.MESH_SUBNET_CHANGED,
+                f"{name} has the mesh address {deployed}, but the secrets on this machine assign it {desired}",
+                f"get the current secrets: inv secrets.sync; if {name} was removed earlier: inv destroy --hosts {name}",
+            )
 
 
 def check_peers_known(unselected: Mapping[str, Facts], selected: Mapping[str, MeshNode]) -> None:

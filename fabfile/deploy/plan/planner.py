@@ -180,6 +180,7 @@ def plan_deploy(
     builds = resolve_binaries(cluster, selected, facts, state, report)
     secrets = Vault(cluster.state).ensure(cluster)
     host_addresses = _with_mesh_addresses(cluster, host_addresses, secrets)
+    network_checks.check_managers_keep_subnets(cluster, facts, host_addresses)
     if not moves_to_mesh or old_ports_open:  # other commands must not use the mesh addresses of a mere plan
         state.save_addresses(host_addresses)
     nodes = {h.name: secrets.mesh[h.name] for h in selected}

@@ -285,6 +285,15 @@ def test_other_commands_are_refused_until_the_migration_is_finished(old_site: Si
     require_finished(old_site.cluster("m1 w1"), old_site.facts)
 
 
+def test_outdated_vault_cannot_renumber_a_manager(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.facts["m1"] = replace(site.facts["m1"], addresses=(("eth0", "10.0.0.1"), ("nexus0", "10.77.1.1")))
+    assert not site.plan("m1 w1").changed_hosts
+    Vault(site.state).update(lambda secrets: replace(secrets, mesh={}))
+    with refused(Refusal.MESH_SUBNET_CHANGED, naming=("m1", "10.77.1.1", "10.77.2.1")):
+        site.plan("w1 m1")
+
+
 def test_reinstalled_machine_is_not_a_duplicate_of_itself(site: Site) -> None:
     """Consul lists it as alive at its mesh address for a few more seconds."""
     site.deploy("m1 w1")
