@@ -42,7 +42,7 @@ def test_verify_names_the_blocked_host_port_and_firewall(services_lab: Lab, bloc
     # If the host is a manager, the line lists more sources and ports.
     assert re.search(rf"{blocked_host} is unreachable from [^;]*lb1[^;]* on [^;]*8080 \(service hello", line), line
     assert "connection refused; iptables blocks incoming traffic" in line
-    assert "iptables -I INPUT -p tcp -s " in line
+    assert "iptables -I INPUT -p udp --dport 8302 " in line
     status = services_lab.inv("status")
     assert f"note: {blocked_host}: iptables blocks incoming traffic" in status.stdout + status.stderr
 
