@@ -145,7 +145,7 @@ PROCESS_FAULTS = (
         ttl=60,
         detection="unit_restarted",
         recovery="steady",
-        guarantee=DrillGuarantee("no service moves; the mesh is back within 10 s", 10, failed_requests=0),
+        guarantee=DrillGuarantee("the mesh is back within 10 s", 10, failed_requests=0),
         gameday_position=55,
     ),
     Fault(
