@@ -157,15 +157,19 @@ MANAGED_PATHS = (
 )
 
 
+def network_units(mesh: bool) -> tuple[str, ...]:
+    """Return the units of the cluster network. Without `mesh`, the host is the only one and runs no WireGuard."""
+    return (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
+
+
 def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
     firewall_unit = (FIREWALL_UNIT,) if firewall else ()
     caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
     agent_units = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
-    network = (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
     return (
         *firewall_unit,
-        *network,
+        *network_units(mesh),
         "consul.service",
         *caddy,
         *agent_units,

@@ -27,14 +27,13 @@ from ...facts.paths import (
     ALERTS_TOKEN_FILE,
     ALERTS_UNIT,
     ALERTS_UNIT_FILE,
-    MESH_UNIT,
     METRICS_CERT_FILE,
     METRICS_KEY_FILE,
     METRICS_SETTINGS_FILE,
     METRICS_TOKEN_FILE,
     METRICS_UNIT,
     METRICS_UNIT_FILE,
-    NETWORK_UNIT,
+    network_units,
 )
 
 STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
@@ -244,8 +243,8 @@ def _sender_order(cluster: Cluster) -> list[str]:
 
 def _monitored_units(host: Host, has_mesh: bool) -> list[str]:
     caddy = ["caddy.service"] if host.has_role("loadbalancer") else []
-    network = [NETWORK_UNIT, MESH_UNIT] if has_mesh else [NETWORK_UNIT]
-    return [*network, "consul.service", *caddy, *(f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)]
+    agents = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
+    return [*network_units(has_mesh), "consul.service", *caddy, *agents]
 
 
 def _alert_channels(alerts: AlertSettings, values: Mapping[str, str]) -> dict[str, object]:
