@@ -177,7 +177,7 @@ def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts
     for host in new_hosts:
         host_addresses = {
             host.advertise,
-            *facts[host.name].external_addresses(),
+            *facts[host.name].ipv6_addresses,
             *(ip for _, ip in facts[host.name].addresses),
         }
         # A machine that was just reinstalled has lost its mesh address, but is still at an endpoint that its peers know.
