@@ -209,7 +209,7 @@ def resume_placement(fleet: Fleet, target: str) -> None:
 def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callable[[], None]]:
     """Pause placement on the whole cluster during the block, then restore the operator's own pause, if any.
 
-    Yields a function that extends the pause to `seconds` from now. The pause expires by itself if the command is killed.
+    Yields a function that extends the pause to `seconds` from now. The pause expires automatically if the command is killed.
     The next run recognizes it by `reason` and takes it over.
 
     Raises:

@@ -1,4 +1,4 @@
-"""Tests for scripts/network.sh with real WireGuard in network namespaces. check_mesh.py judges each link."""
+"""Tests for scripts/network.sh with real WireGuard in network namespaces. check_mesh.py tests each link."""
 
 from __future__ import annotations
 
