@@ -18,7 +18,7 @@ from .spec import ServiceSpec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment(TracksRejected):
-    """The services of one worker. The primary writes it to `keys.assignment_key`.
+    """The instances of one worker, by `ServiceSpec.instance`. The primary writes it to `keys.assignment_key`.
 
     A service in `rejected` has an unreadable spec. That is not an instruction to stop it.
     """

@@ -15,6 +15,7 @@ EVENTS = "nexus/events/"  # leadership.Event
 
 DESIRED = "nexus/wanted/"
 DESIRED_SERVICES = "nexus/wanted/services"  # spec.DesiredServices
+DESIRED_HOSTS = "nexus/wanted/hosts"  # network.DesiredHosts
 PREVIOUS_VERSIONS = "nexus/before/"  # spec.ServiceSpec; used only by the operator
 ROUTING = "nexus/services/"
 ROUTES = "nexus/services/routes"  # routes.RouteTable
@@ -31,6 +32,11 @@ ANONYMOUS_VOLUMES = "nexus/unkept"  # service -> volumes.AnonymousVolumes
 
 HOST_REQUESTS = "nexus/hosts/"  # hosts.Drain and Pause
 HOST_REQUEST_STATUS = "nexus/heeded"  # hosts.HostRequestStatus
+
+NETWORK = "nexus/network/"  # readable by all routers and balancers
+NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
+INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
+CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/told"  # alerts.AlertState
@@ -169,11 +175,31 @@ def host_of(key: str) -> str:
     return key.split("/")[2]
 
 
-def instance_id(service: str) -> str:
-    """Return an instance's ID in Consul, which is also the name of its container."""
-    return INSTANCE_PREFIX + service
+def health_key(host: str) -> str:
+    """Return the key of a worker's `HostHealth`."""
+    return INSTANCE_HEALTH + host
 
 
-def unit_name(service: str) -> str:
-    """Return an instance's systemd unit. A host runs at most one instance of a service."""
-    return f"{instance_id(service)}.service"
+def confirmation_key(host: str, agent: str) -> str:
+    """Return the key of the `TableVersion` that a host's `router` or `balancer` agent has applied."""
+    return f"{CONFIRMATIONS}{host}/{agent}"
+
+
+def instance_name(service: str, slot: int) -> str:
+    """Return the name that identifies an instance on its host: `web` for slot 1, then `web.2`, `web.3` and so on."""
+    return service if slot == 1 else f"{service}.{slot}"
+
+
+def service_of(instance: str) -> str:
+    """Return the service of an instance or a one-off run. A service's name contains no dot."""
+    return instance.partition(".")[0]
+
+
+def instance_id(instance: str) -> str:
+    """Return the name of an instance's container and state directory."""
+    return INSTANCE_PREFIX + instance
+
+
+def unit_name(instance: str) -> str:
+    """Return an instance's systemd unit."""
+    return f"{instance_id(instance)}.service"

@@ -44,6 +44,7 @@ class WaitReason(StrEnum):
     MISSING_INPUT = "missing-input"  # a secret, file, source or volume is not on the host
     ASSIGNMENT_UNCONFIRMED = "assignment-unconfirmed"  # a job run known only from the worker's disk
     STATE_NOT_WRITABLE = "state-not-writable"  # the start of a job run cannot be recorded
+    NETWORK_NOT_READY = "network-not-ready"  # its address is not routed yet, or a stopping instance still has it
     UNREADABLE_SPEC = "unreadable-spec"  # the worker cannot decode the spec, and leaves the instance unchanged
 
 
@@ -73,7 +74,7 @@ class RecentRestarts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceReport:
-    """One service on one worker. While the worker pulls or waits, `revision` can be an older one that still runs."""
+    """One instance on a worker. While the worker pulls or waits, `revision` can be an older one that still runs."""
 
     revision: str | None = field(default=None, metadata=_TEXT)
     state: InstanceState = field(default=InstanceState.UNKNOWN, metadata=LENIENT)
@@ -82,6 +83,10 @@ class InstanceReport:
     failures: int = field(default=0, metadata=LENIENT)  # exits since the check last passed
     note: str = field(default="", metadata=_TEXT)  # for display only
     wait_reason: WaitReason | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    address: str | None = field(default=None, metadata=wire(omit=True, lenient=True, clean=short_text))  # of its unit
+    # Whether the check of the unit's revision passes. None if it is not checked, and in reports of release 0.2.0.
+    passing: bool | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    check_output: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))  # of a failing check
     # The progress of an image pull, in the state PULLING. Both are 0 until Docker has listed the layers.
     pulled_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))
     total_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))
@@ -103,7 +108,7 @@ class ReleaseReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerReport:
-    """The state of one worker, which writes it to `keys.report_key`."""
+    """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name."""
 
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds

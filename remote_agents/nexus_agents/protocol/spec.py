@@ -16,6 +16,7 @@ from .codec import (
     to_data,
     wire,
 )
+from .keys import instance_name
 
 DEFAULT_JOB_TIMEOUT = 3600.0  # seconds
 DEFAULT_RELEASE_TIMEOUT = 300.0  # seconds
@@ -30,6 +31,14 @@ class CheckKind(StrEnum):
     TTL = "ttl"  # the worker reports whether the process runs
 
 
+class NetworkMode(StrEnum):
+    """How a service's instances are connected."""
+
+    CLUSTER = "cluster"  # each has its own address
+    HOST = "host"  # they share their host's addresses and ports
+    NONE = "none"  # they have only a loopback interface
+
+
 class PortProtocol(StrEnum):
     """The transport protocol of a port."""
 
@@ -39,7 +48,7 @@ class PortProtocol(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthCheck(Extensible):
-    """How Consul checks an instance. Times are in seconds."""
+    """How the worker checks an instance. Times are in seconds."""
 
     kind: CheckKind
     path: str = ""  # of an HTTP check
@@ -61,12 +70,19 @@ class Replicas(Extensible):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortMapping(Extensible):
-    """An additional port. A public port is open to all clients."""
+    """A port that leads to the port `container` of an instance.
+
+    `host` is a port of the service's address or, if the mapping is `public`, of the hosts themselves.
+    """
 
     host: int
     container: int
     protocol: PortProtocol = PortProtocol.TCP
     public: bool = False
+    # Only for a public port.
+    address: str | None = field(default=None, metadata=OPTIONAL)  # the only local address on which it is open
+    allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # source networks; empty allows all
+    on_balancers: bool = field(default=False, metadata=OPTIONAL)  # open on the load balancers instead of the workers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +142,7 @@ class ContainerOptions(Extensible):
     extra_hosts: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # NAME:ADDRESS or NAME:host-gateway
     group_add: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     init: bool = field(default=True, metadata=OPTIONAL)
-    network: str | None = field(default=None, metadata=OPTIONAL)
+    network: str | None = field(default=None, metadata=OPTIONAL)  # only in specs of release 0.2.0
     read_only: bool = field(default=False, metadata=OPTIONAL)
     shm_size: int | None = field(default=None, metadata=OPTIONAL)  # MiB
     stop_signal: str | None = field(default=None, metadata=OPTIONAL)
@@ -161,6 +177,9 @@ UNVERSIONED_KEYS = frozenset(
         "instead_of",
         "unverified",
         "run",
+        "slot",
+        "address",
+        "aliases",
     )
 )
 
@@ -176,7 +195,7 @@ class ServiceSpec(Extensible):
     revision: str
     command: tuple[str, ...] | None = None  # with an image, its arguments
     image: str | None = None
-    port: int | None = None  # on the host
+    port: int | None = None  # as clients specify it
     target_port: int | None = None  # in the container
     check: HealthCheck = field(default_factory=lambda: HealthCheck(kind=CheckKind.TTL))
     env: Mapping[str, str] = field(default_factory=dict)
@@ -189,6 +208,12 @@ class ServiceSpec(Extensible):
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
     in_place: bool = field(default=False, metadata=OPTIONAL)  # two versions must never run at the same time
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    # None in specs of release 0.2.0, whose instances use ports of their host.
+    network: NetworkMode | None = field(default=None, metadata=OPTIONAL)
+    networks: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # sorted; at least one in the mode CLUSTER
+    internal: bool = field(default=False, metadata=OPTIONAL)  # all its networks are internal
+    aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names
+    hostname: str | None = field(default=None, metadata=OPTIONAL)  # of its containers; also a DNS name
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     working_dir: str | None = field(default=None, metadata=OPTIONAL)
     home_paths: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # readable paths below /home and /root
@@ -214,6 +239,18 @@ class ServiceSpec(Extensible):
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.
     unverified: bool = field(default=False, metadata=OPTIONAL)
     run_id: str | None = field(default=None, metadata=wire("run", omit=True))  # only in assignments: one run of a job
+    slot: int = field(default=1, metadata=OPTIONAL)  # only in assignments: distinguishes the instances on one host
+    address: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments, in the mode CLUSTER
+
+    @property
+    def instance(self) -> str:
+        """The name of the assigned instance on its host."""
+        return instance_name(self.name, self.slot)
+
+    @property
+    def uses_host_ports(self) -> bool:
+        """Whether it listens on its host's addresses, so that a host can run only one instance."""
+        return self.network in (None, NetworkMode.HOST)
 
     @property
     def is_job(self) -> bool:

@@ -1,0 +1,65 @@
+"""Read the network table and the health of its endpoints, for the router and the balancer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ..protocol import keys
+from ..protocol.codec import to_data, try_from_data
+from ..protocol.network import Endpoint, EndpointState, HostHealth, NetworkTable, TableVersion, endpoint_states
+from .consul import Consul, ConsulError, decode_entry
+
+_ENTRIES, _CHECKS = f"/v1/kv/{keys.NETWORK}?recurse", "/v1/health/state/any"
+WATCHED_PATHS = (_ENTRIES, _CHECKS)  # call `fetch_network_state` when one of them changes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkState:
+    """The table, the workers' check results by host, and the sorted hosts that pass Consul's gossip check."""
+
+    table: NetworkTable
+    health: Mapping[str, HostHealth]
+    live_hosts: tuple[str, ...]
+
+    def endpoints(self, service: str) -> list[tuple[Endpoint, EndpointState]]:
+        """Return the started endpoints of a service. Empty if the service is unknown."""
+        entry = self.table.services.get(service)
+        return endpoint_states(entry, self.health, self.live_hosts) if entry else []
+
+
+def fetch_network_state(consul: Consul) -> NetworkState | None:
+    """Return the current state, or None if there is no readable table.
+
+    The reads are consistent, because a server that has just started may answer a stale query with an empty list.
+
+    Raises:
+        ConsulError: A request failed or its response was malformed.
+    """
+    entries, checks = consul.get(f"{_ENTRIES}&consistent")[1], consul.get(f"{_CHECKS}?consistent")[1]
+    try:
+        values = {entry["Key"]: decode_entry(entry) for entry in entries or ()}
+        live = sorted(str(c["Node"]) for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing")
+    except (KeyError, TypeError, AttributeError) as error:
+        raise ConsulError(f"malformed response ({error!r})") from error
+    if (table := try_from_data(NetworkTable, values.get(keys.NETWORK_TABLE))) is None:
+        return None
+    health = {host: found for host in table.hosts if (found := try_from_data(HostHealth, values.get(keys.health_key(host))))}
+    return NetworkState(table=table, health=health, live_hosts=tuple(live))
+
+
+class Confirmation:
+    """An agent's statement that it uses no address from before a table version, so that the primary can reassign them."""
+
+    def __init__(self, consul: Consul, host: str, agent: str) -> None:
+        self._consul, self._path = consul, f"/v1/kv/{keys.confirmation_key(host, agent)}"
+        self._written: TableVersion | None = None
+
+    def confirm(self, version: TableVersion) -> None:
+        """Write the version if it is new. It must be applied and on disk. After a failure, the next call retries."""
+        if version != self._written:
+            try:
+                self._consul.put(self._path, to_data(version))
+            except ConsulError:
+                return
+            self._written = version

@@ -1,0 +1,141 @@
+"""Define the cluster network: its hosts, the addresses of services and instances, and their health.
+
+Each fact has one author. The operator lists the hosts, the primary assigns addresses, and a worker reports only the health
+of its own instances. All addresses are IPv4 unless stated otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from .codec import LENIENT, OPTIONAL, StrEnum, wire
+from .spec import PortMapping, PortProtocol
+
+DNS_DOMAIN = "nexus.internal"  # the search domain of instances
+HOST_NAMES = (f"host.{DNS_DOMAIN}", "host.docker.internal")  # an instance reaches its own host by these names
+DEFAULT_NETWORK = "default"
+
+# The last octet of the addresses in a host's /24. The host itself has 1.
+INSTANCE_OCTETS = range(2, 231)  # assigned by the primary
+ONE_OFF_OCTETS = range(231, 255)  # chosen on the host, for release commands and `service.run`; never a destination
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterHost:
+    """A host, as the operator has configured it."""
+
+    address: str  # in the mesh: the first address of its /24
+    roles: tuple[str, ...]
+    labels: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
+    # Instances must not reach SSH at a host's addresses outside the mesh either.
+    external_addresses: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    ssh_ports: tuple[int, ...] = field(default=(22,), metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DesiredHosts:
+    """All hosts by name. The operator writes it to `keys.DESIRED_HOSTS`."""
+
+    range: str  # CIDR; its last sixteenth holds the service addresses
+    hosts: Mapping[str, ClusterHost]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class TableVersion:
+    """The version of a `NetworkTable`. An agent writes the one that it has applied to `keys.confirmation_key`."""
+
+    epoch: int = 0
+    serial: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Endpoint:
+    """The location of one instance or job run."""
+
+    host: str
+    instance: str  # see `keys.instance_name`
+    revision: str  # while an instance is replaced in place, the table has an endpoint for each of its revisions
+    address: str  # its own, or its host's mesh address with `host_network`
+    port: int | None = field(default=None, metadata=OPTIONAL)  # the service's main port, as clients specify it
+    # The declared ports of its version, including `port`: `host` is the port that clients specify, and `container` is
+    # the one that listens at `address`. Published ports are in `ServiceEntry.publish`.
+    ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    host_network: bool = field(default=False, metadata=OPTIONAL)
+    check_path: str = field(default="", metadata=OPTIONAL)  # `check_path_digest` of its HTTP check
+    draining: bool = field(default=False, metadata=OPTIONAL)  # unassigned, but may still run and open connections
+
+    def target_port(self, port: int, protocol: PortProtocol = PortProtocol.TCP) -> int:
+        """Return the port at `address` to which a port of the service leads."""
+        return next((p.container for p in self.ports if (p.host, p.protocol) == (port, protocol)), port)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceEntry:
+    """A service's place in the network."""
+
+    address: str  # stable for as long as the service exists
+    aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names, including its `hostname`
+    networks: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # empty on the host network
+    internal: bool = field(default=False, metadata=OPTIONAL)  # it reaches only the services of its networks
+    publish: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    endpoints: tuple[Endpoint, ...] = field(default=(), metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkTable:
+    """Every address that is in use. The primary writes it to `keys.NETWORK_TABLE`, no later than the assignments."""
+
+    version: TableVersion
+    hosts: Mapping[str, ClusterHost]
+    services: Mapping[str, ServiceEntry]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InstanceHealth:
+    """The result of an instance's check, with its unit's revision and address. The host network has no address."""
+
+    revision: str
+    address: str | None = field(default=None, metadata=OPTIONAL)
+    passing: bool = field(default=False, metadata=LENIENT)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostHealth:
+    """A worker's started instances by name, except those that it is about to stop. Stored at `keys.health_key`.
+
+    Unlike the worker's report, other hosts can read it, so it contains no output of services.
+    """
+
+    instances: Mapping[str, InstanceHealth] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
+
+
+class EndpointState(StrEnum):
+    """Whether an endpoint can take traffic."""
+
+    PASSING = "passing"
+    FAILING = "failing"
+    HOST_DOWN = "host-down"
+
+
+def endpoint_states(
+    service: ServiceEntry, health: Mapping[str, HostHealth], live_hosts: Collection[str]
+) -> list[tuple[Endpoint, EndpointState]]:
+    """Return the endpoints that are assigned and that their worker has started, with their state.
+
+    Addresses come only from the table, so a worker's report cannot attract another host's or another service's traffic.
+
+    Args:
+        health: The workers' check results, by host.
+        live_hosts: The hosts that pass Consul's gossip check.
+    """
+    states = []
+    for endpoint in service.endpoints:
+        reported = health[endpoint.host].instances.get(endpoint.instance) if endpoint.host in health else None
+        if endpoint.draining or reported is None:
+            continue
+        if (reported.revision, reported.address) != (endpoint.revision, None if endpoint.host_network else endpoint.address):
+            continue
+        state = EndpointState.PASSING if reported.passing else EndpointState.FAILING
+        states.append((endpoint, state if endpoint.host in live_hosts else EndpointState.HOST_DOWN))
+    return states
