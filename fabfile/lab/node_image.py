@@ -45,6 +45,8 @@ PACKAGES = (
     "redis-server",
     "wireguard-tools",
     "wireguard-go",
+    "dnsmasq-base",
+    "conntrack",
 )
 # Since Debian 13, the Docker client is a separate package. On older releases this pattern matches nothing.
 _DOCKER_CLI_PACKAGE = "?exact-name(docker-cli)"
