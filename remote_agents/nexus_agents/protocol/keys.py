@@ -69,6 +69,7 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 # Names in Consul's catalog.
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
+CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
 NODE_META_ROLES = "nexus_roles"  # comma-separated
 NODE_META_LABEL_PREFIX = "label_"
 SERVICE_META_CHECK_PATH = "nexus_check_path"
