@@ -8,14 +8,27 @@ from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
 
 
 def describe_opened_ports(before: ServiceSpec | None, after: ServiceSpec) -> str:
-    """Return `: opens 2222/tcp to everyone` for ports that become public, or an empty string if there are none."""
-    opened = _public_ports(after) - (_public_ports(before) if before else set())
-    ranges = [f"{span}/{protocol}" for protocol, spans in port_ranges_by_protocol(opened) for span in spans]
-    return f": opens {', '.join(ranges)} to everyone" if ranges else ""
+    """Return `: opens 2222/tcp to everyone` for ports that get new clients, or an empty string if there are none."""
+    previous = _public_ports(before) if before else {}
+    parts = []
+    for audience, ports in _public_ports(after).items():
+        if opened := port_ranges_by_protocol(ports - previous.get(audience, set())):
+            ranges = ", ".join(f"{span}/{protocol}" for protocol, spans in opened for span in spans)
+            parts.append(f"{ranges} {audience}")
+    return f": opens {' and '.join(parts)}" if parts else ""
 
 
-def _public_ports(spec: ServiceSpec) -> set[tuple[PortProtocol, int]]:
-    return {(port.protocol, port.host) for port in spec.ports if port.public}
+def _public_ports(spec: ServiceSpec) -> dict[str, set[tuple[PortProtocol, int]]]:
+    """Group the published ports by a description of where they are open, and to whom."""
+    groups: dict[str, set[tuple[PortProtocol, int]]] = {}
+    for port in (port for port in spec.ports if port.public):
+        words = ["on the load balancers"] if port.on_balancers else []
+        if port.address:
+            words.append(f"at {port.address}")
+        if port.allow_from or not port.address:
+            words.append(f"to {', '.join(port.allow_from) or 'everyone'}")
+        groups.setdefault(" ".join(words), set()).add((port.protocol, port.host))
+    return groups
 
 
 def port_ranges_by_protocol(ports: Iterable[tuple[PortProtocol, int]]) -> tuple[tuple[PortProtocol, tuple[str, ...]], ...]:

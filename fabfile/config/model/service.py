@@ -91,8 +91,9 @@ class Service(ServiceSpec):
     def __post_init__(self) -> None:
         hosts = (route.probe_host for route in self.all_routes if route.port is None and route.probe_host)
         object.__setattr__(self, "check_host", next(hosts, None) if self.check.kind == CheckKind.HTTP else None)
-        # A host can bind a public port only once, and two instances would corrupt the data in a volume.
-        object.__setattr__(self, "in_place", any(port.public for port in self.ports) or bool(self.pinned_volumes))
+        # Clients know a published port by its worker's address, and two instances would corrupt the data in a volume.
+        on_workers = any(port.public and not port.on_balancers for port in self.ports)
+        object.__setattr__(self, "in_place", on_workers or bool(self.pinned_volumes))
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
 
     def spec(self) -> ServiceSpec:
@@ -124,9 +125,10 @@ class Service(ServiceSpec):
         return self.static is not None and self.command is None and self.image is None
 
     def tcp_ports(self) -> dict[int, str]:
-        """Return each TCP host port with the key of services.yml that declares it."""
-        main_port = {} if self.port is None else {self.port: "port"}
-        return {p.host: "publish" if p.public else "ports" for p in self.ports if p.protocol == PortProtocol.TCP} | main_port
+        """Return each TCP port that the service uses on the hosts themselves, with the key that declares it."""
+        tcp = [p for p in self.ports if p.protocol == PortProtocol.TCP and (p.public or self.uses_host_ports)]
+        main_port = {self.port: "port"} if self.port and self.uses_host_ports else {}
+        return {p.host: "publish" if p.public else "ports" for p in tcp} | main_port
 
     @property
     def all_routes(self) -> tuple[ServiceRoute, ...]:
@@ -238,4 +240,6 @@ def startup_allowance(services: Iterable[Service], workers: int) -> float:
 
 
 def _max_instances(service: Service, workers: int) -> int:
-    return workers if service.replicas.all else min(service.replicas.max, workers)
+    if service.replicas.all:
+        return workers
+    return min(service.replicas.max, workers) if service.uses_host_ports else service.replicas.max

@@ -8,7 +8,7 @@ from typing import Any
 
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.spec import NetworkMode, ServiceSpec
 
 from .ports import describe_opened_ports
 from .routes import restrictions
@@ -38,11 +38,11 @@ def diff_services(published: Published | None, services: Services) -> tuple[str,
     if services.source is None or published.digest == desired.digest:
         return ()
     before, after = published.services, desired.services
-    lines = [f"+ {name}{describe_opened_ports(None, spec)}" for name, spec in after.items() if name not in before]
+    lines = [f"+ {name}{_describe_exposure(None, spec)}" for name, spec in after.items() if name not in before]
     for name, spec in after.items():
         if name in before and before[name] != spec:
             old = before[name]
-            details = describe_opened_ports(old, spec) + _describe_changed_keys(old, spec)
+            details = _describe_exposure(old, spec) + _describe_changed_keys(old, spec)
             lines.append(f"~ {name} ({_describe_change(old, spec)}){details}")
     if published.routes is not None:
         for service in (s for s in services if s.name in before):
@@ -50,6 +50,13 @@ def diff_services(published: Published | None, services: Services) -> tuple[str,
             lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))
     lines += [f"- {name}" for name in (*before, *published.unreadable) if name not in after]
     return tuple(lines) or (("~ routes",) if published != Published() or after else ())
+
+
+def _describe_exposure(before: ServiceSpec | None, after: ServiceSpec) -> str:
+    opened = describe_opened_ports(before, after)
+    if after.network != NetworkMode.HOST or (before and before.network == NetworkMode.HOST):
+        return opened
+    return f"{opened}{';' if opened else ':'} on the host's network, with one instance per host and no isolation"
 
 
 def _describe_change(before: ServiceSpec, after: ServiceSpec) -> str:
@@ -64,6 +71,8 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec) -> str:
         return f"new version: {release_step}its instances are replaced one by one"
     if before.static_sha256 != after.static_sha256:
         return "new static files"
+    if before.aliases != after.aliases:
+        return "DNS names"
     if without_rollback_marker(before) == after:
         return "the rollback ends: services.yml describes the running version"
     only_check_host = replace(before, check_host=after.check_host) == after

@@ -24,6 +24,7 @@ YAML_KEYS = {
     "static_sha256": "static",
     "secret_env": "env",
     "https_ports": "scheme",
+    "internal": "networks",
 }
 
 
@@ -58,6 +59,12 @@ def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:
 
 def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
     """Return why the hosts can no longer run the previous version, or an empty string if they can."""
+    if before.network is None and current.network is not None:
+        return "it was deployed before the upgrade to the cluster network"
+    if (current.network, current.networks, current.internal) != (before.network, before.networks, before.internal):
+        return "it used different networks"  # a rollback must not undo isolation
+    if current.hostname != before.hostname:  # another service may have that name now
+        return "it used a different hostname"
     files = {(file.source, file.sha256) for file in current.files}
     if any((file.source, file.sha256) not in files for file in before.files):
         return "it used different files"

@@ -14,10 +14,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from voluptuous import Invalid, Required, Schema
+from voluptuous import Invalid, Optional, Required, Schema
 
 from nexus_agents.protocol.codec import encode
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas
 
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
@@ -27,13 +27,12 @@ from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.file_reader import FileReader, null_reader
 from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_for_keys
 from . import suggestions
-from .keys import container_options, health, image, ports, process, routes, schedule, source, volumes
+from .keys import container_options, health, image, network, ports, process, routes, schedule, source, volumes
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
 from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
 
-RESERVED_SERVICE_NAMES = ("consul", "localhost", "nexus-orchestrator")
 REFERENCE_HINT = "see docs/examples/services.yml for all keys"
 MINIMAL_FILE_HINT = "define at least one service under services: NAME: [PROGRAM, ARGUMENT]"
 # Measured as JSON. It is base64-encoded into a Consul transaction, which is limited to 512 KiB.
@@ -64,7 +63,7 @@ _KEY_NAMES = [key.name for key in SERVICE_KEYS]
 def _validate_service(value: object) -> Any:
     """Validate a mapping, or the short form: only a command, as a list or as a Procfile-style string."""
     if isinstance(value, (list, str)):
-        return {"command": process.validate_command(value)}
+        return {"command": process.validate_command(value), "network": NetworkMode.HOST}
     if not isinstance(value, dict):
         raise Invalid("is not a mapping or a command such as [python3, -m, http.server, 8080]")
     schemas = {
@@ -86,7 +85,10 @@ def _validate_service_map(value: object) -> Any:
 
 SERVICES_SCHEMA = Schema(
     schema.strict_mapping(
-        {Required("services", "is required: a mapping of names to services"): _validate_service_map},
+        {
+            Required("services", "is required: a mapping of names to services"): _validate_service_map,
+            Optional("networks"): network.DECLARED_NETWORKS_KEY.validator,
+        },
         suggestions.top_level_suggester(_KEY_NAMES),
     )
 )
@@ -115,7 +117,8 @@ def parse_services(
     tree = normalize_services(tree, environment, read)
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
-    services = Services(tuple(_build_service(name, service, tree) for name, service in value["services"].items()), source)
+    entries = (_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items())
+    services = Services(tuple(entries), source)
     schema.raise_if_errors(
         (tree.error_at(*problem) for problem in volumes.find_nested_mount_errors(services.entries)),
         source.name,
@@ -165,10 +168,9 @@ def _find_cross_key_errors(tree: YamlDocument) -> Iterator[ValidationError]:
         yield from _find_name_errors(name, tree)
         if name in mappings:
             yield from _find_service_errors(mappings[name], ("services", name), tree)
-            for path, message in container_options.find_extra_host_conflicts(mappings[name], services):
-                yield tree.error_at(("services", name, *path), message)
         for key, message in process.find_home_path_errors(services[name]):
             yield tree.error_at(("services", name, *key), message)
+    yield from network.find_network_errors(services, tree)
     yield from ports.find_port_conflicts(mappings, tree)
     yield from routes.find_route_conflicts(mappings, tree)
     yield from volumes.find_volume_errors(mappings, tree)
@@ -180,8 +182,8 @@ def _find_name_errors(name: str, tree: YamlDocument) -> Iterator[ValidationError
         validators.validate_service_name(name)
     except Invalid as e:
         yield tree.error_at(path, f"{quote_value(name)} {e.msg}{suggestions.suggest_service_name(name)}")
-    if name in RESERVED_SERVICE_NAMES or name.startswith("nexus-"):
-        yield tree.error_at(path, f"{quote_value(name)} is a reserved name ({', '.join(RESERVED_SERVICE_NAMES)}, nexus-…)")
+    if name in network.RESERVED_NAMES or name.startswith("nexus-"):
+        yield tree.error_at(path, f"{quote_value(name)} is a reserved name ({', '.join(network.RESERVED_NAMES)}, nexus-…)")
 
 
 def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocument) -> Iterator[ValidationError]:
@@ -194,7 +196,6 @@ def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDo
     for key, message in find_missing_dependencies(SERVICE_KEYS, service):
         yield tree.error_at((*path, key), message)
     for subpath, message in (
-        *container_options.find_host_network_conflicts(service),
         *image.find_image_conflicts(service),
         *source.find_assets_conflicts(service),
     ):
@@ -212,7 +213,7 @@ def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDo
             (*path, "user"), f"{quote_value(user)} is numeric, which requires image; a command needs a user name on the host"
         )
     if "target_port" in service and "image" in service and "port" not in service:
-        yield tree.error_at((*path, "target_port"), "requires port: the port on the host")
+        yield tree.error_at((*path, "target_port"), "requires port: the port that clients use")
     env = service.get("env")
     for name in env if isinstance(env, dict) and "image" not in service else ():
         if re.search("[.-]", name):
@@ -225,12 +226,13 @@ def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDo
     check = service.get("check")
     kinds = check if isinstance(check, dict) else {check: True} if isinstance(check, str) else {}
     if "port" not in service and any(kind in ("http", "tcp") or str(kind).startswith("/") for kind in kinds):
-        yield tree.error_at((*path, "check"), "requires port; without one, use an exec or ttl check")
+        problem = "cannot connect with network: none;" if service.get("network") == "none" else "requires port; without one,"
+        yield tree.error_at((*path, "check"), f"{problem} use an exec or ttl check")
     yield from ports.find_port_errors(service, path, tree)
     yield from routes.find_route_errors(service, path, tree)
 
 
-def _build_service(name: str, service: Mapping[str, Any], tree: YamlDocument) -> Service:
+def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str, Any], tree: YamlDocument) -> Service:
     """Build a service from its validated values, applying the defaults.
 
     Numbers that are used as strings get their original spelling back: `1.10`, not 1.1.
@@ -248,8 +250,10 @@ def _build_service(name: str, service: Mapping[str, Any], tree: YamlDocument) ->
     elif "command" in service and (paths := process.visible_home_paths(values["command"], service.get("working_dir"))):
         values["home_paths"] = paths
     values |= process.release_command_home_paths(values)
-    values["ports"] = (*values.pop("ports", ()), *values.pop("publish", ()))
+    values |= network.network_fields(service, networks)
     values["routes"] = routes.build_routes(values.pop("routes", []), service.get("port"), (*path, "routes"), tree)
+    mappings = (*values.pop("ports", ()), *values.pop("publish", ()))
+    values["ports"] = ports.with_routed_ports(mappings, (route.port for route in values["routes"]))
     values["https_ports"] = routes.declared_https_ports(service)
     values.pop("scheme", None)
     values = source.apply_static_defaults(source.apply_source_defaults(values))

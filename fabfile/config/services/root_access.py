@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 
-from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.spec import NetworkMode, VolumeMount
 
 from ..model.service import VOLUMES_DIRECTORY, Service
 
@@ -164,7 +164,7 @@ def find_root_access(service: Service) -> Iterator[RootAccess]:
     for name in service.options.cap_add:
         if not _SAFE_CAPABILITY.fullmatch(name):
             yield RootAccess("cap_add", name, "lets the container act on its whole host")
-        elif name == "NET_ADMIN" and service.options.uses_host_network:
+        elif name == "NET_ADMIN" and service.network == NetworkMode.HOST:
             yield RootAccess("cap_add", name, "with network: host lets the container change the host's firewall and routes")
     for device in (entry.partition(":")[0] for entry in service.options.devices):
         if not _SAFE_DEVICE.fullmatch(device):

@@ -19,7 +19,7 @@ _RESTART_EXPLANATION = "a service is always restarted when it exits"
 _START_ORDER_EXPLANATION = "services start in any order, and a service that exits is restarted until its dependencies are up"
 
 _KAMAL_TOP_KEYS = {"image", "servers", "registry", "proxy", "accessories", "builder"}
-_COMPOSE_TOP_KEYS = {"version", "name", "networks", "volumes", "secrets", "configs", "include"}
+_COMPOSE_TOP_KEYS = {"version", "name", "volumes", "secrets", "configs", "include"}
 _IMPORT_HINT = "convert it with inv service.import FILE"
 
 
@@ -103,7 +103,9 @@ SERVICE_SUGGESTIONS = KeySuggestions(
             "container_port": "target_port",
             "User": "user",
             "Group group": "user: USER:GROUP",
-            "network_mode": "network: host for the host's network; remove any other mode",
+            "network_mode": "network: host or network: none; remove any other mode",
+            "container_name links alias": "aliases for additional DNS names of a service",
+            "internal": "networks, and declare the network with internal: true at the top level",
             "volume mounts binds directories": "volumes",
             "secret": "secrets",
             "configs config": "files",
@@ -136,9 +138,7 @@ SERVICE_SUGGESTIONS = KeySuggestions(
     _expand_aliases(
         {
             "restart Restart restart_policy RestartSec": _RESTART_EXPLANATION,
-            "depends_on After Requires Wants links": _START_ORDER_EXPLANATION,
-            "networks network": "all services share the cluster's network",
-            "container_name hostname": "a container is always named nexus-svc-NAME",
+            "depends_on After Requires Wants": _START_ORDER_EXPLANATION,
             "logging log_driver": "output goes to the journal, which limits its size; view it with inv service.logs",
             "options": "each container option is a separate key",
             "extends": "use YAML anchors and merge keys: <<: *name",
@@ -178,7 +178,6 @@ TOP_LEVEL_SUGGESTIONS = KeySuggestions(
         {
             "version": "remove it",
             "name": "the cluster name is set in hosts.yml",
-            "networks": "all services share the cluster's network",
             "include": "all services must be in one file",
         }
     ),

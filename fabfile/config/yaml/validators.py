@@ -72,7 +72,8 @@ validate_service_name = pattern_validator(
     r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?",
     "a valid service name (lower-case letters a-z, digits and inner hyphens)",
     40,
-    "`a-z 0-9 _ -`, starting and ending with a letter or digit; up to 40 characters; not `consul`, `localhost` or `nexus-…`",
+    "`a-z 0-9 _ -`, starting and ending with a letter or digit; up to 40 characters; "
+    "not `consul`, `host`, `localhost` or `nexus-…`",
 )
 
 

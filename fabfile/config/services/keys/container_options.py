@@ -8,14 +8,13 @@ worker translates into Docker flags. See `config.yaml.schema` for how validators
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid
 
 from nexus_agents.protocol.spec import ContainerOptions
 
-from ....common.formatting import quote_value
 from ...yaml import schema, validators
 from ...yaml.schema import JsonSchema, Key, Validator, validator
 from . import process
@@ -291,14 +290,6 @@ def validate_stop_signal(value: object) -> str:
     return name
 
 
-@validator({"const": "host"}, "`host`")
-def validate_network(value: object) -> str:
-    """Accept `host`, the only network mode that can be selected."""
-    if value != "host":
-        raise Invalid("is not supported; use host, or remove the key to give the container its own network")
-    return "host"
-
-
 validate_cap_add = _list_validator(
     _validate_added_capability,
     "capabilities, such as [NET_ADMIN]",
@@ -459,13 +450,6 @@ CONTAINER_OPTION_KEYS = (
         "none",
         requires=_REQUIRES_IMAGE,
     ),
-    Key(
-        "network",
-        validate_network,
-        "`host`: the container shares the host's network and listens directly on `port`",
-        "a separate network namespace",
-        requires=_REQUIRES_IMAGE,
-    ),
 )
 _OPTION_NAMES = frozenset(key.name for key in CONTAINER_OPTION_KEYS)
 
@@ -476,29 +460,3 @@ def group_container_options(values: Mapping[str, Any]) -> dict[str, Any]:
     options: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in selected.items()}
     rest = {name: value for name, value in values.items() if name not in _OPTION_NAMES}
     return {**rest, "options": ContainerOptions(**options)}
-
-
-def find_extra_host_conflicts(
-    service: Mapping[str, Any], services: Mapping[str, Any]
-) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield (key path, message) for each extra host that has the name of a service. Both arguments are unvalidated."""
-    entries = service.get("extra_hosts")
-    for n, entry in enumerate(entries if isinstance(entries, list) else ()):
-        name = re.split("[:=]", str(entry))[0].removesuffix(".service.consul")
-        if name in services:
-            yield ("extra_hosts", n), f"{name} is a service in this file, so the name already resolves; remove the entry"
-
-
-def find_host_network_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield (key path, message) for each setting of an unvalidated service that conflicts with `network: host`."""
-    if service.get("network") != "host":
-        return
-    if "target_port" in service:
-        yield ("target_port",), "cannot be used with network: host, where the container listens directly on port"
-    sysctls = service.get("sysctls")
-    for name in sysctls if isinstance(sysctls, (dict, list)) else ():
-        if str(name).startswith("net."):
-            yield (
-                ("sysctls",),
-                f"{quote_value(str(name))} applies to the whole host with network: host; set it in /etc/sysctl.d instead",
-            )

@@ -1,13 +1,15 @@
 """The `port`, `target_port`, `ports` and `publish` keys.
 
-An entry of `ports` or `publish` looks like `9000`, `"2222:22"` or `"6000-6010:6000-6010/udp"`, with the host port first.
-`find_port_errors` checks the ports against a service's other keys, and `find_port_conflicts` checks them across services.
+`port` and `ports` belong to the service's own address, so any service can use any number. Only `publish` and `network: host`
+use ports of the hosts, which can be reserved or in use by another service.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address
 from typing import Any
 
 from voluptuous import Invalid, Schema
@@ -18,7 +20,7 @@ from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
 from ...yaml import schema, validators
 from ...yaml.document import AmbiguousScalar, YamlDocument
-from ...yaml.schema import Key, Validator, validator
+from ...yaml.schema import Key, validator
 
 _RESERVED_PORTS = {
     22: "SSH",
@@ -32,49 +34,93 @@ _RESERVED_PORTS = {
     8500: "Consul (HTTP API)",
     8600: "Consul (DNS)",
 }
+_RESERVED_UDP_PORTS = (443, 8301, 8302, 8600)
 
-MAX_PORTS_IN_RANGE = 100  # Docker runs one or two proxy processes per port
+MAX_PORTS_IN_RANGE = 100  # each port is an entry in the service's spec
 PORT_LIST_KEYS = ("ports", "publish")
 _PORT_RANGE = r"([0-9]{1,5})(?:-([0-9]{1,5}))?"
 _PORT_ENTRY = re.compile(rf"{_PORT_RANGE}(?::{_PORT_RANGE})?(?:/(tcp|udp))?")
-_BIND_ADDRESS = re.compile(r"([0-9]+\.[0-9.]+|\[[0-9a-f:.]+\]):.*")
+_BIND_ADDRESS = re.compile(r"([0-9]+\.[0-9.]+|\[[0-9a-fA-F:.]+\]):(.*)")
+_ENTRY_JSON_SCHEMA = {"type": ["integer", "string"]}
+
+
+def reserved_for(port: PortMapping) -> str | None:
+    """Return the component of the cluster that uses this port of the hosts, if there is one."""
+    return _RESERVED_PORTS.get(port.host) if port.protocol == PortProtocol.TCP or port.host in _RESERVED_UDP_PORTS else None
+
+
+@validator(validators.validate_port.schema, "1–65535; with `network: host`, the limits of `publish` apply")
+def _validate_main_port(value: object) -> int:
+    if isinstance(value, str) and (pair := re.fullmatch(r"([0-9]{1,5}):([0-9]{1,5})", value)):
+        raise Invalid(f"is a port mapping; use port: {pair[1]} and, for an image, target_port: {pair[2]}")
+    return int(validators.validate_port(value))
+
+
+@validator(validators.validate_networks.schema)
+def _validate_sources(value: object) -> tuple[str, ...]:
+    networks = validators.validate_networks(value)
+    for n, network in enumerate(networks):
+        if ":" in network:
+            raise Invalid("is an IPv6 network; a port with allow_from accepts only IPv4 clients", [n])
+    return tuple(sorted(set(networks)))
+
+
+@validator({"enum": ["workers", "loadbalancers"]})
+def _validate_via(value: object) -> object:
+    if value not in ("workers", "loadbalancers"):
+        raise Invalid("is not workers or loadbalancers")
+    return value
+
+
+_PUBLISH_ENTRY_KEYS = (
+    Key(
+        "port",
+        lambda value: _validate_port_text(value, public=True),
+        "the port, as in the short form",
+        missing_message='is required: a port such as 5432 or "2222:22"',
+        schema=_ENTRY_JSON_SCHEMA,
+    ),
+    Key("allow_from", _validate_sources, "the networks that can connect"),
+    Key("via", _validate_via, "the hosts on which the port is open"),
+)
+_PUBLISH_ENTRY_SCHEMA = Schema(schema.schema_for_keys(_PUBLISH_ENTRY_KEYS))
 
 
 @validator(
-    validators.validate_port.schema,
-    "1–65535, except 22, 80, 443, 2019, 8300–8303, 8500, 8600 and a worker's SSH port; one service per port",
+    {"type": "array", "items": _ENTRY_JSON_SCHEMA},
+    f"each `PORT[:TARGET][/udp]`; ranges of up to {MAX_PORTS_IN_RANGE} ports",
 )
-def validate_service_port(value: object) -> int:
-    """Validate a TCP port that the cluster does not use itself."""
-    if isinstance(value, str) and (pair := re.fullmatch(r"([0-9]{1,5}):([0-9]{1,5})", value)):
-        raise Invalid(f"is a port mapping; use port: {pair[1]} and, for an image, target_port: {pair[2]}")
-    number = int(validators.validate_port(value))
-    if number in _RESERVED_PORTS:
-        raise Invalid(f"is reserved for {_RESERVED_PORTS[number]}; choose another port")
-    return number
+def _validate_ports(value: object) -> tuple[PortMapping, ...]:
+    return _validate_port_list(value, public=False)
 
 
-def port_list_validator(public: bool) -> Validator:
-    """Build a validator for a list of ports and ranges. It returns one PortMapping per port.
-
-    Args:
-        public: Whether the ports are reachable from outside the cluster.
-    """
-    entries_schema = Schema([lambda value: _validate_port_entry(value, public)])
-
-    @validator(
-        {"type": "array", "items": {"type": ["integer", "string"]}},
-        f"each like `port`, or `HOST:CONTAINER`; ranges of up to {MAX_PORTS_IN_RANGE} ports; optional `/udp`",
-    )
-    def validate_ports(value: object) -> tuple[PortMapping, ...]:
-        if not isinstance(value, list):
-            raise Invalid('is not a list of ports, such as [9000, "2222:22"]')
-        return tuple(port for mappings in entries_schema(value) for port in mappings)
-
-    return validate_ports
+@validator(
+    {"type": "array", "items": {"anyOf": [_ENTRY_JSON_SCHEMA, schema.json_schema_for_keys(_PUBLISH_ENTRY_KEYS)]}},
+    "each `[ADDRESS:]PORT[:TARGET][/udp]` or `{port, allow_from, via}`; ranges as in `ports`; one service per port; "
+    "not 22, 80, 443, 2019, 8300–8303, 8500, 8600 or a host's SSH port",
+)
+def _validate_publish(value: object) -> tuple[PortMapping, ...]:
+    return _validate_port_list(value, public=True)
 
 
-def _validate_port_entry(value: object, public: bool) -> list[PortMapping]:
+def _validate_port_list(value: object, public: bool) -> tuple[PortMapping, ...]:
+    if not isinstance(value, list):
+        raise Invalid('is not a list of ports, such as [9000, "2222:22"]')
+    # As a mapping, because voluptuous stops at the first list entry that has a nested error.
+    entries = Schema({int: lambda entry: validate_port_entry(entry, public)})(dict(enumerate(value)))
+    return tuple(port for mappings in entries.values() for port in mappings)
+
+
+def validate_port_entry(value: object, public: bool) -> list[PortMapping]:
+    """Return one mapping for each port in an entry of `ports` or, if `public`, of `publish`. Raises Invalid."""
+    if not (public and isinstance(value, dict)):
+        return _validate_port_text(value, public)
+    entry = _PUBLISH_ENTRY_SCHEMA(value)
+    on_balancers = entry.get("via") == "loadbalancers"
+    return [replace(port, allow_from=entry.get("allow_from", ()), on_balancers=on_balancers) for port in entry["port"]]
+
+
+def _validate_port_text(value: object, public: bool) -> list[PortMapping]:
     """Parse one entry from its original text, because YAML reads 2222:22 as a base-60 number."""
     if not isinstance(value, AmbiguousScalar):
         return _parse_port_mappings(value, public)
@@ -84,27 +130,37 @@ def _validate_port_entry(value: object, public: bool) -> list[PortMapping]:
         raise schema.MessageOnlyError(f"{quote_value(value.text)} {e.msg}") from None
 
 
-def _parse_port_mappings(value: object, public: bool = False) -> list[PortMapping]:
-    text = str(value) if isinstance(value, (str, int)) else ""
-    if _BIND_ADDRESS.fullmatch(text):
-        raise Invalid("includes a bind address; remove it, because the firewall controls access to the port")
+def _parse_port_mappings(value: object, public: bool) -> list[PortMapping]:
+    text, address = str(value) if isinstance(value, (str, int)) else "", None
+    if bound := _BIND_ADDRESS.fullmatch(text):
+        if not public:
+            raise Invalid("includes a bind address; to open a port on an address of the host, list it under publish")
+        text, address = bound[2], _parse_bind_address(bound[1])
     parts = _PORT_ENTRY.fullmatch(text)
     if parts is None:
-        raise Invalid('is not a port such as 9000, "2222:22" (host:container), 6000-6010 or 53/udp')
-    host = _parse_port_range(parts[1], parts[2])
-    container = _parse_port_range(parts[3], parts[4]) if parts[3] else host
-    if len(host) != len(container):
-        raise Invalid(f"maps {len(host)} on the host to {len(container)} in the container; the port counts must match")
-    for number in host:
-        try:
-            validate_service_port(number)
-        except Invalid as e:
-            raise Invalid(f"uses port {number}, which {e.msg}") from None
+        raise Invalid('is not a port such as 9000, "2222:22" (port:target), 6000-6010 or 53/udp')
+    ports = _parse_port_range(parts[1], parts[2])
+    targets = _parse_port_range(parts[3], parts[4]) if parts[3] else ports
+    if len(ports) != len(targets):
+        raise Invalid(f"maps a range of {len(ports)} to a range of {len(targets)}; the port counts must match")
     protocol = PortProtocol(parts[5] or "tcp")
     return [
-        PortMapping(host=host_port, container=container_port, protocol=protocol, public=public)
-        for host_port, container_port in zip(host, container, strict=True)
+        PortMapping(host=port, container=target, protocol=protocol, public=public, address=address)
+        for port, target in zip(ports, targets, strict=True)
     ]
+
+
+def _parse_bind_address(text: str) -> str | None:
+    """Return the address, or None if it stands for all addresses."""
+    if text.startswith("["):
+        raise Invalid("has an IPv6 bind address; use an IPv4 address of the host")
+    try:
+        address = IPv4Address(text)
+    except ValueError:
+        raise Invalid("has an invalid bind address; use an IPv4 address of the host, as in 127.0.0.1:5432:5432") from None
+    if address.is_multicast or address.is_reserved:
+        raise Invalid("has a multicast or reserved bind address; use an IPv4 address of the host")
+    return None if address.is_unspecified else str(address)
 
 
 def _parse_port_range(first: str, last: str | None) -> range:
@@ -118,45 +174,80 @@ def _parse_port_range(first: str, last: str | None) -> range:
     return ports
 
 
+def with_routed_ports(ports: tuple[PortMapping, ...], routed: Iterable[int | None]) -> tuple[PortMapping, ...]:
+    """Add a port of the service's address for each route that names a published port, so that both have one target."""
+    tcp = [port for port in ports if port.protocol == PortProtocol.TCP]
+    missing = set(routed) - {port.host for port in tcp if not port.public}
+    targets = {port.host: port.container for port in tcp if port.host in missing}
+    return (*ports, *(PortMapping(host=port, container=target) for port, target in targets.items()))
+
+
 def find_port_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocument) -> Iterator[ValidationError]:
-    """Yield an error for each port that is remapped by a command or by a container on the host network."""
-    reason = "maps to a different port, which requires image; a command listens directly on the host port"
-    if "image" in service:
-        reason = "maps to a different port; with network: host, the container listens directly on the host port"
-        if service.get("network") != "host":
-            return
+    """Yield an error for each entry of an unvalidated service that is reserved or has an impossible target."""
     for subpath, ports in _declared_ports(service):
-        if subpath != ("port",) and any(port.host != port.container for port in ports):
-            yield tree.error_at((*path, *subpath), reason)
+        if message := next(filter(None, (_port_problem(port, subpath, service) for port in ports)), None):
+            yield tree.error_at((*path, *subpath), message)
+
+
+def _port_problem(port: PortMapping, path: KeyPath, service: Mapping[str, Any]) -> str | None:
+    host_network = service.get("network") == "host"
+    if (port.public or host_network) and (component := reserved_for(port)):
+        alternative = ", or use domain for HTTP" if port.public and port.host in (80, 443) else ""
+        return f"port {port.host} of the hosts is reserved for {component}; choose another port{alternative}"
+    if host_network and path != ("port",) and port.host != port.container:
+        return "maps to a different port; with network: host, the service listens directly on the host port"
+    main, target = service.get("port"), service.get("target_port")
+    publishes_main = port.public and port.protocol == PortProtocol.TCP and port.host == port.container == main
+    if publishes_main and isinstance(target, int) and target != main:
+        return f'leads to port {main} of the container, but target_port is {target}; use "{main}:{target}"'
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class _Claim:
+    """One service's use of a port number."""
+
+    service: str
+    path: KeyPath
+    port: PortMapping
+    host_network: bool
+
+    def conflicts_with(self, other: _Claim) -> bool:
+        addresses = {self.port.address, other.port.address}
+        overlap = None in addresses or len(addresses) == 1
+        if self.service == other.service:
+            return overlap and self.port.public == other.port.public
+        on_hosts = all(claim.port.public or claim.host_network for claim in (self, other))
+        return overlap and on_hosts
 
 
 def find_port_conflicts(services: Mapping[str, Mapping[str, Any]], tree: YamlDocument) -> Iterator[ValidationError]:
-    """Yield an error for each host port that is used twice, because any two services can share a host.
+    """Yield an error for each port that a service lists twice, or that two services use on the same host address.
 
-    A service may list its own `port` under `publish`.
+    Any two services can share a host, and a host can be both a worker and a load balancer.
     """
-    owners: dict[tuple[PortProtocol, int], tuple[str, KeyPath, int]] = {}
+    claims: dict[tuple[PortProtocol, int], list[_Claim]] = {}
     for name, service in services.items():
         for path, ports in _declared_ports(service):
             for port in ports:
-                claim = (name, path, port.container)
-                first = owners.setdefault((port.protocol, port.host), claim)
-                publishes_main_port = path[0] == "publish" and first == (name, ("port",), port.container)
-                if first != claim and not publishes_main_port:
-                    yield tree.error_at(("services", name, *path), _conflict_message(port, first, name))
+                claim = _Claim(name, path, port, host_network=service.get("network") == "host")
+                earlier = claims.setdefault((port.protocol, port.host), [])
+                if first := next(filter(claim.conflicts_with, earlier), None):
+                    yield tree.error_at(("services", name, *path), _conflict_message(first, name))
                     break  # report a range only once
+                earlier.append(claim)
 
 
 def declared_tcp_ports(service: Mapping[str, Any]) -> frozenset[int]:
-    """Return all TCP host ports of an unvalidated service."""
+    """Return all TCP ports that an unvalidated service lists, as its clients specify them."""
     return frozenset(port.host for _, ports in _declared_ports(service) for port in ports if port.protocol == "tcp")
 
 
-def _conflict_message(port: PortMapping, first: tuple[str, KeyPath, int], name: str) -> str:
-    number, (owner, path, _) = str(port.host) + "/udp" * (port.protocol == "udp"), first
-    if owner != name:
-        return f"{number} is already used by {owner}; both services could run on the same host"
-    return f"{number} is already listed in {path[0]}"
+def _conflict_message(first: _Claim, name: str) -> str:
+    number = str(first.port.host) + "/udp" * (first.port.protocol == "udp")
+    if first.service != name:
+        return f"{number} is already used by {first.service}; both services could run on the same host"
+    return f"{number} is already listed in {first.path[0]}"
 
 
 def _declared_ports(service: Mapping[str, Any]) -> Iterator[tuple[KeyPath, list[PortMapping]]]:
@@ -168,17 +259,17 @@ def _declared_ports(service: Mapping[str, Any]) -> Iterator[tuple[KeyPath, list[
         entries = service.get(key)
         for n, value in enumerate(entries if isinstance(entries, list) else ()):
             try:
-                yield (key, n), _validate_port_entry(value, False)
+                yield (key, n), validate_port_entry(value, public=key == "publish")
             except Invalid:
                 continue
 
 
 MAIN_PORT_KEYS = (
-    Key("port", validate_service_port, "the host port on which each instance listens", "none"),
+    Key("port", _validate_main_port, "the main port, which the health check and `domain` use", "none"),
     Key(
         "target_port",
         validators.validate_port,
-        "the port inside the container",
+        "the port inside the container to which `port` leads",
         "`port`",
         range="1–65535; requires `image` and `port`",
         requires=(("image", "requires image; a command listens directly on port"),),
@@ -187,16 +278,6 @@ MAIN_PORT_KEYS = (
 
 
 EXTRA_PORT_KEYS = (
-    Key(
-        "ports",
-        port_list_validator(public=False),
-        "additional ports; like `port`, they are reachable from the cluster's hosts and containers",
-        "none",
-    ),
-    Key(
-        "publish",
-        port_list_validator(public=True),
-        "ports that are reachable from anywhere, on each host that can run the service; may include `port`",
-        "none",
-    ),
+    Key("ports", _validate_ports, "additional ports for `routes`, for `network: host`, or with a different target", "none"),
+    Key("publish", _validate_publish, "[ports of the hosts](#published-ports) that lead to the service", "none"),
 )

@@ -62,7 +62,7 @@ PLACEMENT_KEYS = (
     Key(
         "replicas",
         validate_replicas,
-        "the number of instances, at most one per worker",
+        "the number of instances, spread over the workers; `all` is one per worker",
         "1",
         range=f"0–{MAX_REPLICAS}, `all`, or `{{min, max, cpu}}`",
         keys=AUTOSCALE_KEYS,

@@ -8,7 +8,21 @@ from __future__ import annotations
 
 from ...yaml import validators
 from ...yaml.schema import ANY_NAME, Key
-from . import container_options, files, health, image, ports, process, replicas, routes, schedule, secrets, source, volumes
+from . import (
+    container_options,
+    files,
+    health,
+    image,
+    network,
+    ports,
+    process,
+    replicas,
+    routes,
+    schedule,
+    secrets,
+    source,
+    volumes,
+)
 
 SERVICE_NAME_KEY = Key(ANY_NAME, validators.validate_service_name, "the name of the service")
 SERVICE_KEYS = (
@@ -29,6 +43,7 @@ SERVICE_KEYS = (
     *volumes.BACKUP_KEYS,
     *routes.DOMAIN_KEYS,
     *ports.EXTRA_PORT_KEYS,
+    *network.NETWORK_KEYS,
     routes.ROUTES_KEY,
     *source.SOURCE_KEYS,
     source.STATIC_KEY,
