@@ -1,0 +1,11 @@
+"""Name the files through which the router, the worker and `instance-network.sh` cooperate on a host."""
+
+from __future__ import annotations
+
+SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
+ROUTER_DIR = "/run/nexus-router"
+RESOLV_CONF = f"{ROUTER_DIR}/resolv.conf"  # for instances; exists once the router has loaded its rules
+# A file for each local address that has rules. It contains the service's name, or a one-off run's lease.
+ROUTED_DIR = f"{ROUTER_DIR}/routed"
+# A file for each address that a one-off run has claimed, with the line `NAME internal|external NETWORK...`.
+LEASES_DIR = f"{ROUTER_DIR}/leases"

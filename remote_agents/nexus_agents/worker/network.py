@@ -1,0 +1,124 @@
+"""Connect instances and one-off runs to the cluster network.
+
+The agent cannot configure interfaces, so the units do that with `instance-network.sh`. A command gets its namespace from a
+separate unit, which never sees the service's environment and outlives a crash of the command. For a container, the script
+wraps `docker run`. The spec of a one-off run has the run's name, such as `web.release`, and its `address` is ignored.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from pathlib import Path
+
+from ..common.router_files import RESOLV_CONF, ROUTED_DIR, SCRIPT
+from ..protocol.network import DNS_DOMAIN
+from ..protocol.spec import NetworkMode, ServiceSpec
+
+_RESOLV_CONF_TARGET = "/etc/resolv.conf"
+
+
+def unit_lines(spec: ServiceSpec) -> list[str]:
+    """Return the [Unit] settings of a command or a container."""
+    if spec.network is not NetworkMode.CLUSTER or spec.image is not None:
+        return []
+    unit = f"nexus-netns@{_attachment(spec)}.service"
+    return [f"Requires={unit}", f"After={unit}"]
+
+
+def service_lines(spec: ServiceSpec, targets: Collection[str] = ()) -> list[str]:
+    """Return the [Service] settings. For a container, they must follow the setting that removes it.
+
+    Args:
+        targets: The paths at which the service has mounts of its own.
+    """
+    if spec.image is not None:
+        return [f"ExecStopPost=-{' '.join(argv)}"] if (argv := release_argv(spec)) else []
+    if spec.network is NetworkMode.NONE:
+        return ["PrivateNetwork=yes"]
+    lines = [] if _RESOLV_CONF_TARGET in targets else [f"BindReadOnlyPaths={RESOLV_CONF}:{_RESOLV_CONF_TARGET}"]
+    if spec.network is NetworkMode.CLUSTER:
+        lines.append(f"NetworkNamespacePath=/run/netns/nexus-{_attachment(spec)}")
+    return lines
+
+
+def docker_run(spec: ServiceSpec) -> list[str]:
+    """Return the command that takes the arguments of `docker run`. Its process becomes the Docker client."""
+    if spec.network is NetworkMode.NONE:
+        return ["/usr/bin/docker", "run"]
+    # The internal resolver refuses outside names, so that clients go on to the service's own DNS servers.
+    resolver = "internal" if spec.options.dns else "recursive"
+    return ["/bin/sh", SCRIPT, "docker-run", _attachment(spec) if spec.network is NetworkMode.CLUSTER else "-", resolver]
+
+
+def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) -> list[str]:
+    """Return a container's flags for its network mode, hostname, DNS and `extra_hosts`. See `service_lines` for `targets`."""
+    options = spec.options
+    flags = ["--hostname", spec.hostname or container_hostname(spec.instance, host)]
+    flags += [word for entry in options.extra_hosts for word in ("--add-host", entry)]
+    if spec.network is NetworkMode.NONE:
+        return [*flags, "--network", "none"]
+    if spec.network is NetworkMode.HOST or options.network == "host":
+        flags += ["--network", "host", "--add-host", f"{flags[1]}:127.0.0.1"]
+    elif spec.network is None:
+        flags += _legacy_publish_flags(spec)
+    # Any option replaces those of the host. With an inherited `ndots`, Docker's resolver does not forward bare names.
+    flags += ["--dns-search", DNS_DOMAIN, "--dns-option", "timeout:2"]
+    flags += [word for server in options.dns for word in ("--dns", server)]
+    if not options.dns and _RESOLV_CONF_TARGET not in targets:
+        # Docker's resolver would answer a local container's hostname with that instance's address, which is not stable.
+        flags += ["--mount", f"type=bind,source={RESOLV_CONF},target={_RESOLV_CONF_TARGET},readonly"]
+    return flags
+
+
+def container_hostname(instance: str, host: str) -> str:
+    """Return a hostname of at most 63 characters. Each instance has its own, because job queues identify workers by it."""
+    return f"{instance}-{host}".replace("_", "-").replace(".", "-")[:63].strip("-")
+
+
+def lease_request_path(name: str) -> str:
+    """Return the file that must contain `render_lease_request` before the one-off run `name` starts."""
+    return f"/run/nexus-worker/{name}.network"
+
+
+def render_lease_request(spec: ServiceSpec) -> str:
+    """Render the networks that a one-off run of the service joins."""
+    return " ".join(("internal" if spec.internal else "external", *spec.networks)) + "\n"
+
+
+def release_argv(spec: ServiceSpec) -> list[str]:
+    """Return the command that frees a one-off container's address after its removal. Empty for other specs."""
+    has_lease = spec.network is NetworkMode.CLUSTER and spec.image is not None and _is_one_off(spec)
+    return ["/bin/sh", SCRIPT, "release", spec.name] if has_lease else []
+
+
+def is_ready(spec: ServiceSpec) -> bool:
+    """Return whether the router has applied what the spec needs to start. Without an address, that is only DNS."""
+    if spec.network is NetworkMode.NONE:
+        return True
+    if spec.address is None or _is_one_off(spec):
+        return os.path.exists(RESOLV_CONF)
+    try:
+        return Path(ROUTED_DIR, spec.address).read_text(encoding="utf-8").strip() == spec.name
+    except OSError:
+        return False
+
+
+def _is_one_off(spec: ServiceSpec) -> bool:
+    return "." in spec.name
+
+
+def _attachment(spec: ServiceSpec) -> str:
+    """Return the script's name for a connection to the bridge: an instance's address, or a one-off run's name."""
+    return spec.name if _is_one_off(spec) or spec.address is None else spec.address
+
+
+def _legacy_publish_flags(spec: ServiceSpec) -> list[str]:
+    """Return the `--publish` flags for a spec of release 0.2.0. A port in both `port` and `ports` is published once."""
+    targets = {(spec.port, "tcp"): spec.target_port or spec.port} if spec.port else {}
+    targets |= {(port.host, port.protocol.value): port.container for port in spec.ports}
+    return [
+        word
+        for (port, protocol), target in targets.items()
+        for word in ("--publish", f"{port}:{target}" + "/udp" * (protocol == "udp"))
+    ]
