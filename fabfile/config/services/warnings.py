@@ -18,6 +18,7 @@ from ..model.cluster import Cluster
 from ..model.service import Published, Service, Services
 from .keys.image import database_data_directory, stores_data_by_hostname
 from .keys.process import find_hidden_home_path, find_shell_only_argument
+from .network_warnings import find_network_warnings
 from .root_access import find_root_access
 
 _NON_DATA_PATHS = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/")
@@ -38,7 +39,11 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
     return tuple(
         service.error_at(key, message).render(source)
         for service in services
-        for key, message in (*_service_warnings(service, cluster), *_secret_file_warnings(service, services.contents))
+        for key, message in (
+            *_service_warnings(service, cluster),
+            *find_network_warnings(service, services, cluster),
+            *_secret_file_warnings(service, services.contents),
+        )
     )
 
 
@@ -84,7 +89,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
     elif not eligible_workers:
         labels = ", ".join(f"{key}: {value}" for key, value in service.labels.items())
         yield ("labels",), f"no worker has {{{labels}}}, so the service cannot run"
-    elif not replicas.all and replicas.max > eligible_workers:
+    elif service.uses_host_ports and not replicas.all and replicas.max > eligible_workers:
         noun = "worker" if eligible_workers == 1 else "workers"
         reason = "has the labels" if eligible_workers == 1 else "have the labels"
         available = (
@@ -95,7 +100,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
         limit = f"up to {replicas.max}" if replicas.cpu is not None else str(replicas.max)
         yield (
             ("replicas",),
-            f"{limit} requested, but {available}; with one instance per host, at most {eligible_workers} can run",
+            f"{limit} requested, but {available}; on the host's network, at most {eligible_workers} can run",
         )
     if any("<%" in value for value in service.env.values()):
         yield ("env",), "<% … %> is not expanded, because this file is not a template; use ${NAME}"
@@ -113,7 +118,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
             f"its data is stored in the container and lost on every restart; "
             f"to keep it, set volumes: [{service.name}:{directory}]",
         )
-    if service.volumes and stores_data_by_hostname(service.image or "", service.env):
+    if service.volumes and not service.hostname and stores_data_by_hostname(service.image or "", service.env):
         yield (
             ("env",),
             (
@@ -240,7 +245,7 @@ def _device_warnings(service: Service, eligible_workers: int) -> KeyWarnings:
 
 def _dns_warnings(service: Service) -> KeyWarnings:
     for address in service.options.dns:
-        if ip_address(address).is_loopback and service.options.network is None:
+        if ip_address(address).is_loopback and not service.uses_host_ports:
             yield ("dns",), f"{address} is the container itself, which is unlikely to run a DNS server"
 
 

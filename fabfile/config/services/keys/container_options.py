@@ -446,7 +446,7 @@ CONTAINER_OPTION_KEYS = (
     Key(
         "extra_hosts",
         validate_extra_hosts,
-        "host names that the container can resolve in addition to service names",
+        "entries for the container's `/etc/hosts`, which take precedence over service names",
         "none",
         requires=_REQUIRES_IMAGE,
     ),

@@ -23,7 +23,6 @@ from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, entry_name_validator, validator
 
 RESERVED_NAMES = ("consul", "host", "localhost")  # `host` would resolve as host.nexus.internal
-_SERVICE_DOMAINS = (f".{DNS_DOMAIN}", ".service.consul")
 _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 _MAX_HOSTNAME_LENGTH = 64  # the kernel's HOST_NAME_MAX
 _KEYS_THAT_NEED_A_NETWORK = ("port", "ports", "publish", "domain", "routes", "networks", "aliases", "dns")
@@ -97,7 +96,7 @@ NETWORK_KEYS = (
         "hostname",
         validate_hostname,
         "the container's host name, which is also a DNS name of the service",
-        "the name of the worker",
+        "`INSTANCE-HOST`",
         requires=(("image", "requires image; to give a command another DNS name, use aliases"),),
     ),
 )
@@ -143,8 +142,7 @@ def find_network_errors(services: Mapping[str, Any], tree: YamlDocument) -> Iter
             if (owner := owners.setdefault(dns_name, name)) != name:
                 message = f"{dns_name} is already a name of the service {owner}; names must be unique across all networks"
                 yield tree.error_at(("services", name, *path), message)
-    for name, service in mappings.items():
-        problems = [*_mode_conflicts(service), *_extra_host_conflicts(service, services)]
+        problems = list(_mode_conflicts(service))
         if "network" not in service and isinstance(declared, dict):
             problems += _membership_problems(service, declared)
         yield from (tree.error_at(("services", name, *path), message) for path, message in problems)
@@ -188,12 +186,3 @@ def _membership_problems(service: Mapping[str, Any], declared: Mapping[str, Any]
             yield path, f"{quote_value(name)} is not a declared network; {advice}"
     if service.get("publish") and all(_is_internal(name, declared) for name in joined.values() or [DEFAULT_NETWORK]):
         yield ("publish",), "requires a network that is not internal; add one to the service's networks"
-
-
-def _extra_host_conflicts(service: Mapping[str, Any], services: Mapping[str, Any]) -> _Problems:
-    for path, entry in _entries(service, "extra_hosts"):
-        name = re.split("[:=]", str(entry))[0]
-        for domain in _SERVICE_DOMAINS:
-            name = name.removesuffix(domain)
-        if name in services:
-            yield path, f"{name} is a service in this file, so the name already resolves; remove the entry"

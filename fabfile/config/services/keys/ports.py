@@ -31,10 +31,12 @@ _RESERVED_PORTS = {
     8301: "Consul (gossip)",
     8302: "the WireGuard mesh",
     8303: "the metrics endpoint",
+    8304: "the cluster's DNS server",
+    8305: "the cluster's DNS server",
     8500: "Consul (HTTP API)",
     8600: "Consul (DNS)",
 }
-_RESERVED_UDP_PORTS = (443, 8301, 8302, 8600)
+_RESERVED_UDP_PORTS = (443, 8301, 8302, 8304, 8305, 8600)
 
 MAX_PORTS_IN_RANGE = 100  # each port is an entry in the service's spec
 PORT_LIST_KEYS = ("ports", "publish")
@@ -97,7 +99,7 @@ def _validate_ports(value: object) -> tuple[PortMapping, ...]:
 @validator(
     {"type": "array", "items": {"anyOf": [_ENTRY_JSON_SCHEMA, schema.json_schema_for_keys(_PUBLISH_ENTRY_KEYS)]}},
     "each `[ADDRESS:]PORT[:TARGET][/udp]` or `{port, allow_from, via}`; ranges as in `ports`; one service per port; "
-    "not 22, 80, 443, 2019, 8300–8303, 8500, 8600 or a host's SSH port",
+    "not 22, 80, 443, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
 )
 def _validate_publish(value: object) -> tuple[PortMapping, ...]:
     return _validate_port_list(value, public=True)
