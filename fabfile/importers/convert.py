@@ -1,7 +1,7 @@
 """Detect the input format and convert it to a valid services.yml.
 
 Each format has a reader that produces draft services. The remaining steps are the same for all formats: `ports`
-assigns host ports, `secrets` extracts passwords, and `writer` renders the text. The text is then validated like any
+converts the ports, `secrets` extracts passwords, and `writer` renders the text. The text is then validated like any
 services.yml, and each invalid setting is replaced by a comment that quotes the validation error.
 
 This module does no I/O of its own: it reads files through `ProjectFiles`.
@@ -25,7 +25,7 @@ from ..config.services.root_access import find_root_access
 from ..config.yaml.document import YamlDocument, parse_yaml
 from ..config.yaml.file_reader import PathRefusedError
 from ..config.yaml.variables import VariableResolver
-from . import ports, secrets
+from . import networks, ports, secrets
 from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
@@ -75,7 +75,8 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
         causes = [note.text for note in project.notes if note.key == "include"]
         raise InputError([f"{', '.join(files)}: no services found", *causes], SUPPORTED_FORMATS_HINT)
     _deduplicate_names(project)
-    ports.assign_ports(project, project_files.read, lookup)
+    networks.declare_networks(project)
+    ports.convert_ports(project, project_files.read, lookup)
     _resolve_wildcard_domains(project.services)
     secrets.extract_secrets(project, lookup)
     if project.unset_is_empty:

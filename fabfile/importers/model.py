@@ -68,15 +68,22 @@ class ExposedPort:
     Attributes:
         container: The port in the container, or on the host for a command service.
         host: The published port, or None if it was not published.
-        public: Whether the port was reachable from all other machines.
-        address: The host address that the port was limited to, unless that is a loopback address.
+        address: The host address that the port was limited to, if any.
     """
 
     container: int
     host: int | None = None
     protocol: PortProtocol = PortProtocol.TCP
-    public: bool = False
     address: str = ""
+
+    @property
+    def public(self) -> bool:
+        """Whether the port was published on all addresses of the host."""
+        return self.host is not None and not self.address
+
+    def unpublished(self) -> ExposedPort:
+        """Return the same port as only other services reach it."""
+        return ExposedPort(self.container, None, self.protocol)
 
 
 @dataclass(slots=True)
@@ -92,6 +99,7 @@ class ServiceDraft:
         checked_port: The port that a check in the container connects to. It may listen only on 127.0.0.1.
         new_volumes: The names of volumes that start empty, but had data in the previous setup.
         host_paths: The files and directories that must exist on the host.
+        links: Compose's `SERVICE[:NAME]` entries, which are applied once all services are read.
     """
 
     name: str
@@ -104,10 +112,15 @@ class ServiceDraft:
     notes: list[ImportNote] = field(default_factory=list)
     new_volumes: list[str] = field(default_factory=list)
     host_paths: list[str] = field(default_factory=list)
+    links: list[str] = field(default_factory=list)
 
     @property
     def is_container(self) -> bool:
         return "image" in self.keys or "command" not in self.keys
+
+    @property
+    def is_disabled(self) -> bool:
+        return str(self.keys.get("replicas")) == "0"
 
     @property
     def variables(self) -> dict[str, str]:
@@ -175,6 +188,8 @@ class ProjectDraft:
     Attributes:
         notes: The notes that do not belong to a single service.
         secrets: A hint about the value of each secret, by its name in the vault.
+        internal_networks: The networks without external access, by their names in the input.
+        networks: The top-level `networks` of services.yml.
         from_docker: Whether Docker ran the services, so that its defaults apply.
         unset_is_empty: Whether an unset variable in the input stands for an empty string.
     """
@@ -182,6 +197,8 @@ class ProjectDraft:
     services: list[ServiceDraft] = field(default_factory=list)
     notes: list[ImportNote] = field(default_factory=list)
     secrets: dict[str, str] = field(default_factory=dict)
+    internal_networks: set[str] = field(default_factory=set)
+    networks: dict[str, dict[str, bool]] = field(default_factory=dict)
     from_docker: bool = False
     unset_is_empty: bool = False
 

@@ -276,6 +276,8 @@ class _SecretNames:
         self._drafts, self.lookup = project, lookup
         existing = [name for draft in project.services for name in draft.keys.get("secrets", {}).values()]
         self._by_value: dict[str, str] = {f"${{{name}}}": name for name in existing}
+        # The values of these secrets are unknown, so no variable may share a name with them.
+        self._reserved = {name for draft in project.services for name in draft.keys.get("secret_files", {}).values()}
 
     def contains_known_secret(self, value: str) -> bool:
         return bool(self.known_secrets_in(value))
@@ -295,10 +297,10 @@ class _SecretNames:
         if value not in self._by_value and (other := self._equivalent_name(source_variable or variable, value)):
             self._by_value[value] = other
         if value not in self._by_value:
-            name = source_variable or variable
-            if name in self._by_value.values():
+            name, taken = source_variable or variable, {*self._by_value.values(), *self._reserved}
+            if name in taken:
                 name = re.sub(r"[^A-Z0-9]+", "_", f"{service}_{variable}".upper()).strip("_")
-            while name in self._by_value.values():
+            while name in taken:
                 name += "_2"
             self._by_value[value] = name if re.match("[A-Za-z_]", name) else f"_{name}"
             self._drafts.secrets[self._by_value[value]] = _value_hint(value)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ..common.errors import KeyPath
@@ -17,7 +18,6 @@ _REQUIRED_VARIABLE = re.compile(r"\$\$|\$\{([A-Za-z_][A-Za-z0-9_]*)(?:\}|:?\?)")
 _PLAIN_VARIABLE = re.compile(r"\$\$|\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
 _SECRET_REFERENCE = re.compile(r"\$\$|\$\{secret:([A-Za-z_][A-Za-z0-9_]*)")
 _SINGLE_VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::?[-?][^${}]*)?\}")
-_ADDRESS_VARIABLE = re.compile(r"(.*_)?(HOST(NAME)?|SERVER|ADDR(ESS)?|ENDPOINT|URL|URI)S?", re.IGNORECASE)
 # A line break, a variable assignment, or a builtin that an image may not have as an executable.
 _NEEDS_SHELL = re.compile(r"\n|^\w+=|^(exit|test|\[|kill|command|:)(\s|$)")
 _TRUE_VALUES = ("true", "yes", "on", "1")
@@ -136,8 +136,17 @@ def as_key_values(value: Any, separator: str = "=") -> dict[str, str | None]:
     return result
 
 
-def replace_service_address(variable: str, text: str, old: str, new: str) -> str:
-    """Replace the service name `old` with `new`, but only in addresses: a database may have the same name as a service."""
-    if text == old:
-        return new if _ADDRESS_VARIABLE.fullmatch(variable) else text
-    return re.sub(rf"(?:(?<=://)|(?<=@)|(?<![\w./@:-])(?=[^:/]*:[0-9])){re.escape(old)}(?=[:/?,]|$)", new, text)
+def unique_names(names: Iterable[str], make_valid: Callable[[str], str], taken: Iterable[str] = ()) -> dict[str, str]:
+    """Map each name to a distinct valid one. A name that is already valid keeps it, and a duplicate gets a number.
+
+    Args:
+        taken: Names that the result must not contain.
+    """
+    result, used = {name: make_valid(name) for name in names}, set(taken)
+    for name in sorted(result, key=lambda name: result[name] != name):
+        base, n = result[name], 1
+        while result[name] in used:
+            n += 1
+            result[name] = f"{base}_{n}"
+        used.add(result[name])
+    return result

@@ -27,7 +27,7 @@ _LINE_WIDTH = 120
 _INTEGER = re.compile(r"0|[1-9][0-9]{0,14}")
 _DECIMAL = re.compile(r"(0|[1-9][0-9]{0,14})\.[0-9]{1,9}")
 _DECIMAL_KEYS = ("env", "cpu")  # keys that accept unquoted decimals and preserve their spelling
-_STRING_KEYS = ("labels", "files", "volumes")  # keys whose values are strings even if they look like numbers
+_STRING_KEYS = ("labels", "files", "volumes", "networks")  # keys whose values are strings even if they look like numbers
 _COMMAND_KEYS = ("command", "args", "release")  # lists that can also be written as one string
 _BLOCK_STYLE_KEYS = ("env",)  # mappings that always have one item per line
 
@@ -97,6 +97,11 @@ def render_services_file(project: ProjectDraft, source: str) -> RenderedFile:
     out = RenderedFile([], {})
     for line in _render_header(project, source):
         out.add(line)
+    if project.networks:
+        out.add("networks:")
+        for name, options in project.networks.items():
+            out.add(f"  {_render_mapping_item('networks', name, options)}")
+        out.add("")
     out.add("services:" if project.services else "services: {}")
     shared = find_shared_values([(draft.name, dict(_ordered_keys(draft))) for draft in project.services], _render_entry)
     for n, draft in enumerate(project.services):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any
 
 from ...config.services.keys.image import database_data_directory
@@ -18,14 +17,15 @@ from ...config.yaml.document import YamlDocument
 from ...config.yaml.interpolation import VariableLookup
 from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import find_writable_directories
+from ..networks import add_aliases
 from ..ports import parse_port_entry
 from ..tracking import TrackedMapping, consume, report_unread_keys, track
 from ..values import (
     as_list,
     brace_variables,
     interpolate_mount,
-    replace_service_address,
     try_interpolate,
+    unique_names,
     with_original_spelling,
 )
 from .caddyfile import read_proxy_caddyfile
@@ -40,7 +40,7 @@ from .compose_keys import (
     read_top_level_keys,
 )
 from .compose_merge import load_project, resolve_extends
-from .compose_networks import report_lost_isolation
+from .compose_networks import apply_links, apply_network_definitions
 from .proxy_labels import apply_traefik_middlewares, read_nginx_proxy_env
 
 _TEMPLATE_SERVICE_NAME = re.compile(r"(.*[_-])?(base|common|defaults?|shared|template)([_-].*)?")
@@ -61,33 +61,33 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     # The converters read `tracked`. Everything that only inspects the file reads `services`.
     tracked = track({key: value for key, value in top.items() if key != "services"})
     read_top_level_keys(tracked, project, project_files)
+    names = unique_names(services, _service_name)
     writable_directories = find_writable_directories(
-        (_service_name(name), interpolate_mount(entry, lookup))
+        (names[name], interpolate_mount(entry, lookup))
         for name, service in services.items()
         for entry in as_list(as_mapping(service).get("volumes"))
     )
     skipped = {name: reason for name in services if (reason := _skip_reason(name, services, project_files))}
-    for name, service in services.items():
-        if name in skipped:
-            continue
-        draft = ServiceDraft(_service_name(name))
+    drafts = {name: ServiceDraft(names[name]) for name in services if name not in skipped}
+    for name, draft in drafts.items():
         context = ComposeContext(lookup, project_files, tracked, draft.name, writable_directories)
-        _read_service(draft, track(as_mapping(service)), context)
-        project.services.append(draft)
+        _read_service(draft, track(as_mapping(services[name])), context)
         if draft.name != name:
-            draft.note_decision(name, f"renamed to {draft.name}; addresses in the services' variables were updated")
-    by_alias = _index_by_alias(project, services)
+            add_aliases(draft, [name])
+            draft.note_decision(name, f"renamed to {draft.name}; the old name still resolves")
+    # If two services have the same alias or published port, the first one keeps it.
+    project.services = sorted(drafts.values(), key=lambda draft: draft.is_disabled)
+    apply_links(drafts)
+    apply_network_definitions(project, as_mapping(tracked.get("networks")), lookup)
+    by_alias = _index_by_alias(drafts)
     for name, reason in skipped.items():
         project.add_note(
             "decide", name, read_proxy_caddyfile(by_alias, as_mapping(services[name]), project_files, lookup) or reason
         )
     apply_traefik_middlewares(by_alias, services)
     _block_routes_of_private_proxies(project, [as_mapping(services[name]) for name in skipped], lookup)
-    _replace_aliases(project, services)
     _mark_locally_built_images(project)
-    drafts = {name: by_alias[name] for name in services if name not in skipped}
-    report_lost_isolation(project, drafts, services, as_mapping(tracked.get("networks")))
-    convert_one_off_services(project, drafts, services)
+    convert_one_off_services(project, {name: draft for name, draft in drafts.items() if not draft.is_disabled}, services)
     _ignore_unused_definitions(tracked, project)
     report_unread_keys(tracked, project.add_note)
     return project
@@ -118,16 +118,14 @@ def _block_routes_of_private_proxies(
                     draft.deny_access(route, "domain", "its proxy was not public")
 
 
-def _index_by_alias(project: ProjectDraft, services: Mapping[str, Any]) -> dict[str, ServiceDraft]:
-    """Index the drafts by Compose service name, `container_name` and `hostname`."""
-    by_name = {draft.name: draft for draft in project.services}
-    by_compose_name = {name: by_name[_service_name(name)] for name in services if _service_name(name) in by_name}
+def _index_by_alias(drafts: Mapping[str, ServiceDraft]) -> dict[str, ServiceDraft]:
+    """Add the services' other DNS names to an index by Compose service name."""
     by_alias = {
-        str(as_mapping(services[name]).get(key)): draft
-        for name, draft in by_compose_name.items()
-        for key in ("container_name", "hostname")
+        name: draft
+        for draft in drafts.values()
+        for name in (*draft.keys.get("aliases", ()), *as_list(draft.keys.get("hostname")))
     }
-    return {**by_alias, **by_compose_name}
+    return {**by_alias, **drafts}
 
 
 def _mark_locally_built_images(project: ProjectDraft) -> None:
@@ -146,25 +144,9 @@ def _service_name(compose_name: str) -> str:
     return suggested_name(compose_name) or compose_name
 
 
-def _replace_aliases(project: ProjectDraft, services: Mapping[str, Any]) -> None:
-    """Replace network aliases in variables with the service name, because only service names resolve in the cluster."""
-    for compose_name, value in services.items():
-        service, name = as_mapping(value), _service_name(compose_name)
-        networks = as_mapping(service.get("networks")).values()
-        aliases = [alias for network in networks for alias in as_list(as_mapping(network).get("aliases"))]
-        for old in {
-            compose_name,
-            *map(str, aliases),
-            *(str(service[key]) for key in ("container_name", "hostname") if service.get(key)),
-        }:
-            if old != name and old not in services.keys() - {compose_name}:
-                for draft in project.services:
-                    draft.rewrite_env(partial(replace_service_address, old=old, new=name))
-
-
 def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: ComposeContext) -> None:
-    # `volumes` adds to `tmpfs`, and the build context determines which mounts are redundant.
-    for key in sorted(service, key=lambda key: key not in ("build", "tmpfs")):
+    # `volumes` adds to `tmpfs`, the build context determines which mounts are redundant, and `profiles` overrides `scale`.
+    for key in sorted(service, key=lambda key: (key not in ("build", "tmpfs"), key == "profiles")):
         if not any(key in table for table in (EQUIVALENT_KEYS, IGNORED_KEYS, KEY_HANDLERS, UNSUPPORTED_KEYS)):
             continue
         value = service[key]

@@ -10,7 +10,7 @@ from ..model import ProjectDraft, ServiceDraft, as_mapping
 from .processes import MIGRATION_COMMAND
 
 _MOUNT_KEYS = ("files", "volumes")  # the job's lists that can be appended to the service's
-_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas", "init")
+_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas", "init", "aliases")
 
 
 def convert_one_off_services(
@@ -39,7 +39,11 @@ def convert_one_off_services(
             else []
         )
         # A job cannot have a release command.
-        candidates = [app for app in project.services if app not in awaited and _can_be_release_command(app, job)]
+        candidates = [
+            app
+            for app in project.services
+            if app not in awaited and not app.is_disabled and _can_be_release_command(app, job)
+        ]
         if apps := [app for app in waiting if app in candidates] or [app for app in same_image if app in candidates][:1]:
             _convert_to_release_command(project, apps, job)
         elif waiting:
@@ -124,6 +128,8 @@ def _merge_job_settings(job: ServiceDraft, app: ServiceDraft) -> None:
                 added.append(key)
             if not value.items() <= app.keys[key].items():
                 differing.append(key)
+        elif key == "networks" and {*value} == {*app.keys.get(key, ())}:
+            continue
         elif key == "source" and not {"source", "build"} & app.keys.keys():
             app.keys[key] = value
             added.append(key)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +21,7 @@ from ..builds import BUILD_KEYS, read_build
 from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check
 from ..model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_mount
+from ..networks import add_aliases, set_hostname
 from ..ports import parse_port_entry
 from ..secrets import import_env_file, is_secret
 from ..tracking import consume, ignore_keys
@@ -34,9 +35,10 @@ from ..values import (
     to_argv,
     to_megabytes,
     try_interpolate,
+    unique_names,
 )
 from .caddyfile import read_service_caddyfile
-from .compose_networks import read_hostname, read_links, read_network_mode, read_networks, report_names
+from .compose_networks import read_network_mode, read_service_networks
 from .proxy_labels import add_routes, read_proxy_labels
 
 # Compose key -> services.yml key that takes the same values.
@@ -59,14 +61,14 @@ EQUIVALENT_KEYS: Mapping[str, str] = {
 # Keys that do not apply to a cluster, or whose effect is built in.
 IGNORED_KEYS = frozenset({"depends_on", "log_opt", "develop", "attach", "annotations", "mem_reservation", "isolation"})
 
-_RESOLVER_REASON = "the host's resolver settings apply; only dns can be set"
+_RESOLVER_REASON = "the cluster's resolver settings apply; only dns can be set"
 _DOCKER_DEFAULT_REASON = "Docker's default applies"
 _CPU_LIMIT_REASON = "use cpu to set a limit in cores"
 SECURITY_OPT_REASON = "Docker's default profiles apply; disabling them can be equivalent to root on the host"
 # Compose key -> why services.yml does not support it, with an alternative if there is one.
 UNSUPPORTED_KEYS: Mapping[str, str] = {
     "privileged": "it is equivalent to root on the host; list what the service needs under cap_add and devices",
-    "domainname": "the container's host name is generated",
+    "domainname": "set the full name as hostname",
     "external_links": "only the services in services.yml resolve",
     "dns_search": _RESOLVER_REASON,
     "dns_opt": _RESOLVER_REASON,
@@ -91,7 +93,6 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "cpu_period": _CPU_LIMIT_REASON,
     "oom_kill_disable": "a container that exceeds its memory limit is always killed",
     "volumes_from": "list the same volumes in both services",
-    "profiles": "every service is always deployed; set replicas: 0 to disable one",
     "extends": "the extended service cannot be read; copy its keys into this service",
     "device_cgroup_rules": "a rule can be equivalent to root on the host; list the devices under devices",
     "credential_spec": "applies only to Windows",
@@ -225,9 +226,7 @@ def _read_ports(draft: ServiceDraft, value: Any, context: ComposeContext) -> Non
 
 def _read_expose(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     for entry in as_list(value):
-        draft.exposed_ports += [
-            ExposedPort(port.container, None, port.protocol) for port in parse_port_entry(context.interpolate(entry))
-        ]
+        draft.exposed_ports += [port.unpublished() for port in parse_port_entry(context.interpolate(entry))]
 
 
 def _read_volumes(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -368,21 +367,28 @@ def _read_labels_key(draft: ServiceDraft, value: Any, context: ComposeContext) -
     )
 
 
-def _secret_name(compose_name: str) -> str:
-    return re.sub(r"[^A-Za-z0-9_]+", "_", compose_name)
+def _secret_name(compose_name: str, declared: Iterable[str]) -> str:
+    """Return the name in the vault, which differs from that of all other `declared` secrets."""
+    names = unique_names([*declared, compose_name], lambda name: re.sub(r"[^A-Za-z0-9_]+|^(?=[0-9])", "_", name))
+    return names[compose_name]
+
+
+def _read_profiles(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
+    """Disable a service that `docker compose up` does not start."""
+    profiles = [str(context.interpolate(name)) for name in as_list(value)]
+    active = {name.strip() for name in (context.lookup("COMPOSE_PROFILES") or "").split(",")}
+    if not profiles or active & {*profiles, "*"}:
+        draft.note_ignored("profiles")
+    else:
+        draft.keys["replicas"] = 0
+        draft.note_decision("profiles", f"{', '.join(profiles)}: not in COMPOSE_PROFILES; raise replicas to run the service")
 
 
 def read_top_level_keys(top: Mapping[str, Any], project: ProjectDraft, project_files: ProjectFiles) -> None:
     """Read the keys that do not depend on a service. A volume or a config is read by the services that use it."""
-    ignored = [key for key in ("version", "name", "networks") if top.get(key) is not None]
-    networks = as_mapping(top.get("networks"))
-    for name in networks:
-        settings = as_mapping(networks[name])
-        ignore_keys(settings, "networks", "name", "external", "attachable", "labels")
-        if (driver := settings.get("driver")) not in (None, "bridge", "overlay"):
-            project.add_note("lost", f"networks.{name}.driver", f"{driver} is not supported; use publish or network: host")
-    for key in ignored:
-        project.add_note("needless", key)
+    for key in ("version", "name"):
+        if top.get(key) is not None:
+            project.add_note("needless", key)
     _read_secret_files(as_mapping(top.get("secrets")), project, project_files)
 
 
@@ -400,16 +406,16 @@ def _read_secret_files(top: Mapping[str, Any], project: ProjectDraft, project_fi
             else:
                 # Quoted, so that the shell opens the file that was checked.
                 home = "~/" if str(file).startswith("~/") else ""
-                project.secrets[_secret_name(name)] = f"--file {home}{shlex.quote(str(file).removeprefix(home))}"
+                project.secrets[_secret_name(name, top)] = f"--file {home}{shlex.quote(str(file).removeprefix(home))}"
 
 
-def _read_secrets(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
+def _read_secrets(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     """Convert Compose secrets to `secret_files`; both are files in the container."""
     for entry in as_list(value):
         settings = as_mapping(entry)
         name = str(settings.get("source") or entry)
         file = str(settings.get("target") or name).removeprefix("/run/secrets/")
-        draft.keys.setdefault("secret_files", {})[file] = _secret_name(name)
+        draft.keys.setdefault("secret_files", {})[file] = _secret_name(name, as_mapping(context.top.get("secrets")))
 
 
 def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -502,10 +508,11 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "mem_limit": _read_mem_limit,
     "shm_size": _read_shm_size,
     "pids_limit": lambda draft, value, _: draft.set_pids_limit(value, "pids_limit"),
-    "network_mode": lambda draft, value, context: read_network_mode(draft, context.interpolate(value)),
-    "container_name": lambda draft, value, _: report_names(draft, "container_name", value),
-    "hostname": lambda draft, value, _: read_hostname(draft, value),
-    "links": lambda draft, value, _: read_links(draft, value),
+    "network_mode": lambda draft, value, context: read_network_mode(draft, value, context.lookup),
+    "container_name": lambda draft, value, _: add_aliases(draft, [value]),
+    "hostname": lambda draft, value, _: set_hostname(draft, str(value), "hostname"),
+    "links": lambda draft, value, _: draft.links.extend(map(str, as_list(value))),
+    "profiles": _read_profiles,
     "labels": _read_labels_key,
     "secrets": _read_secrets,
     "configs": _read_configs,
@@ -514,7 +521,7 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "sysctls": _mapping_handler("sysctls"),
     "x-ports": _read_x_ports,
     "extra_hosts": _read_extra_hosts,
-    "networks": lambda draft, value, _: read_networks(draft, value),
+    "networks": lambda draft, value, context: read_service_networks(draft, value, context.lookup),
     "devices": _read_devices,
     "healthcheck": _read_healthcheck,
     "x-pre_deploy": _read_x_pre_deploy,

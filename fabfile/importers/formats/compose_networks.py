@@ -1,59 +1,32 @@
-"""Report what a Compose file's networks and host names provided.
-
-In a cluster, every service reaches every other one, by its service name only.
-"""
+"""Read a Compose file's networks, aliases and links."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
-from itertools import combinations
 from typing import Any
 
+from nexus_agents.protocol.network import DEFAULT_NETWORK
+
+from ...config.yaml.interpolation import VariableLookup
 from ..model import ProjectDraft, ServiceDraft, as_mapping
-from ..values import as_list, is_true
-
-_OPEN_NETWORK = "the service can now reach the internet and all other services, and they can reach it"
-
-
-def report_names(draft: ServiceDraft, key: str, names: Any) -> None:
-    """Report the additional names of a service. Addresses in variables are rewritten, but not those in files."""
-    if others := [str(name) for name in as_list(names) if name != draft.name]:
-        draft.note_unsupported(key, f"{', '.join(others)} no longer resolves; use {draft.name}, also in mounted files")
-    else:
-        draft.note_ignored(key)
+from ..networks import add_aliases, join_network
+from ..tracking import ignore_keys
+from ..values import as_list, empty_if_unset, is_true, try_interpolate, unique_names
 
 
-def read_hostname(draft: ServiceDraft, value: Any) -> None:
-    resolves = "" if value == draft.name else f", and {value} no longer resolves; use {draft.name}"
-    draft.note_unsupported("hostname", f"the container's host name is generated{resolves}")
+def read_network_mode(draft: ServiceDraft, value: Any, lookup: VariableLookup) -> None:
+    """Read `network_mode`. Docker's default bridge is separate from the project's default network."""
+    if mode := str(try_interpolate(value, lookup)):
+        join_network(draft, "bridge" if mode == "default" else mode, "network_mode")
 
 
-def read_links(draft: ServiceDraft, value: Any) -> None:
-    links = [str(link).partition(":") for link in as_list(value)]
-    if aliases := [alias for name, _, alias in links if alias not in ("", name)]:
-        draft.note_unsupported("links", f"{', '.join(aliases)} no longer resolves; use the name of the service")
-    else:
-        draft.note_ignored("links")
-
-
-def read_network_mode(draft: ServiceDraft, value: Any) -> None:
-    if value == "host":
-        draft.keys["network"] = "host"
-    elif value == "none":
-        draft.note_unsupported("network_mode", f"none: {_OPEN_NETWORK}")
-    elif str(value).startswith(("service:", "container:")):
-        draft.note_unsupported("network_mode", f"{value}: services cannot share a network namespace")
-    else:
-        draft.note_unsupported("network_mode", f"{value}: the service is no longer separated from the other services")
-
-
-def read_networks(draft: ServiceDraft, value: Any) -> None:
-    draft.note_ignored("networks")
+def read_service_networks(draft: ServiceDraft, value: Any, lookup: VariableLookup) -> None:
+    """Read a service's `networks`, which is a list of names or a mapping with settings."""
+    names = value if isinstance(value, dict) else as_list(value)
+    draft.keys["networks"] = [str(try_interpolate(name, lookup)) for name in names]
     for name in as_mapping(value):
         settings = as_mapping(value[name])
-        if aliases := settings.get("aliases"):
-            report_names(draft, f"networks.{name}.aliases", aliases)
+        add_aliases(draft, as_list(settings.get("aliases")))
         if any([settings.get("ipv4_address"), settings.get("ipv6_address")]):
             draft.note_unsupported(
                 "networks",
@@ -61,27 +34,57 @@ def read_networks(draft: ServiceDraft, value: Any) -> None:
             )
 
 
-def report_lost_isolation(
-    project: ProjectDraft, drafts: Mapping[str, ServiceDraft], services: Mapping[str, Any], networks: Mapping[str, Any]
-) -> None:
-    """Report internal networks and services that had no network in common, and close the ports that were not reachable.
+def apply_links(drafts: Mapping[str, ServiceDraft]) -> None:
+    """Make the name in each `SERVICE:NAME` link an alias of that service. `drafts` is keyed by Compose service name."""
+    for draft in drafts.values():
+        for target, _, alias in (link.partition(":") for link in draft.links):
+            if target in drafts:
+                add_aliases(drafts[target], [alias])
+            else:
+                draft.note_unsupported("links", f"{target} is not an imported service")
 
-    Args:
-        drafts: The drafts, by Compose service name.
-        networks: The top-level network definitions.
+
+def apply_network_definitions(project: ProjectDraft, definitions: Mapping[str, Any], lookup: VariableLookup) -> None:
+    """Read the top-level `networks`, and replace the keys in each service's `networks` with the networks' names.
+
+    A network with a `name` keeps it, so that several imported files can share it.
     """
-    internal = {name for name in networks if is_true(as_mapping(networks[name]).get("internal"))}
-    joined = {}
-    for name, draft in drafts.items():
-        service = as_mapping(services[name])
-        if not (mode := service.get("network_mode")):
-            value = service.get("networks") or "default"
-            joined[draft.name] = {*map(str, as_mapping(value) or as_list(value))}
-        is_internal = not mode and joined[draft.name] <= internal
-        if is_internal:
-            draft.note_unsupported("networks", f"{', '.join(sorted(joined[draft.name]))} was internal: {_OPEN_NETWORK}")
-        if is_internal or mode == "none":  # Docker does not publish the ports of such a container
-            draft.exposed_ports = [replace(port, host=None, public=False) for port in draft.exposed_ports]
-    if pairs := [f"{a} and {b}" for a, b in combinations(joined, 2) if not joined[a] & joined[b]]:
-        listed = "; ".join(pairs[:3]) + (f"; {len(pairs) - 3} more pairs" if len(pairs) > 3 else "")
-        project.add_note("lost", "networks", f"services without a common network can now reach each other: {listed}")
+    settings = {key: as_mapping(definitions[key]) for key in definitions}
+    named = {key: name for key in settings if (name := _explicit_name(key, settings[key], lookup))}
+    # Compose prefixes the other networks with the project's name, so they never coincide with a named one.
+    unnamed = [key for key in (DEFAULT_NETWORK, *settings) if key not in named]
+    names = named | unique_names(unnamed, str, taken={*named.values(), "host", "none", "bridge"})
+    for key in settings:
+        _read_definition(project, key, names[key], settings[key], lookup)
+    for draft in project.services:
+        for key in draft.keys.pop("networks", None) or ([] if "network" in draft.keys else [DEFAULT_NETWORK]):
+            join_network(draft, names.get(key, key), "networks")
+
+
+def _explicit_name(key: str, settings: Mapping[str, Any], lookup: VariableLookup) -> str:
+    external = try_interpolate(settings.get("external"), lookup)
+    name = settings.get("name") or as_mapping(external).get("name") or (key if is_true(external) else "")
+    return str(try_interpolate(empty_if_unset(str(name), lookup), lookup))
+
+
+def _read_definition(
+    project: ProjectDraft, key: str, name: str, settings: Mapping[str, Any], lookup: VariableLookup
+) -> None:
+    internal, external, driver = (try_interpolate(settings.get(k), lookup) for k in ("internal", "external", "driver"))
+    if is_true(internal):
+        project.internal_networks.add(name)
+    elif "$" in str(internal):
+        project.internal_networks.add(name)
+        project.add_note("decide", f"networks.{key}.internal", f"{internal} is not set; the network is now internal")
+    if is_true(external) or as_mapping(external):
+        project.add_note(
+            "decide",
+            f"networks.{key}",
+            "was defined elsewhere; add its other services to this file, and set internal: true if it was internal",
+        )
+    if driver not in (None, "bridge", "overlay"):
+        project.add_note("lost", f"networks.{key}.driver", f"{driver} is not supported; use publish or network: host")
+    if is_true(try_interpolate(settings.get("enable_ipv6"), lookup)):
+        project.add_note("lost", f"networks.{key}.enable_ipv6", "instances have only IPv4 addresses")
+    for ignored in ignore_keys(settings, f"networks.{key}", "attachable", "labels"):
+        project.add_note("needless", ignored)

@@ -9,6 +9,7 @@ from ...config.yaml.interpolation import VariableLookup
 from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check
 from ..model import ProjectFiles, ServiceDraft
 from ..mounts import add_mount
+from ..networks import add_aliases, join_network, set_hostname
 from ..ports import parse_port_entry
 from ..values import as_key_values, as_list, is_true, to_megabytes, try_interpolate
 from .compose_keys import SECURITY_OPT_REASON, UNSUPPORTED_KEYS
@@ -56,8 +57,13 @@ def read_docker_options(
         elif name == "volume":
             for entry in as_list(value):
                 add_mount(draft, try_interpolate(entry, lookup), project_files, volume_prefix, (), input_key)
-        elif name == "network" and value == "host":
-            draft.keys["network"] = "host"
+        elif name == "network":
+            for network in as_list(value):
+                join_network(draft, str(try_interpolate(network, lookup)), input_key)
+        elif name == "network-alias":
+            add_aliases(draft, as_list(value))
+        elif name == "hostname":
+            set_hostname(draft, str(value), input_key)
         elif name == "add-host":
             draft.set_extra_hosts(map(str, as_list(value)), input_key)
         elif name == "pids-limit":
@@ -76,12 +82,6 @@ def read_docker_options(
             draft.keys[_SIZE_OPTIONS[name]] = to_megabytes(value)
         elif key := _EQUIVALENT_OPTIONS.get(name):
             draft.set_key(key, as_list(value) if key in _LIST_KEYS else value, input_key)
-        elif name == "network":
-            draft.note_unsupported(input_key, f"{value}: every service can now reach every other one")
-        elif name in ("network-alias", "hostname"):
-            draft.note_unsupported(
-                input_key, f"{', '.join(map(str, as_list(value)))}: the service is now reachable only as {draft.name}"
-            )
         elif name == "security-opt":
             draft.note_unsupported(input_key, SECURITY_OPT_REASON)
         elif name in _IGNORED_OPTIONS:

@@ -13,6 +13,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from nexus_agents.protocol.network import DEFAULT_NETWORK
+
 from ...config.services.keys.image import database_data_directory
 from ...config.yaml.document import YamlDocument
 from ...config.yaml.file_reader import describe_read_error
@@ -20,13 +22,13 @@ from ...config.yaml.interpolation import VariableLookup
 from ..builds import read_build
 from ..model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_mount
+from ..networks import join_network
 from ..ports import parse_port_entry
 from ..values import (
     as_key_values,
     as_list,
     escape_interpolation,
     is_true,
-    replace_service_address,
     to_argv,
     to_megabytes,
     try_interpolate,
@@ -75,6 +77,7 @@ _HANDLED_KEYS = frozenset(
         "healthcheck",
     }
 )
+_KAMAL_NETWORK = "kamal"
 _ROLE_KEYS = ("hosts", "cmd", "env", "options", "proxy", "labels", "asset_path", "stop_timeout")
 _IGNORED_BUILDER_KEYS = ("arch", "driver", "local", "remote", "cache", "multiarch")
 _DEFAULT_STOP_TIMEOUT = 30  # seconds; Kamal's default
@@ -153,6 +156,9 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
         for key, settings in as_mapping(top.get("accessories")).items()
     ]
     project.services += [draft for draft, _ in accessories]
+    networks = [as_mapping(settings).get("network") for settings in as_mapping(top.get("accessories")).values()]
+    for draft, network in zip(project.services, [None] * len(roles) + networks, strict=True):
+        _join_kamal_network(draft, str(try_interpolate(network or _KAMAL_NETWORK, lookup)), top)
     _rewrite_accessory_addresses(project.services, accessories)
     for key in top:
         if key in _IGNORED_KEYS:
@@ -162,6 +168,15 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
     _note_global_settings(project, top)
     _note_hooks(project, str(top.get("hooks_path") or ".kamal/hooks"), project_files)
     return project
+
+
+def _join_kamal_network(draft: ServiceDraft, network: str, top: Mapping[str, Any]) -> None:
+    """Join the network that Kamal 2 adds to those in `options`. Kamal 1 adds none."""
+    is_kamal_1 = "proxy" not in top and {"healthcheck", "traefik"} & top.keys()
+    if not is_kamal_1:
+        join_network(draft, network, "network")
+    names = [DEFAULT_NETWORK if name == _KAMAL_NETWORK else name for name in draft.keys.get("networks", ())]
+    draft.keys["networks"] = names or [DEFAULT_NETWORK]
 
 
 def _note_hooks(project: ProjectDraft, directory: str, project_files: ProjectFiles) -> None:
@@ -375,7 +390,8 @@ def _read_accessory(
         _read_proxy(draft, as_mapping(settings["proxy"]), {})
     for key in sorted(settings.keys() - _ACCESSORY_KEYS):
         draft.note_unsupported(key, "not supported in services.yml")
-    draft.note_ignored(*(key for key in ("network", "labels") if key in settings))
+    if "labels" in settings:
+        draft.note_ignored("labels")
     hosts = _accessory_hosts(settings, roles)
     if len(hosts) > 1:
         draft.keys["replicas"] = len(hosts)
@@ -431,6 +447,8 @@ def _rewrite_accessory_addresses(
                     result = _replace_host_with_accessory(variable, draft.env[variable], host, accessory, accessories)
                     if result != draft.env[variable]:
                         draft.env[variable] = result
+                        if not {*draft.keys["networks"]} & {*accessory.keys["networks"]}:
+                            draft.note_decision("network", f"add a network that it shares with {accessory.name}")
                         draft.note_decision(
                             "env",
                             f"{variable} pointed to {host}, the host of {accessory.name}; it now uses the service name",
@@ -464,9 +482,7 @@ def _replace_host_with_accessory(
             and (not port.public or database_data_directory(str(accessory.keys["image"])))
             and _mentions_host(f"{host}:{port.host}", text)
         ):
-            text = replace_service_address(
-                variable, text.replace(f"{host}:{port.host}", f"{host}:{port.container}"), host, accessory.name
-            )
+            text = re.sub(rf"(?<![\w.-]){re.escape(host)}:{port.host}\b", f"{accessory.name}:{port.container}", text)
     return text
 
 

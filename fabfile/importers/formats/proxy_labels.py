@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..model import SUPPORTED_KEYS, ExposedPort, ServiceDraft, as_mapping
-from ..values import as_key_values, as_list, is_true, to_argv
+from ..values import as_key_values, as_list, is_true, to_argv, unique_names
 
 _SUPPORTS_DOMAIN_LISTS = "redirect" in SUPPORTED_KEYS  # `redirect` points to the first domain, so it implies a list
 _HOST_RULE = re.compile(r"Host\(([^)]*)\)")
@@ -197,7 +197,7 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str, users: li
             else:
                 draft.note_unsupported_label(label, "only the path of a route can be stripped")
     elif kind == "basicauth" and (accounts := re.findall(r"(?:^|,)([A-Za-z0-9._@+-]+):", text)):
-        names = {user: re.sub(r"[^A-Z0-9]+", "_", f"{draft.name}_{user}_password".upper()) for user in accounts}
+        names = unique_names(accounts, lambda user: re.sub(r"[^A-Z0-9]+", "_", f"{draft.name}_{user}_password".upper()))
         for route in routes:
             route["basic_auth"] = names
         draft.note_decision("labels (basicauth)", "the labels contain only password hashes; set the passwords again")

@@ -27,7 +27,8 @@ _DIRECTORY_SPECIFIERS = {"S": "/var/lib", "C": "/var/cache", "L": "/var/log", "E
 
 _IGNORED_DIRECTIVE = re.compile(
     r"Type|Restart\w*|StartLimit\w*|Description|Documentation|After|Before|Wants|Requires|BindsTo|PartOf|WantedBy|RequiredBy"
-    r"|Also|Alias|Standard\w+|Syslog\w+|KillMode|SendSIGKILL|NoNewPrivileges|Private\w+|Protect\w+|Restrict\w+|Lock\w+"
+    r"|Also|Alias|Standard\w+|Syslog\w+|KillMode|SendSIGKILL|NoNewPrivileges|Private(?!Network)\w+|Protect\w+"
+    r"|Restrict(?!NetworkInterfaces)\w+|Lock\w+"
     r"|MemoryDenyWriteExecute|SystemCall\w+|CapabilityBoundingSet|RemoveIPC|DynamicUser|ReadOnlyPaths|InaccessiblePaths"
     r"|TimeoutSec|PIDFile|NotifyAccess|GuessMainPID|RemainAfterExit|DefaultDependencies|ExecReload"
     r"|Slice|Delegate|\w+DirectoryMode|\w+Accounting|SecureBits|KeyringMode|ProcSubset|Unit|AccuracySec|OOMPolicy"
@@ -44,6 +45,7 @@ _COMMAND_DIRECTIVES = (
     "TimeoutStartSec",
     "RuntimeMaxSec",
     "RuntimeDirectory",
+    "PrivateNetwork",
 )
 _WEIGHT_REASON = "all services have the same weight"
 _UNSUPPORTED_DIRECTIVES = {
@@ -163,6 +165,7 @@ def _read_service(
     draft: ServiceDraft, settings: UnitSettings, read: FileReader, lookup: VariableLookup, has_timer: bool
 ) -> None:
     effective = {key: value for _, key, value in settings}
+    draft.keys["network"] = "none" if is_true(effective.get("PrivateNetwork")) else "host"
     if user := effective.get("User"):
         draft.keys["user"] = f"{user}:{effective['Group']}" if effective.get("Group", user) != user else user
     elif not is_true(effective.get("DynamicUser")):
@@ -273,7 +276,7 @@ def _read_exec_start(draft: ServiceDraft, settings: UnitSettings, has_timer: boo
     if not read_only and not in_container:
         _mount_writable_paths(draft, argv)
     draft.keys["command"] = argv
-    if not has_timer:
+    if not has_timer and draft.keys["network"] == "host":
         detect_listen_port(draft, "ExecStart")
         if draft.listen_port is None:
             draft.note_decision("port", "not detected; if the service accepts requests, set the port that it listens on")
