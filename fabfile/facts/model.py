@@ -236,7 +236,7 @@ class Facts:
         unpacks_zstd: Whether the host can unpack Zstandard files.
         routes: The routes of the main table, except for default routes and those of the cluster network.
         ipv6_addresses: The permanent global IPv6 addresses.
-        lacks: What the cluster network needs and the host does not have: the programs `ip` and `wg`, and `wireguard` if
+        lacks: What the cluster network needs and the host does not have: programs such as `wg`, and `wireguard` if
             there is neither the kernel module nor wireguard-go.
     """
 

@@ -65,6 +65,20 @@ NETWORK_PATHS = (
     SYSTEMD_DIRECTORY + MESH_UNIT,
 )
 
+# Router
+ROUTER_UNIT = "nexus-router.service"
+DNS_UNIT = "nexus-dns.service"
+NAMESPACE_UNIT = "nexus-netns@.service"
+INSTANCE_NETWORK_SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
+ROUTER_SETTINGS_FILE = "/etc/nexus/router.json"
+ROUTER_TOKEN_FILE = "/etc/nexus/secret-router-token"
+ROUTER_PATHS = (
+    INSTANCE_NETWORK_SCRIPT,
+    ROUTER_SETTINGS_FILE,
+    ROUTER_TOKEN_FILE,
+    *(SYSTEMD_DIRECTORY + unit for unit in (ROUTER_UNIT, DNS_UNIT, NAMESPACE_UNIT)),
+)
+
 # Agents
 AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
 AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values())
@@ -128,6 +142,8 @@ MANAGED_SERVICE_UNITS = (
     MESH_UNIT,
     "consul.service",
     "caddy.service",
+    ROUTER_UNIT,
+    DNS_UNIT,
     *AGENT_UNITS,
     METRICS_UNIT,
     "nexus-recover.service",
@@ -137,7 +153,15 @@ MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
-_COMPONENT_PATHS = (*SNAPSHOT_PATHS, *DRILL_PATHS, *CHECK_PATHS, *ALERTS_PATHS, *METRICS_PATHS, *NETWORK_PATHS)
+_COMPONENT_PATHS = (
+    *SNAPSHOT_PATHS,
+    *DRILL_PATHS,
+    *CHECK_PATHS,
+    *ALERTS_PATHS,
+    *METRICS_PATHS,
+    *NETWORK_PATHS,
+    *ROUTER_PATHS,
+)
 MANAGED_PATHS = (
     CONSUL_BINARY,
     CADDY_BINARY,
@@ -162,6 +186,11 @@ def network_units(mesh: bool) -> tuple[str, ...]:
     return (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
 
 
+def router_units(host: Host) -> tuple[str, ...]:
+    """Return the units that route service traffic. A host that is only a manager has none."""
+    return (ROUTER_UNIT, DNS_UNIT) if host.has_role("worker") or host.has_role("loadbalancer") else ()
+
+
 def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
     firewall_unit = (FIREWALL_UNIT,) if firewall else ()
@@ -172,6 +201,7 @@ def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh
         *network_units(mesh),
         "consul.service",
         *caddy,
+        *router_units(host),
         *agent_units,
         METRICS_UNIT,
         *((ALERTS_UNIT,) if alerts else ()),

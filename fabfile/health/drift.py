@@ -42,7 +42,7 @@ from ..facts.paths import (
     NETWORK_UNIT,
 )
 
-_AGENT_UNIT_PATTERN = re.compile(r"nexus-(orchestrator|worker|balancer|metrics|alerts)\.service")
+_AGENT_UNIT_PATTERN = re.compile(r"nexus-(orchestrator|worker|balancer|router|metrics|alerts)\.service")
 _UNIT_PATH_PREFIX = "/etc/systemd/system/"
 _MAX_DIFFERENCES_SHOWN = 3  # per line
 

@@ -76,7 +76,7 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
     with Fleet(updated, [new]) as fleet:
         facts, _ = probe_hosts(fleet, [new])
         check_range_unused(cluster, facts, {})
-        if packages := missing_packages(facts[new.name], cluster.has_mesh):
+        if packages := missing_packages(new, facts[new.name], cluster.has_mesh):
             require_available(fleet, {new.name: packages})
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)

@@ -8,25 +8,26 @@ from ipaddress import IPv4Network, ip_address
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import join_truncated
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster
+from ..config.model.cluster import Cluster, Host
 from ..config.model.network import BRIDGE_DEVICE, MeshNode
 from ..facts.addresses import HostAddress
 from ..facts.identity import HostIdentity, consul_address
 from ..facts.manifest import Manifest
 from ..facts.model import Facts
-from ..facts.paths import MESH_PEERS_FILE
+from ..facts.paths import MESH_PEERS_FILE, router_units
 from .peers import deployed_peers, parse_peers
 
 _MAX_NAMES_SHOWN = 5
-_PACKAGES = {"ip": "iproute2", "wg": "wireguard-tools", "wireguard": "wireguard-go"}  # by the probe's name
-_BRIDGE_REQUIREMENTS = ("ip",)
+# Packages by the probe's name for what they provide.
+_BRIDGE_PACKAGES = {"ip": "iproute2"}
+_MESH_PACKAGES = {"wg": "wireguard-tools", "wireguard": "wireguard-go"}
+_ROUTER_PACKAGES = {"nft": "nftables", "dnsmasq": "dnsmasq-base", "conntrack": "conntrack"}
 
 
-def missing_packages(facts: Facts, mesh: bool) -> tuple[str, ...]:
+def missing_packages(host: Host, facts: Facts, mesh: bool) -> tuple[str, ...]:
     """Return the packages that a host lacks. Without `mesh`, it is the only host and needs no WireGuard."""
-    return tuple(
-        package for need, package in _PACKAGES.items() if need in facts.lacks and (mesh or need in _BRIDGE_REQUIREMENTS)
-    )
+    needed = _BRIDGE_PACKAGES | (_MESH_PACKAGES if mesh else {}) | (_ROUTER_PACKAGES if router_units(host) else {})
+    return tuple(package for need, package in needed.items() if need in facts.lacks)
 
 
 def check_range_unchanged(cluster: Cluster, identities: Mapping[str, HostIdentity]) -> None:

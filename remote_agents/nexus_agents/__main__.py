@@ -16,7 +16,7 @@ import json
 import sys
 
 MIN_PYTHON = (3, 10)
-AGENTS = ("worker", "orchestrator", "release", "balancer", "metrics", "alerts", "drill")
+AGENTS = ("worker", "orchestrator", "release", "balancer", "router", "metrics", "alerts", "drill")
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
 
 
@@ -82,6 +82,10 @@ def main(argv: list[str]) -> int:
         from .balancer import agent as balancer_agent
 
         return balancer_agent.main(settings, token)
+    if argv[0] == "router":
+        from .router import agent as router_agent
+
+        return router_agent.main(settings, token)
     if argv[0] == "drill":
         from .chaos import agent as chaos_agent
 

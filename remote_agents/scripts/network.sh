@@ -21,6 +21,7 @@ key=${CONFIGURATION_DIRECTORY:-/etc/nexus}/secret-mesh-key
 saved=${STATE_DIRECTORY:-/var/lib/nexus-mesh}/endpoints   # lines of `WORKING_ENDPOINT PEER_LINE`
 
 # The address is on a bridge, so that it outlives the WireGuard interface and exists on a single host too.
+# Its MAC address would otherwise change with its ports. The router's rules expect this one.
 create_bridge() {
   ip link show dev "$bridge" >/dev/null 2>&1 || ip link add name "$bridge" type bridge
   # A host that was left out of hosts.yml for a while can return with another subnet.
@@ -29,7 +30,7 @@ create_bridge() {
   # systemd-networkd deletes unknown routes when it restarts, unless their protocol is `kernel`.
   ip -batch - <<END
 address replace $address/24 dev $bridge
-link set dev $bridge up
+link set dev $bridge address 02:4e:58:00:00:01 mtu $(mesh_mtu) up
 route replace unreachable $range proto kernel metric 1000
 END
 }

@@ -59,7 +59,7 @@ machine() {
 
 network() {
   if command -v ip >/dev/null 2>&1; then ip -o addr show scope global 2>/dev/null || :; else say "lacks ip"; fi
-  command -v wg >/dev/null 2>&1 || say "lacks wg"
+  for program in wg nft dnsmasq conntrack; do command -v "$program" >/dev/null 2>&1 || say "lacks $program"; done
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
     modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"

@@ -32,6 +32,9 @@ _PARALLEL = ("-n", str(min(2 * (os.cpu_count() or 1), 8)), "--dist", "loadfile",
 # Programs without which some tests are skipped, and their Debian packages.
 _TEST_PROGRAMS = {
     "nft": "nftables",
+    "ip": "iproute2",
+    "dnsmasq": "dnsmasq-base",
+    "conntrack": "conntrack",
     "chromium": "chromium",
     "chromedriver": "chromium-driver",
     "wg": "wireguard-tools",

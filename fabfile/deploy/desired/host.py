@@ -15,14 +15,14 @@ from ...facts.addresses import HostAddress
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
-from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY
+from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY, router_units
 from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
 from .firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
-from .network import NetworkView, network_manifest
+from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
 from .timers import drift_check_manifest, scheduled_drills_manifest, snapshots_manifest
 
@@ -99,6 +99,9 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     caddy = binaries["caddy"].version if host.has_role("loadbalancer") else None
     address = context.addresses[host.name]
     peers = tuple(context.addresses[h.name].mesh for h in context.cluster.hosts_with_role("loadbalancer") if h != host)
+    if router_units(host):
+        token = context.secrets.tokens[f"router/{host.name}"].secret
+        parts.append(router_manifest(_network_view(context, host), host, token, context.agents))
     parts.append(agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers))
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
@@ -160,8 +163,12 @@ def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
     )
 
 
+def _network_view(context: ClusterContext, host: Host) -> NetworkView:
+    return NetworkView(context.cluster.name, host.name, context.addresses[host.name].mesh, context.network)
+
+
 def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
-    view = NetworkView(context.cluster.name, host.name, context.addresses[host.name].mesh, context.network)
+    view = _network_view(context, host)
     peers = context.peer_list(host) if context.cluster.has_mesh else None
     return network_manifest(view, context.secrets.mesh[host.name].private_key or "", peers)
 

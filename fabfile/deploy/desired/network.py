@@ -1,14 +1,29 @@
-"""The bridge that holds a host's cluster address, and the WireGuard mesh that connects it to the other hosts."""
+"""The bridge that holds a host's cluster address, the WireGuard mesh between the hosts, and the router."""
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 
+from ...artifacts.model import AgentProgram
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
+from ...config.model.cluster import Host
 from ...config.model.network import MESH_PORT
 from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
-from ...facts.paths import MESH_KEY_FILE, MESH_UNIT, NETWORK_SCRIPT, NETWORK_UNIT, SYSTEMD_DIRECTORY
+from ...facts.paths import (
+    DNS_UNIT,
+    INSTANCE_NETWORK_SCRIPT,
+    MESH_KEY_FILE,
+    MESH_UNIT,
+    NAMESPACE_UNIT,
+    NETWORK_SCRIPT,
+    NETWORK_UNIT,
+    ROUTER_SETTINGS_FILE,
+    ROUTER_TOKEN_FILE,
+    ROUTER_UNIT,
+    SYSTEMD_DIRECTORY,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +51,33 @@ def network_manifest(view: NetworkView, private_key: str, peers: File | None) ->
     key, mesh = text_file(MESH_KEY_FILE, private_key + "\n", "0600"), _unit_file(MESH_UNIT, view)
     mesh_unit = Unit(MESH_UNIT, compute_stamp((script.sha256, mesh.sha256)), compute_stamp((key.sha256, peers.sha256)))
     return Manifest(directories=directories, files=(script, bridge, key, peers, mesh), units=(bridge_unit, mesh_unit))
+
+
+def router_manifest(view: NetworkView, host: Host, token: str, program: AgentProgram) -> Manifest:
+    """Return the manifest of the router agent and the DNS server. The program itself is part of `agents_manifest`."""
+    settings = {
+        "token": ROUTER_TOKEN_FILE,
+        "host": view.host,
+        "address": view.address,
+        "range": view.range,
+        "balancer": host.has_role("loadbalancer"),
+        "state": "/var/lib/nexus-router",
+    }
+    router_files = (
+        text_file(ROUTER_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
+        text_file(ROUTER_TOKEN_FILE, token + "\n", "0600"),
+        _unit_file(ROUTER_UNIT, view),
+    )
+    dns_files = (
+        text_file(INSTANCE_NETWORK_SCRIPT, load_shell_script("instance-network"), "0755"),
+        _unit_file(DNS_UNIT, view),
+    )
+    namespace_files = (_unit_file(NAMESPACE_UNIT, view),) if host.has_role("worker") else ()
+    units = (
+        Unit(ROUTER_UNIT, compute_stamp((program.sha256, *(file.sha256 for file in router_files)))),
+        Unit(DNS_UNIT, compute_stamp((view.address, *(file.sha256 for file in dns_files)))),
+    )
+    return Manifest(files=(*router_files, *dns_files, *namespace_files), units=units)
 
 
 def _unit_file(name: str, view: NetworkView) -> File:

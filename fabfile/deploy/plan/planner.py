@@ -276,7 +276,7 @@ def plan_deploy(
         drift or (),
         source_uploads,
         packages={
-            h.name: names for h in selected if (names := network_checks.missing_packages(facts[h.name], cluster.has_mesh))
+            h.name: names for h in selected if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh))
         },
         new_links=links_to_test(plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None),
         moves_to_mesh=moves_to_mesh,

@@ -52,7 +52,7 @@ def docker_run(spec: ServiceSpec) -> list[str]:
 
 
 def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) -> list[str]:
-    """Return a container's flags for its network mode, hostname, DNS and `extra_hosts`. See `service_lines` for `targets`."""
+    """Return the flags for the network mode, hostname, DNS and `extra_hosts`. See `service_lines` for `targets`."""
     options = spec.options
     flags = ["--hostname", spec.hostname or container_hostname(spec.instance, host)]
     flags += [word for entry in options.extra_hosts for word in ("--add-host", entry)]

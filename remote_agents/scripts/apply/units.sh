@@ -11,9 +11,12 @@ unit_failed() {
 stop_units() {
   rows unit "$generation/actions" | sed -n "s/${tab}stop\$//p" | while read -r unit; do
     if ctl disable --quiet --now "$unit" 2>/dev/null; then rm -f "$state/stamps/$unit"; fi
+    if [ "$unit" = nexus-router.service ] && [ -z "$root" ]; then remove_routing </dev/null; fi
     say "step stop $unit"
   done
 }
+
+@remove_routing.sh@
 
 # Use one call and --no-reload, or systemd reloads every unit on the host after each one.
 enable_units() {
@@ -28,7 +31,7 @@ reload_systemd() {
   installed=$(rows file "$generation/manifest" | sed -n "s|^/etc/systemd/system/\([^$tab]*\).*|\1|p" | tr '\n' ' ')
   # shellcheck disable=SC2046  # unit names; a drop-in maps to its unit, which may not exist on the host
   if grep -q "^drop$tab/etc/systemd/" "$generation/actions" ||
-    ctl show -p Id -p LoadState -p NeedDaemonReload -- $(printf '%s\n' "$installed" | sed 's|[.]d/[^ ]*||g') |
+    ctl show -p Id -p LoadState -p NeedDaemonReload -- $(printf '%s\n' "$installed" | sed 's|[.]d/[^ ]*||g; s|@[.]|@any.|g') |
     awk -v installed="$installed" '
       BEGIN { split(installed, names, " "); for (n in names) units["Id=" names[n]] }
       /^Id=/ { managed = $0 in units }

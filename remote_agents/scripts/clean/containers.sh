@@ -17,6 +17,8 @@ remove_containers() {
     live docker rm --force --volumes "$name" >/dev/null || :
     say "step remove the container $name"
   done
+  bridge=$(live docker network inspect --format '{{index .Options "com.docker.network.bridge.name"}}' nexus 2>/dev/null) || :
+  if [ "$bridge" = nexus0 ] && live docker network rm nexus >/dev/null; then say "step remove the Docker network nexus"; fi
   live docker volume ls --quiet | { grep '^nexus-' || :; } | while read -r name; do remove_volume_entry "$name"; done
   {
     find "$image_records" -type f -printf '%f\n' 2>/dev/null | tr + / | awk '{

@@ -1,6 +1,13 @@
-# Remove the cluster network: the mesh, the bridge, their route, and the packages that a deploy installed for them.
+# Remove the cluster network: the router, the mesh, the bridge, their routes, and the packages that a deploy installed for them.
+
+@remove_routing.sh@
 
 remove_network() {
+  if exists /run/nexus-router; then
+    [ -n "$root" ] || remove_routing
+    say "step remove the router's rules"
+  fi
+  remove /var/lib/nexus-router
   range=$(sed -n 's/^ExecStart=.* bridge [^ ]* //p' "$root/etc/systemd/system/nexus-network.service" 2>/dev/null) || :
   disable_units nexus-mesh.service nexus-network.service
   if has ip; then
@@ -22,5 +29,5 @@ remove_network_packages() {
     return
   fi
   # shellcheck disable=SC2086  # package names
-  purge WireGuard $packages
+  purge 'the network tools' $packages
 }

@@ -27,7 +27,8 @@ stop_units() {
     for unit; do rm -f "$root/run/systemd/system/$unit"; done
     say "step stop $*"
   fi
-  disable_units consul.service caddy.service
+  if is_managed_unit nexus-netns@.service; then live systemctl stop 'nexus-netns@*.service' 2>/dev/null || :; fi
+  disable_units nexus-dns.service nexus-router.service consul.service caddy.service
 }
 
 reload_units() {

@@ -1,0 +1,229 @@
+"""Decide where a host sends each service's traffic, and what each of its instances may reach.
+
+`plan_routing` validates every value that later appears in nftables rules or in the DNS server's hosts file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from ipaddress import IPv4Address, IPv4Network
+
+from ..common.network_state import NetworkState
+from ..protocol.network import ONE_OFF_OCTETS, ClusterHost, Endpoint, EndpointState, ServiceEntry
+from ..protocol.spec import PortMapping, PortProtocol
+
+# dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
+DNS_PORT, INTERNAL_DNS_PORT = 8304, 8305
+# Consul's RPC and gossip, the mesh, metrics, and dnsmasq. Consul's HTTP API is a Unix socket, and its DNS is on loopback.
+CLUSTER_PORTS = (8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
+
+
+@dataclass(frozen=True, kw_only=True)
+class RouterSettings:
+    """A host's place in the cluster network."""
+
+    host: str
+    address: str  # in the mesh
+    range: str  # CIDR
+    balancer: bool  # whether the host is a load balancer
+    state: str  # the agent's state directory
+
+    @cached_property
+    def network(self) -> IPv4Network:
+        return IPv4Network(self.range)
+
+    @cached_property
+    def subnet(self) -> IPv4Network:
+        return IPv4Network(f"{self.address}/24", strict=False)
+
+    @cached_property
+    def service_range(self) -> IPv4Network:
+        return list(self.network.subnets(4))[-1]
+
+    @property
+    def resolver(self) -> str:
+        """The virtual address of the local DNS server. It is in the range's first subnet, which no host has."""
+        return str(self.network[53])
+
+    @property
+    def internal_resolver(self) -> str:
+        """The virtual address of the DNS server that refuses names outside the cluster."""
+        return str(self.network[54])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """A local instance or one-off run. `owner` is its service's name, or the run's lease."""
+
+    owner: str
+    networks: tuple[str, ...]
+    internal: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceRoute:
+    """A service, as seen from this host."""
+
+    address: str
+    aliases: tuple[str, ...]
+    networks: tuple[str, ...]
+    endpoints: tuple[Endpoint, ...]  # all in the table
+    targets: tuple[Endpoint, ...]  # those that get new connections
+    connected: tuple[Endpoint, ...]  # those whose TCP connections continue
+    publish: tuple[PortMapping, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedPort:
+    """A port that is open on this host. Without `targets`, a service on the host network listens on it directly."""
+
+    service: str
+    port: PortMapping
+    targets: tuple[str, ...]  # addresses
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Routing:
+    """Everything that determines a host's rules and names. The default permits nothing."""
+
+    hosts: Mapping[str, ClusterHost] = field(default_factory=dict)
+    services: Mapping[str, ServiceRoute] = field(default_factory=dict)
+    sources: Mapping[str, Source] = field(default_factory=dict)  # by address
+    published: tuple[PublishedPort, ...] = ()
+    invalid: tuple[str, ...] = ()  # names of the hosts and services that were left out
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Flows:
+    """A filter for connection tracking entries. None matches any value."""
+
+    protocol: PortProtocol | None = None
+    source: str | None = None
+    destination: str | None = None  # before DNAT
+    port: int | None = None  # before DNAT
+    target: str | None = None  # the destination after DNAT
+
+
+def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: Mapping[str, str]) -> Routing:
+    """Return the host's routing. An invalid host, service or lease is left out, so that it cannot block the others.
+
+    Args:
+        leases: The one-off runs' lines `NAME internal|external NETWORK...`, by address.
+    """
+    if state is None:
+        return Routing()
+    table = state.table
+    hosts = {name: host for name, host in table.hosts.items() if _is_valid_host(host, settings)}
+    entries = {name: entry for name, entry in sorted(table.services.items()) if _is_valid_service(name, entry, settings)}
+    sources = dict(_leased_sources(settings, leases))
+    services, published = {}, list[PublishedPort]()
+    reserved = protected_ports(hosts.get(settings.host))
+    for name, entry in entries.items():
+        states = state.endpoints(name)
+        targets = _select(states)
+        services[name] = ServiceRoute(
+            address=entry.address,
+            aliases=entry.aliases,
+            networks=entry.networks,
+            endpoints=entry.endpoints,
+            targets=targets,
+            # A client of a dead host gets a reset instead of a long timeout, provided that it can reconnect elsewhere.
+            connected=tuple(e for e in entry.endpoints if e.host in state.live_hosts or not targets),
+            publish=entry.publish,
+        )
+        published += (p for p in _published(settings, name, entry, states) if p.port.host not in reserved)
+        source = Source(owner=name, networks=entry.networks, internal=entry.internal)
+        sources |= {e.address: source for e in entry.endpoints if e.host == settings.host and not e.host_network}
+    invalid = sorted((table.hosts.keys() - hosts.keys()) | (table.services.keys() - entries.keys()))
+    return Routing(hosts=hosts, services=services, sources=sources, published=tuple(published), invalid=tuple(invalid))
+
+
+def protected_ports(host: ClusterHost | None) -> tuple[int, ...]:
+    """Return the ports of a host that instances cannot reach, and that `publish` cannot take over."""
+    return (*(host.ssh_ports if host else (22,)), *CLUSTER_PORTS)
+
+
+def stale_flows(old: Routing, new: Routing) -> set[Flows]:
+    """Return the tracked connections to delete after a change. The kernel would otherwise keep their old destination."""
+    stale = {flows for _, flows in _valid_flows(old) - _valid_flows(new)}
+    # A UDP client that was already sending has an entry without DNAT, or one that predates a narrower `allow_from`.
+    opened = {p.port for p in new.published} - {p.port for p in old.published}
+    return stale | {Flows(protocol=p.protocol, port=p.host) for p in opened if p.protocol is PortProtocol.UDP}
+
+
+def _valid_flows(routing: Routing) -> set[tuple[str, Flows]]:
+    """Return (owner, filter) for the connections that may continue. UDP has no end, so it follows the current targets."""
+    valid = {(source.owner, Flows(source=address)) for address, source in routing.sources.items()}
+    for name, service in routing.services.items():
+        valid |= {(name, Flows(target=e.address)) for e in service.endpoints if not e.host_network}
+        for protocol, endpoints in ((None, service.connected), (PortProtocol.UDP, service.targets)):
+            valid |= {(name, Flows(protocol=protocol, destination=service.address, target=e.address)) for e in endpoints}
+    for p in routing.published:
+        if p.port.protocol is PortProtocol.UDP:
+            valid |= {(p.service, Flows(protocol=p.port.protocol, port=p.port.host, target=target)) for target in p.targets}
+    return valid
+
+
+def _select(states: list[tuple[Endpoint, EndpointState]]) -> tuple[Endpoint, ...]:
+    """Prefer the passing endpoints. Some programs pass their check only after they have reached each other."""
+    passing = tuple(endpoint for endpoint, state in states if state is EndpointState.PASSING)
+    return passing or tuple(endpoint for endpoint, state in states if state is EndpointState.FAILING)
+
+
+def _published(
+    settings: RouterSettings, name: str, entry: ServiceEntry, states: list[tuple[Endpoint, EndpointState]]
+) -> Iterator[PublishedPort]:
+    local = _select([(e, state) for e, state in states if e.host == settings.host and not e.host_network])
+    listens_on_host = any(e.host == settings.host and e.host_network for e in entry.endpoints)
+    for port in entry.publish:
+        if port.on_balancers and not settings.balancer:
+            continue
+        targets = _select(states) if port.on_balancers else local
+        if targets or (listens_on_host and not port.on_balancers):
+            yield PublishedPort(service=name, port=port, targets=tuple(e.address for e in targets))
+
+
+def _leased_sources(settings: RouterSettings, leases: Mapping[str, str]) -> Iterator[tuple[str, Source]]:
+    for address in (str(settings.subnet[octet]) for octet in ONE_OFF_OCTETS):
+        if len(words := leases.get(address, "").split()) >= 2:
+            yield address, Source(owner=leases[address], networks=tuple(words[2:]), internal=words[1] != "external")
+
+
+def _is_valid_host(host: ClusterHost, settings: RouterSettings) -> bool:
+    return (
+        _is_address(host.address, settings.network)
+        and all(_is_address(address) for address in host.external_addresses)
+        and all(0 < port < 65536 for port in host.ssh_ports)
+    )
+
+
+def _is_valid_service(name: str, entry: ServiceEntry, settings: RouterSettings) -> bool:
+    ports = (*entry.publish, *(port for endpoint in entry.endpoints for port in endpoint.ports))
+    return (
+        all(_NAME.fullmatch(text) for text in (name, *entry.aliases))
+        and _is_address(entry.address, settings.service_range)
+        and all(_is_address(endpoint.address, settings.network) for endpoint in entry.endpoints)
+        and all(0 < number < 65536 for port in ports for number in (port.host, port.container))
+        and all(port.address is None or _is_address(port.address) for port in ports)
+        and all(_is_network(source) for port in ports for source in port.allow_from)
+    )
+
+
+def _is_address(text: str, within: IPv4Network | None = None) -> bool:
+    try:
+        address = IPv4Address(text)
+    except ValueError:
+        return False
+    return within is None or address in within
+
+
+def _is_network(text: str) -> bool:
+    try:
+        IPv4Network(text)
+    except ValueError:
+        return False
+    return True
