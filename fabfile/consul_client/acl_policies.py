@@ -2,6 +2,9 @@
 
 Each role on each host has its own token and policy, with the least privilege that it needs.
 
+Only managers may write to the catalog. Consul cannot limit such a permission to one host: `service:write` allows forging a
+check on any node, and `node:write` allows deleting any node by registering under its ID.
+
 `desired_acls` derives the policies and tokens from the inventory, and `plan_acl_changes` compares them with Consul's
 lists. Rules use Consul's JSON syntax, so no value is interpolated into rule text. This module performs no I/O.
 """
@@ -27,7 +30,8 @@ ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
 DNS_POLICY = "nexus-dns"
 _ACL_MODE_LEGACY, _ACL_MODE_UNKNOWN = "2", "3"  # values of the `acls` member tag, which recent client agents do not set
 _READ, _WRITE = {"policy": "read"}, {"policy": "write"}
-_READ_CATALOG = {"node_prefix": {"": _READ}, "service_prefix": {"": _READ}}
+_READ_NODES = {"node_prefix": {"": _READ}}
+_READ_CATALOG = {**_READ_NODES, "service_prefix": {"": _READ}}
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,7 @@ class AclChanges:
     drop_policies: tuple[str, ...]
 
 
-def token_rules(name: str, managers: Iterable[str]) -> Mapping[str, Any]:
+def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
     """Return the ACL rules for a token.
 
     Args:
@@ -89,27 +93,33 @@ def token_rules(name: str, managers: Iterable[str]) -> Mapping[str, Any]:
         KeyError: The kind is unknown.
     """
     kind, _, host = name.partition("/")
-    if kind == "agent":  # the Consul agent: updates its node, and reads the catalog for DNS and checks
+    if kind == "agent":  # the Consul agent: reads the catalog for DNS and checks
         # Nexus Ops also uses this token on hosts that are not managers. `/v1/agent/leave` needs agent:write.
-        return {**_READ_CATALOG, "node": {host: _WRITE}, "agent": {host: _WRITE}}
-    if kind == "orchestrator":  # runs the election and placement; cannot register other services or write nodes
-        own_service = {"service": {keys.ORCHESTRATOR_SERVICE: _WRITE}}  # holds the check that its session is bound to
-        sessions = {"session": dict.fromkeys(managers, _WRITE)}  # a standby destroys the session of an unresponsive primary
-        return {**_READ_CATALOG, **sessions, **own_service, "key_prefix": {keys.ROOT: _WRITE}, "agent": {host: _READ}}
-    if kind == "worker":  # registers its services, reads its assignments and writes its reports
+        return {**_READ_CATALOG, "agent": {host: _WRITE}, **({"node": {host: _WRITE}} if host in managers else {})}
+    if kind == "orchestrator":  # runs the election and placement, and lists the instances in the catalog
         return {
-            "node_prefix": {"": _READ},
+            **_READ_NODES,
+            "node": {keys.CATALOG_NODE: _WRITE},
             "service_prefix": {"": _WRITE},
+            "session": dict.fromkeys(managers, _WRITE),  # a standby destroys the session of an unresponsive primary
+            "key_prefix": {keys.ROOT: _WRITE},
             "agent": {host: _READ},
-            "service": {keys.ORCHESTRATOR_SERVICE: _READ},
+        }
+    if kind == "worker":  # reads its assignments, and writes its reports and the health of its instances
+        return {
+            **_READ_NODES,
+            "agent": {host: _READ},
+            "key": {keys.health_key(host): _WRITE},
             "key_prefix": {
                 keys.ROOT: {"policy": "deny"},
+                keys.NETWORK: _READ,
                 keys.assignments_prefix(host): _READ,
                 keys.reports_prefix(host): _WRITE,
             },
         }
-    if kind == "balancer":  # reads service health and the desired routes
-        return {**_READ_CATALOG, "key_prefix": {keys.ROUTING: _READ}}
+    if kind in ("router", "balancer"):  # reads the network state and the hosts' health, and confirms the table's version
+        prefixes = {keys.NETWORK: _READ, **({keys.ROUTING: _READ} if kind == "balancer" else {})}
+        return {**_READ_NODES, "key_prefix": prefixes, "key": {keys.confirmation_key(host, kind): _WRITE}}
     if kind == "check":  # writes the host's drift report
         return {"key": {keys.drift_report_key(host): _WRITE}}
     if kind == "alerts":  # every host sends notifications and reports its facts; managers also evaluate the alert rules
@@ -118,7 +128,7 @@ def token_rules(name: str, managers: Iterable[str]) -> Mapping[str, Any]:
             return {**_READ_CATALOG, "key_prefix": prefixes}
         own_keys = {keys.host_facts_key(host): _WRITE, keys.ALERT_HEARTBEAT: _READ}
         prefixes = {keys.ALERT_OUTBOX: _WRITE, keys.SILENCES: _READ, keys.HOST_REQUESTS: _READ}
-        return {"node_prefix": {"": _READ}, "key_prefix": prefixes, "key": own_keys}
+        return {**_READ_NODES, "key_prefix": prefixes, "key": own_keys}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
         return {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one

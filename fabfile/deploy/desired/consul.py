@@ -47,10 +47,7 @@ class ConsulView:
     name: str
     node_id: str
     cluster: str
-    cluster_id: str
     datacenter: str
-    roles: tuple[str, ...]
-    labels: tuple[tuple[str, str], ...]
     address: str
     server: bool
     managers: tuple[str, ...]
@@ -70,7 +67,6 @@ class SecretView:
 
 def consul_view(
     cluster: Cluster,
-    cluster_id: str,
     host: Host,
     node_id: str,
     address: str,
@@ -84,10 +80,7 @@ def consul_view(
         name=host.name,
         node_id=node_id,
         cluster=cluster.name,
-        cluster_id=cluster_id,
         datacenter=cluster.datacenter,
-        roles=host.roles,
-        labels=tuple(sorted(host.labels.items())),
         address=address,
         server=host.has_role("manager"),
         managers=managers,

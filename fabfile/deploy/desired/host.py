@@ -176,9 +176,7 @@ def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
 def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
     address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
-    view = consul_view(
-        context.cluster, context.cluster_id, host, node_id, address, context.managers, artifact.version, level
-    )
+    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level)
     return consul_manifest(view, artifact, context.secrets)
 
 

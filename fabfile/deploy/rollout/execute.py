@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 
 from nexus_agents.protocol.monitoring import ConsulAccess
 
@@ -18,7 +19,8 @@ from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
-from ...consul_client.api import Consul
+from ...consul_client.api import Consul, query_first_server
+from ...consul_client.catalog import complete_node_entries
 from ...consul_client.published_services import publish_services
 from ...facts.identity import hosts_gaining_role, read_identities
 from ...facts.managers import demoted_managers
@@ -111,6 +113,7 @@ def roll_out(
             Vault(plan.cluster.state).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
+        _complete_catalog(fleet, plan, verified)
         if plan.images.uploads:
             upload_images(fleet, plan.images, progress)
         if plan.source_uploads:
@@ -129,6 +132,16 @@ def roll_out(
             specs = [service.spec() for service in plan.services]  # for a rolled-back service, the previous version
             if images := [image for spec in specs for image in (spec.image, spec.release_image) if image]:
                 prune_images(fleet.select(_workers_with_docker(plan)), images, progress)
+
+
+def _complete_catalog(fleet: Fleet, plan: DeployPlan, changed: Collection[str]) -> None:
+    """Complete the catalog entries of the changed Consul clients. A failure costs only log lines on those hosts."""
+    if clients := {name: plan.addresses[name].mesh for name in changed if not plan.cluster.host(name).has_role("manager")}:
+        with suppress(HostError):
+            query_first_server(
+                fleet.select(plan.reachable_managers()),
+                lambda consul: complete_node_entries(consul, clients) if consul.status.leader() else None,
+            )
 
 
 def _workers_with_docker(plan: DeployPlan) -> list[Host]:

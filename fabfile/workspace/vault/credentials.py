@@ -28,9 +28,10 @@ def token_names(host: Host, alerts: bool = False) -> tuple[str, ...]:
     """Return the names of a host's ACL tokens, as `kind/host`.
 
     There is one each for the Consul agent, the daily check, each role's agent and the metrics agent. Managers also get one
-    for snapshots, and every host gets one for alerts if `alerts` is true.
+    for snapshots, workers and load balancers one for the router, and every host gets one for alerts if `alerts` is true.
     """
     kinds = ("agent", "check", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
+    kinds += ("router",) * (host.has_role("worker") or host.has_role("loadbalancer"))
     kinds += ("snapshot",) * host.has_role("manager") + ("alerts",) * alerts
     return tuple(f"{kind}/{host.name}" for kind in kinds)
 
