@@ -90,14 +90,12 @@ class Refusal(Enum):
     AGENTS_OUTDATED = auto()
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
-    PORT_IN_USE = auto()
     ORPHANED_SERVICES = auto()
     ARCHITECTURE_MISMATCH = auto()
 
     # Rollbacks
     NO_PREVIOUS_VERSION = auto()
     ROLLBACK_UNSUPPORTED = auto()
-    ROLLBACK_CHANGES_PORTS = auto()
     ROLLBACK_CHANGES_ROLES = auto()
     ROLLBACK_CHANGES_PEERS = auto()
     ROLLBACK_LEAVES_MESH = auto()

@@ -11,13 +11,12 @@ import contextlib
 import http.client
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, encode, parse_json, try_decode, valid_entries
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.errors import HostError
@@ -39,11 +38,15 @@ def read_published_services(servers: Iterable[Remote], stale: bool = False, with
     for remote in servers:
         try:
             headers = {"X-Consul-Token": remote.token} if remote.token else {}
-            response = remote.http.request("GET", f"/v1/kv/{keys.DESIRED_SERVICES}?raw{consistency}", None, headers)
+            response = remote.http.request("GET", f"/v1/kv/{keys.DESIRED}?recurse{consistency}", None, headers)
             if response.status == 404:
                 return Published()
             if response.status == 200:
-                desired = decode(DesiredServices, response.body)
+                values = {entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in json.loads(response.body)}
+                hosts = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS, b""))
+                if keys.DESIRED_SERVICES not in values:
+                    return Published(hosts=hosts)
+                desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
                 specs, unreadable = desired.services.values(), tuple(entry.key for entry in desired.rejected)
                 return Published(
                     services=desired.services,
@@ -56,30 +59,11 @@ def read_published_services(servers: Iterable[Remote], stale: bool = False, with
                     if any(spec.image for spec in specs)
                     else {},
                     unreadable=unreadable,
+                    hosts=hosts,
                 )
-        except (OSError, HostError, ValueError, RecursionError, http.client.HTTPException):
+        except (OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
             continue
     return None
-
-
-def read_assigned_specs(servers: Iterable[Remote]) -> list[ServiceSpec]:
-    """Return the specs currently assigned to workers, from the first server that responds. Empty if none does."""
-    for remote in servers:
-        headers = {"X-Consul-Token": remote.token} if remote.token else {}
-        with contextlib.suppress(OSError, HostError, ValueError, http.client.HTTPException):
-            response = remote.http.request("GET", f"/v1/kv/{keys.ASSIGNMENTS}?recurse&consistent", None, headers)
-            if response.status in (200, 404):
-                return [spec for entry in json.loads(response.body or b"[]") for spec in _parse_assigned_specs(entry)]
-    return []
-
-
-def _parse_assigned_specs(entry: Mapping[str, Any]) -> list[ServiceSpec]:
-    try:
-        specs = decode(Assignment, base64.b64decode(entry["Value"])).services.values()
-    except (ValueError, TypeError, KeyError):  # not an assignment, or a corrupt one
-        return []
-    # An unverified spec came from a worker's disk in a restore, and must not open ports on other hosts.
-    return [spec for spec in specs if not spec.unverified]
 
 
 def _read_routes(remote: Remote, headers: Mapping[str, str], consistency: str) -> tuple[Route, ...]:
@@ -105,9 +89,10 @@ def _read_anonymous_volumes(remote: Remote, headers: Mapping[str, str], consiste
     return {name: volumes.paths for name, volumes in entries.items()}
 
 
-def publish_services(servers: Iterable[Remote], services: Services) -> None:
+def publish_services(servers: Iterable[Remote], services: Services, hosts: DesiredHosts | None = None) -> None:
     """Write the specs and routes in one transaction, through the first server that accepts it.
 
+    `hosts` is part of the transaction, so that a label and the services that require it change together.
     If a response is lost, the next server repeats the write, which is idempotent.
 
     Raises:
@@ -115,8 +100,14 @@ def publish_services(servers: Iterable[Remote], services: Services) -> None:
     """
     from .api import Consul, query_first_server
 
-    values = {keys.DESIRED_SERVICES: desired_services(services), keys.ROUTES: desired_routes(services)}
-    writes = [{"KV": {"Verb": "set", "Key": key, "Value": encode_txn_value(value)}} for key, value in values.items()]
+    values = {
+        keys.DESIRED_SERVICES: desired_services(services),
+        keys.ROUTES: desired_routes(services),
+        keys.DESIRED_HOSTS: hosts,
+    }
+    writes = [
+        {"KV": {"Verb": "set", "Key": key, "Value": encode_txn_value(value)}} for key, value in values.items() if value
+    ]
 
     def write(consul: Consul) -> bool:
         consul.request("PUT", "/v1/txn", writes)

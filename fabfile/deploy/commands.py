@@ -136,7 +136,7 @@ def plan(
 
         if not adopt:
             check_vault_current(fleet.select(running_managers(cluster, facts)), cluster)
-        published, drift = fetch_published_services(fleet, facts, services), fetch_acl_drift(fleet, facts)
+        published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
         services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
         deploy_plan = plan_deploy(
             cluster, services, selected, facts, errors, print_message, adopt, published=published, drift=drift

@@ -76,12 +76,10 @@ class PendingWork:
     """The work that a deploy with `wait=False` leaves to its caller.
 
     Attributes:
-        has_old_ports: Ports are still open for old versions. Call `close_old_ports` once the services are ready.
         new_services: The services that are new to the cluster, for `wait_for_services`.
         summary: Returns the success message, to print after the last step that can fail.
     """
 
-    has_old_ports: bool = False
     new_services: tuple[Service, ...] = ()
     summary: Callable[[], str] | None = None
 
@@ -136,11 +134,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         print_message(
             f"the secrets changed since {shared_file_path(cluster).name} was written: run inv secrets.sync and commit it"
         )
-    has_old_ports = bool(prepared.published and prepared.published.draining_specs)
     if not options.wait:
-        return PendingWork(has_old_ports, prepared.new_services, summary)
-    if has_old_ports:
-        close_old_ports(cluster, prepared.services, prepared.selected, options.command, progress)
+        return PendingWork(prepared.new_services, summary)
     print_message(summary())
     return PendingWork()
 
@@ -161,7 +156,7 @@ def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], optio
     running = fleet.select(running_managers(cluster, facts))
     if not options.adopt:
         check_vault_current(running, cluster)
-    published, drift = fetch_published_services(fleet, facts, services), fetch_acl_drift(fleet, facts)
+    published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
     if not options.rebuild_sources:
         services = with_packed_sources(cluster, services, published)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
@@ -202,7 +197,7 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
     refuse_unlisted_primary(fleet, prepared.plan)
     progress.plan(prepared.plan, diffs=not options.yes)
-    targets = ", ".join(prepared.plan.changed_hosts) or "the services and ACLs"
+    targets = ", ".join(prepared.plan.changed_hosts) or "the published configuration"
     confirm(f"Change {targets} of cluster {fleet.cluster.name}?", options.yes)
     # Recorded before the first change, so that operators with older secrets are refused from now on.
     record_secrets_version(prepared.running_managers, fleet.cluster, force=options.adopt)
@@ -227,20 +222,26 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
         facts, errors, published = initial.facts, initial.unreachable, prepared.published
         if not is_first_pass:
             facts, errors = probe_hosts(fleet, selected)
-            published = fetch_published_services(fleet, facts, services)
+            published = fetch_published_services(fleet, facts)
         is_first_pass, drift = False, initial.acl_drift or None
         return plan_deploy(
             cluster, services, selected, facts, errors, print_message, options.adopt, level, published, drift, old_ports_open
         )
 
-    def deploy_levels(levels: Sequence[int], old_ports_open: bool = False) -> None:
+    def deploy_levels(levels: Sequence[int], old_ports_open: bool = False, publishes: bool = True) -> None:
         nonlocal images
         for level in levels:
             if len(levels) > 1:
                 print_message(f"security level {level} of {levels[-1]}")
-            plan = replace(plan_pass(level, old_ports_open), images=images)
+            plan = replace(plan_pass(level, old_ports_open), images=images, publishes=publishes)
             roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
             images = ImagePlan()  # already uploaded
+
+    def replace_instances() -> None:
+        deploy_levels(initial.levels[-1:], old_ports_open=True)
+        if services.entries:
+            prepared.failed_release_commands.retry()
+            wait_for_services(fleet, services, new=prepared.new_services)
 
     levels = initial.levels
     if initial.moves_to_mesh:
@@ -250,12 +251,14 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             options.command,
             progress,
             replan=partial(plan_pass, levels[0], old_ports_open=True),
-            deploy=partial(deploy_levels, levels, old_ports_open=True),
+            upgrade_hosts=partial(deploy_levels, levels, old_ports_open=True, publishes=False),
+            replace_instances=replace_instances,
+            close_old_ports=partial(deploy_levels, levels[-1:]),
         )
-        levels = levels[-1:]
-    elif initial.new_links and initial.running_managers():
-        connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
-    deploy_levels(levels)
+    else:
+        if initial.new_links and initial.running_managers():
+            connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
+        deploy_levels(levels)
     record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 
 
@@ -273,19 +276,11 @@ def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None
     """Retry failed release commands, then wait for the services if there is anything to wait for."""
     from ..workspace.state import StateDirectory
 
+    if prepared.plan.moves_to_mesh:  # the migration has done both
+        return
     if (prepared.failed_release_commands.retry() or prepared.plan.service_changes) and wait:
         wait_for_services(fleet, prepared.services, new=prepared.new_services)
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
-
-
-def close_old_ports(
-    cluster: Cluster, services: Services, selected: tuple[Host, ...], command: str, progress: ConsoleProgress | None = None
-) -> None:
-    """Close the ports that only old versions used. This costs a second deploy, which is acceptable for a rare change."""
-    print_message("closing the old ports: no version uses them any longer")
-    run_deploy(
-        cluster, services, selected, DeployOptions(command, yes=True, required_hosts=(), wait=False, progress=progress)
-    )
 
 
 def with_packed_sources(cluster: Cluster, services: Services, published: Published | None = None) -> Services:

@@ -56,6 +56,10 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
         yield "images"
         yield from (f"  {line}" for line in image_lines(plan))
         yield ""
+    if plan.host_changes:
+        yield "published hosts"
+        yield from (f"  {line}" for line in plan.host_changes)
+        yield ""
     if plan.service_changes:
         yield "services"
         yield from (f"  {line}" for line in plan.service_changes)
@@ -123,6 +127,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "changes": len(plan.changed_hosts),
         "acl": plan.acl_stale,
         "acl_drift": list(plan.acl_drift),
+        "published_hosts": list(plan.host_changes),
         "services": list(plan.service_changes),
         "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
-from ..config.model.network import MESH_DEVICE, MESH_PORT
+from ..config.model.network import BRIDGE_DEVICE, MESH_DEVICE, MESH_PORT
 from .model import Facts, UnmanagedChain, UnmanagedFirewall
 
 UFW = "ufw"
@@ -129,11 +129,6 @@ def firewall_warnings(facts: Mapping[str, Facts], changing: Iterable[str], coexi
         coexist: The hosts where the deploy inserts accept rules into the other firewall.
     """
     for name in changing:
-        if facts[name].ufw and facts[name].docker != "none" and facts[name].unmanaged_firewalls is None:
-            yield (
-                f"{name}: Docker publishes container ports past ufw, and restricting them requires nft: "
-                f"install nftables on the host, then run inv host.restart {name} --unit nexus-firewall"
-            )
         blocking = blocking_firewalls(facts[name].unmanaged_firewalls)
         if blocking and name not in coexist:
             alternative = "" if FIREWALLD_NAME in blocking else ", or let deploy do it (firewall_coexist: true in hosts.yml)"
@@ -243,8 +238,8 @@ def _evaluate_chain(chains: Mapping[str, _Chain], name: str, cache: dict[str, _C
 
 
 def firewalld_commands() -> str:
-    """Return the shell commands that permanently admit the mesh in firewalld."""
+    """Return the shell commands that permanently admit the cluster network in firewalld."""
     return (
         f"firewall-cmd --permanent --add-port={MESH_PORT}/udp; "
-        f"firewall-cmd --permanent --zone=trusted --add-interface={MESH_DEVICE}"
+        f"firewall-cmd --permanent --zone=trusted --add-interface={MESH_DEVICE} --add-interface={BRIDGE_DEVICE}"
     )

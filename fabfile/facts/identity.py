@@ -40,6 +40,7 @@ class HostIdentity:
         roles: The deployed roles, or None if the file does not list them.
         host: The name that the host was deployed under, or an empty string if the file does not record it.
         network: The range of the cluster network, or an empty string if the host has not finished joining it.
+        spec_format: The newest format of service specs that its agents support.
     """
 
     cluster: str
@@ -49,6 +50,7 @@ class HostIdentity:
     roles: tuple[str, ...] | None = None
     host: str = ""
     network: str = ""
+    spec_format: int = 1
 
     def had_role(self, role: Role) -> bool:
         """Return whether the role was deployed. Assume so if the file does not list roles."""
@@ -68,8 +70,10 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
         security, serial = _security_and_serial(fields)
         roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
         name, network = str(fields.get("host", "")), str(fields.get("network", ""))
-        return HostIdentity(str(fields["cluster"]), str(fields["id"]), security, serial, roles, name, network)
-    except (ValueError, KeyError, TypeError, AttributeError):
+        return HostIdentity(
+            str(fields["cluster"]), str(fields["id"]), security, serial, roles, name, network, int(fields.get("specs", 1))
+        )
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
         return None
 
 

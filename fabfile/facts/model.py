@@ -215,6 +215,7 @@ class Facts:
         ssh_client: The operator's address, as seen on the probe's connection.
         ssh_port: sshd's port on that connection.
         ufw: Whether ufw manages the host's firewall.
+        legacy_ufw: Whether it does so with iptables-legacy.
         files: The managed files, by path.
         not_regular: The managed paths that exist but are not regular files.
         stamps: Each unit's `Unit.stamp` from the last time Nexus Ops started or reloaded it.
@@ -280,6 +281,7 @@ class Facts:
     firewall_rollback_armed: bool = False
     status_errnos: Mapping[str, int] = field(default_factory=dict)
     unpacks_zstd: bool = False
+    legacy_ufw: bool = False
     routes: tuple[Route, ...] = ()
     ipv6_addresses: tuple[str, ...] = ()
     lacks: frozenset[str] = frozenset()

@@ -102,6 +102,7 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         ssh_client=ssh[0],
         ssh_port=ssh[1],
         ufw="ufw" in values,
+        legacy_ufw="ufw-legacy" in values,
         users=frozenset(values.get("users", "").split()),
         files=_parse_files(lines, contents),
         not_regular=frozenset(row[0] for row in _rows("odd", lines)),

@@ -43,10 +43,10 @@ from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_remov
 from .clean import clean_host, undo_faults
 from .drain import evacuate
 
-_AGENT_NAMES = ("nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-alerts", "nexus-metrics")
+_AGENT_NAMES = ("nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-router", "nexus-alerts", "nexus-metrics")
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 # Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.HOST_REQUESTS)
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -193,7 +193,7 @@ def _has_managed_consul(remote: Remote) -> bool:
 
 
 def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
-    """Stop the agents and then Consul, which they need to release the leader lock and deregister services."""
+    """Stop the agents and then Consul, which they need to release the leader lock."""
     remote.run(["systemctl", "stop", *(f"{agent}.service" for agent in _AGENT_NAMES)])  # not every host has all of them
     if remote.host.has_role("manager"):
         transfer_leadership(remote, others, report)
@@ -306,6 +306,7 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
 
     def delete(consul: Consul) -> bool:
         consul.request("DELETE", f"/v1/kv/{keys.drift_report_key(name)}")
+        consul.request("DELETE", f"/v1/kv/{keys.health_key(name)}")
         for prefix in _HOST_KEY_PREFIXES:
             consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")
         consul.request("DELETE", f"/v1/kv/{keys.metrics_key(name)}")

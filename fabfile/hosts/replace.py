@@ -13,7 +13,6 @@ from ..deploy.operations import wait_for_services
 from ..deploy.plan import checks as plan_checks
 from ..deploy.plan.binaries import resolve_binaries
 from ..deploy.plan.observe import probe_hosts
-from ..deploy.plan.service_requirements import hosts_without_engine
 from ..facts.identity import read_identities
 from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available
@@ -80,7 +79,7 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
             require_available(fleet, {new.name: packages})
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
-    plan_checks.check_docker_installable(hosts_without_engine(services, [new], facts), facts)
+    plan_checks.check_docker_installable(plan_checks.hosts_without_engine(services, [new], facts), facts)
     resolve_binaries(updated, [new], facts, state, print_message)
 
 

@@ -141,13 +141,11 @@ def _deploy_services(
 
 
 def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | None, pending: PendingWork) -> None:
-    from ..deploy.operations import close_old_ports, wait_for_services
+    from ..deploy.operations import wait_for_services
     from ..ssh.fleet import Fleet
 
     with Fleet(cluster) as fleet:
         wait_for_services(fleet, services, names, pending.new_services)
-    if pending.has_old_ports:
-        close_old_ports(cluster, services, cluster.hosts, "service.deploy")
     if pending.summary:
         print_message(pending.summary())
 

@@ -281,7 +281,10 @@ access() {
   # shellcheck disable=SC2086  # four fields: client address, client port, server address, server port
   set -- ${SSH_CONNECTION:-}
   if [ $# -eq 4 ]; then say "ssh $1 $4"; fi
-  if [ -f "$root/etc/ufw/ufw.conf" ] && grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf"; then say "ufw active"; fi
+  if [ -f "$root/etc/ufw/ufw.conf" ] && grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf"; then
+    say "ufw active"
+    case "$(iptables -V 2>/dev/null)" in *legacy*) say "ufw-legacy yes" ;; esac
+  fi
   if command -v dockerd >/dev/null 2>&1; then
     # The services' units call this path. On Debian 13, the client is a separate package.
     if [ ! -x "$root/usr/bin/docker" ]; then

@@ -11,6 +11,7 @@ from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
 from nexus_agents.protocol.spec import CheckKind, DesiredServices, PortProtocol, ServiceSpec, content_hash
 
@@ -206,7 +207,7 @@ class Published:
     routes: tuple[Route, ...] | None = None  # None if they were not read
     volume_hosts: Mapping[str, str] = field(default_factory=dict)  # volume -> the host that has its data
     anonymous_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # service -> paths in its container
-    draining_specs: tuple[ServiceSpec, ...] = ()  # versions that still run on ports which their service no longer uses
+    hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing
     unreadable: tuple[str, ...] = ()  # published services that are not in `services` because their spec is corrupt
 
 

@@ -34,6 +34,7 @@ from ...facts.paths import (
     METRICS_UNIT,
     METRICS_UNIT_FILE,
     network_units,
+    router_units,
 )
 
 STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
@@ -244,7 +245,7 @@ def _sender_order(cluster: Cluster) -> list[str]:
 def _monitored_units(host: Host, has_mesh: bool) -> list[str]:
     caddy = ["caddy.service"] if host.has_role("loadbalancer") else []
     agents = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
-    return [*network_units(has_mesh), "consul.service", *caddy, *agents]
+    return [*network_units(has_mesh), "consul.service", *caddy, *router_units(host), *agents]
 
 
 def _alert_channels(alerts: AlertSettings, values: Mapping[str, str]) -> dict[str, object]:

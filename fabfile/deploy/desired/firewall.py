@@ -1,7 +1,9 @@
-"""The firewall rules of a host, including the ports of services.
+"""The firewall rules of a host.
 
 A host gets a dedicated nftables table, or ufw rules if ufw manages its firewall. With `firewall_coexist`, accept rules are
-also inserted ahead of the rules of other firewalls. This module also parses deployed rules to find the open ports.
+also inserted ahead of the rules of other firewalls.
+
+The rules do not depend on the services: the router marks each packet that it permits, and every firewall accepts that mark.
 """
 
 from __future__ import annotations
@@ -9,13 +11,12 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from types import MappingProxyType
 from typing import NamedTuple
 
-from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
+from nexus_agents.protocol.spec import PortProtocol
 
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
@@ -36,89 +37,20 @@ from ...facts.paths import (
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
 )
-from .services import VolumeHosts, can_run_on
 
-_PUBLIC_PORTS = {80, 443, MESH_PORT}  # public, but not ports of a service
-_CLUSTER_PORTS = {8300, 8301, 8303}  # Consul and metrics
-_UFW_MAX_PORTS = 15  # iptables limit for one rule; a range counts as two ports
+ROUTER_MARK = "0x00100000"  # the bit of the packet mark
 # Traffic that enters through these bridges comes from local containers. It reaches other hosts from the host's address.
 _CONTAINER_BRIDGES = ("docker0", "br-*")
-# These patterns match lines rendered from templates/firewall.
+# Matches a line rendered from templates/firewall.
 _CHAIN_LINE = re.compile(r"^into (\S+) (.+)$", re.MULTILINE)
-# Starts the services' rules in the nftables file. Deployed files are parsed by it, so it must not change.
-_NFT_SERVICES_MARKER = "# Services"
-_NFT_RULE = re.compile(
-    r'^\s*(ip saddr @cluster |iifname "nexus-wg" )?(tcp|udp) dport \{ ([\d, -]+) \} accept$', re.MULTILINE
-)
-_UFW_RULE = re.compile(r"^(in on nexus-wg )?proto (tcp|udp) from ([\d.]+|any) to any port ([\d,:]+)$", re.MULTILINE)
 PortRanges = tuple[tuple[PortProtocol, tuple[str, ...]], ...]  # (tcp, (8080, 6000-6010)), (udp, …)
 
 
-class OpenPort(NamedTuple):
-    """A port that is open to the cluster and this host's containers, or to everyone (`public`)."""
+class OldPorts(NamedTuple):
+    """The ports of services that stay open during `deploy.mesh_migration`: to the cluster, and to everyone."""
 
-    number: int
-    protocol: PortProtocol = PortProtocol.TCP
-    public: bool = False
-
-
-def ports_to_open(
-    specs: Iterable[ServiceSpec], hosts: Iterable[Host], placements: VolumeHosts = MappingProxyType({})
-) -> dict[str, tuple[OpenPort, ...]]:
-    """Return the ports to open for these services, by host name. A public port is only open where its service can run."""
-    internal: set[OpenPort] = set()
-    public: list[tuple[ServiceSpec, set[OpenPort]]] = []
-    for spec in specs:
-        if spec.port:
-            internal.add(OpenPort(spec.port))
-        service_ports = {OpenPort(port.host, port.protocol, port.public) for port in spec.ports}
-        internal |= {port for port in service_ports if not port.public}
-        if public_ports := {port for port in service_ports if port.public}:
-            public.append((spec, public_ports))
-    by_host = {}
-    for host in hosts:
-        local_ports = (ports for spec, ports in public if can_run_on(spec, host, placements))
-        by_host[host.name] = tuple(sorted(internal.union(*local_ports))) if host.has_role("worker") else ()
-    return by_host
-
-
-def port_ranges(ports: Iterable[OpenPort], public: bool, ufw: bool) -> PortRanges:
-    """Group the public or the internal ports into ranges by protocol. With `ufw`, each group fits in one rule."""
-    grouped = port_ranges_by_protocol((port.protocol, port.number) for port in ports if port.public == public)
-    return tuple((protocol, part) for protocol, ranges in grouped for part in (_split_for_ufw(ranges) if ufw else (ranges,)))
-
-
-def _split_for_ufw(ranges: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    part: tuple[str, ...] = ()
-    for span in ranges:
-        if sum(1 + ("-" in item) for item in (*part, span)) > _UFW_MAX_PORTS:
-            yield part
-            part = ()
-        part = (*part, span)
-    yield part
-
-
-def parse_nft_ports(rules: str) -> set[OpenPort]:
-    """Return the service ports that a managed nftables file opens."""
-    matches = _NFT_RULE.findall(rules.partition(_NFT_SERVICES_MARKER)[2])
-    return {port for source, protocol, ports in matches for port in _parse_ports(ports, protocol, public=not source)}
-
-
-def parse_ufw_ports(rules: str) -> set[OpenPort]:
-    """Return the service ports that a managed ufw file opens."""
-    matches = _UFW_RULE.findall(rules)
-    ports = {
-        port
-        for device, protocol, source, ports in matches
-        for port in _parse_ports(ports, protocol, public=source == "any" and not device)
-    }
-    return {port for port in ports if port.number not in (_PUBLIC_PORTS if port.public else _CLUSTER_PORTS)}
-
-
-def _parse_ports(ports: str, protocol: str, public: bool) -> Iterator[OpenPort]:
-    for span in ports.replace(" ", "").replace(":", "-").split(","):
-        first, _, last = span.partition("-")
-        yield from (OpenPort(number, PortProtocol(protocol), public) for number in range(int(first), int(last or first) + 1))
+    cluster: PortRanges = ()
+    public: PortRanges = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,9 +64,11 @@ class FirewallView:
         old_ports_open: Whether cluster traffic is also accepted outside the mesh, from `cluster_addresses`.
         admin4, admin6: The networks in `admin_from`, by IP version.
         public_ports: The load balancer's ports, open to everyone.
-        service_ports: The ports of services, open to the cluster or to everyone.
+        has_router: Whether the host runs the router, whose mark is then accepted.
         bridges: The network devices of local containers. A trailing `*` is a wildcard.
         others: The chains of other firewalls into which accept rules are inserted.
+        ufw_chains: ufw has no syntax for a mark, so that rule is inserted into these chains.
+        mesh_only: Whether only the mesh interface is filtered (`firewall: false`).
         metrics_from: Non-overlapping networks that may scrape the metrics.
     """
 
@@ -144,45 +78,37 @@ class FirewallView:
     admin6: tuple[str, ...]
     ssh_ports: tuple[int, ...]
     public_ports: tuple[int, ...]
-    service_ports: tuple[OpenPort, ...]
+    has_router: bool
     mesh_port: int | None
     worker: bool
     bridges: tuple[str, ...]
     ufw: bool
     others: tuple[UnmanagedChain, ...] = ()
     metrics_from: tuple[str, ...] = ()
+    ufw_chains: tuple[UnmanagedChain, ...] = ()
+    mesh_only: bool = False
     old_ports_open: bool = False
+    old_ports: OldPorts | None = None
+    mark: str = ROUTER_MARK
 
     @property
     def old_addresses(self) -> tuple[str, ...]:
         return self.cluster_addresses if self.old_ports_open else ()
 
     @property
-    def cluster_services(self) -> PortRanges:
-        return port_ranges(self.service_ports, public=False, ufw=self.ufw)
-
-    @property
-    def public_services(self) -> PortRanges:
-        return port_ranges(self.service_ports, public=True, ufw=self.ufw)
-
-    @property
-    def all_cluster_ports(self) -> PortRanges:
-        """The ports that only the cluster can reach, including Consul's."""
-        consul_ports = [(PortProtocol.TCP, 8300), (PortProtocol.TCP, 8301), (PortProtocol.UDP, 8301)]
-        return port_ranges_by_protocol(
-            [*consul_ports, *((port.protocol, port.number) for port in self.service_ports if not port.public)]
-        )
-
-    @property
     def all_public_ports(self) -> PortRanges:
-        """The ports that everyone can reach, including the load balancer's and the mesh's."""
-        services = ((port.protocol, port.number) for port in self.service_ports if port.public)
+        """The ports that everyone can reach: the load balancer's and the mesh's."""
         mesh = [(PortProtocol.UDP, self.mesh_port)] if self.mesh_port else []
-        return port_ranges_by_protocol([*((PortProtocol.TCP, port) for port in self.public_ports), *mesh, *services])
+        return port_ranges_by_protocol([*((PortProtocol.TCP, port) for port in self.public_ports), *mesh])
 
     @property
     def ways(self) -> frozenset[str]:
         return frozenset(chain.backend.removesuffix("-legacy") for chain in self.others)
+
+    @property
+    def chains(self) -> tuple[UnmanagedChain, ...]:
+        """All chains that get a jump to managed rules."""
+        return tuple(dict.fromkeys((*self.others, *self.ufw_chains)))
 
     @property
     def nft(self) -> bool:
@@ -208,9 +134,10 @@ def firewall_view(
     allowed_addresses: tuple[str, ...],
     ssh_ports: Iterable[int],
     ufw: bool,
-    service_ports: Iterable[OpenPort] = (),
     unmanaged_chains: Iterable[UnmanagedChain] = (),
-    old_ports_open: bool = False,
+    *,
+    legacy_ufw: bool = False,
+    old_ports: OldPorts | None = None,
 ) -> FirewallView:
     """Return the template context for one host.
 
@@ -218,10 +145,13 @@ def firewall_view(
         allowed_addresses: The result of `cluster_addresses`.
         ssh_ports: The ports on which the host's sshd listens.
         unmanaged_chains: Chains of other firewalls that block cluster traffic. IPv6-only chains matter only if the host
-            has a public port.
+            can have a public port.
+        legacy_ufw: Whether ufw uses iptables-legacy.
+        old_ports: None, except while the cluster moves to the mesh.
     """
-    ports = tuple(sorted(set(service_ports)))
-    public = cluster.has_mesh or host.has_role("loadbalancer") or any(port.public for port in ports)
+    has_router = host.has_role("worker") or host.has_role("loadbalancer")
+    public, old_ports_open = cluster.has_mesh or has_router, old_ports is not None
+    ufw_backends = ("iptables-legacy",) if legacy_ufw else ("iptables", "ip6tables")
     return FirewallView(
         cluster=cluster.name,
         cluster_addresses=allowed_addresses if cluster.admin_from or old_ports_open else (),
@@ -230,7 +160,10 @@ def firewall_view(
         admin6=_collapse_networks(cluster.admin_from, 6),
         ssh_ports=tuple(sorted(set(ssh_ports))),
         public_ports=(80, 443) if host.has_role("loadbalancer") else (),
-        service_ports=ports,
+        has_router=has_router,
+        old_ports=old_ports if old_ports and any(old_ports) else None,
+        mesh_only=not cluster.firewall,
+        ufw_chains=tuple(UnmanagedChain(backend, "INPUT") for backend in ufw_backends if ufw and has_router),
         mesh_port=MESH_PORT if cluster.has_mesh else None,
         worker=host.has_role("worker"),
         bridges=_CONTAINER_BRIDGES,
@@ -238,15 +171,6 @@ def firewall_view(
         others=tuple(c for c in unmanaged_chains if public or not c.ipv6_only),
         metrics_from=tuple(network.removesuffix("/32") for network in _collapse_networks(cluster.metrics_from, 4)),
     )
-
-
-def deployed_service_ports(files: Mapping[str, FileFact]) -> tuple[OpenPort, ...]:
-    """Return the service ports that the deployed rules open. They stay open if the list of services is unavailable."""
-    ports: set[OpenPort] = set()
-    for path, parse in ((FIREWALL_RULES_FILE, parse_nft_ports), (FIREWALL_UFW_FILE, parse_ufw_ports)):
-        content = files[path].content if path in files else None
-        ports |= parse((content or b"").decode("utf-8", "replace"))
-    return tuple(sorted(ports))
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:
@@ -275,11 +199,13 @@ def firewall_manifest(view: FirewallView) -> Manifest:
     nftables = text_file(NFTABLES_DROP_IN, render_template("systemd/nftables-nexus.conf.j2", view))
     if view.ufw:
         rules = text_file(FIREWALL_UFW_FILE, render_template("firewall/nexus.ufw.j2", view))
+    elif view.mesh_only:
+        rules = text_file(FIREWALL_RULES_FILE, render_template("firewall/nexus.mesh.nft.j2", view))
     else:
         rules = text_file(FIREWALL_RULES_FILE, render_template("firewall/nexus.nft.j2", view))
     loader = text_file(FIREWALL_SCRIPT, load_shell_script("firewall"), "0755")
-    extra_files = _coexist_files(view) if view.others else ()
-    if view.ufw and view.cluster_services:
+    extra_files = _coexist_files(view) if view.chains else ()
+    if view.ufw and view.old_ports:
         extra_files += (text_file(FIREWALL_FORWARD_FILE, render_template("firewall/nexus.forward.nft.j2", view)),)
     reload_stamp = compute_stamp(
         (

@@ -21,7 +21,7 @@ from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
-from .firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
+from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
 from .timers import drift_check_manifest, scheduled_drills_manifest, snapshots_manifest
@@ -35,10 +35,11 @@ class ClusterContext:
         addresses: The addresses of all hosts in the inventory.
         old_addresses: While the cluster moves to the mesh, the addresses from which the firewalls also accept its traffic.
         vantages: How each host reaches its peers.
-        service_ports: The service ports to open on each worker.
+        old_ports: The ports of services that stay open during that move.
         levels: Security levels (see `consul`). A missing host gets the full level.
         ssh_ports: The ports on which each host's sshd listens.
         ufw: Names of the hosts whose firewall is managed by ufw.
+        legacy_ufw: Those on which it uses iptables-legacy.
         node_ids: Consul node IDs of the hosts that already have one.
         unmanaged_chains: Chains of other firewalls that block traffic by default.
         placements: Volume name -> the host that stores it.
@@ -55,10 +56,11 @@ class ClusterContext:
     agents: AgentProgram
     old_addresses: tuple[str, ...] = ()
     vantages: Mapping[str, Vantage] = field(default_factory=dict)
-    service_ports: Mapping[str, tuple[OpenPort, ...]] = field(default_factory=dict)
+    old_ports: Mapping[str, OldPorts] = field(default_factory=dict)
     levels: Mapping[str, int] = field(default_factory=dict)
     ssh_ports: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     ufw: frozenset[str] = frozenset()
+    legacy_ufw: frozenset[str] = frozenset()
     node_ids: Mapping[str, str] = field(default_factory=dict)
     unmanaged_chains: Mapping[str, tuple[UnmanagedChain, ...]] = field(default_factory=dict)
     services: Services = field(default_factory=Services)
@@ -88,7 +90,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     """Return the complete desired state of one host. `binaries` has the builds for the host's architecture."""
     level = context.levels.get(host.name, FULL_SECURITY_LEVEL)
     parts = [_base_manifest(context, host, level)]
-    if context.cluster.firewall:
+    if context.cluster.firewall or (context.cluster.has_mesh and not context.old_addresses):
         parts.append(_host_firewall_manifest(context, host))
     parts.append(_host_network_manifest(context, host))
     parts.append(_host_consul_manifest(context, host, binaries["consul"], level))
@@ -146,9 +148,10 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
 
 def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
     ssh_ports = context.ssh_ports.get(host.name) or (host.port or 22,)
-    ufw = host.name in context.ufw
-    service_ports = context.service_ports.get(host.name, ()) if host.has_role("worker") else ()
-    unmanaged_chains = context.unmanaged_chains.get(host.name, ()) if host.firewall_coexist else ()
+    ufw = context.cluster.firewall and host.name in context.ufw
+    unmanaged_chains = (
+        context.unmanaged_chains.get(host.name, ()) if context.cluster.firewall and host.firewall_coexist else ()
+    )
     return firewall_manifest(
         firewall_view(
             context.cluster,
@@ -156,9 +159,9 @@ def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
             context.allowed_addresses,
             ssh_ports,
             ufw,
-            service_ports,
             unmanaged_chains,
-            bool(context.old_addresses),
+            legacy_ufw=host.name in context.legacy_ufw,
+            old_ports=context.old_ports.get(host.name, OldPorts()) if context.old_addresses else None,
         )
     )
 

@@ -19,8 +19,7 @@ from ...facts.addresses import HostAddress
 from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ...facts.manifest import Manifest
 from ...facts.model import Facts
-from ...facts.paths import CONSUL_CONFIG_DIRECTORY, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
-from ..desired.firewall import OpenPort, parse_nft_ports, parse_ufw_ports
+from ...facts.paths import CONSUL_CONFIG_DIRECTORY
 
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)
@@ -59,6 +58,12 @@ def _unmet_requirements(fact: Facts) -> Iterator[str]:
 
 def _remount_hint(mount: str) -> str:
     return f"on the host, run mount -o remount,exec {mount} and remove noexec from /etc/fstab"
+
+
+def hosts_without_engine(services: Services, selected: Collection[Host], facts: Mapping[str, Facts]) -> tuple[str, ...]:
+    """Return the hosts that can be assigned a container but lack Docker, its client or the AppArmor parser."""
+    images = [s for s in services if s.image is not None]
+    return tuple(h.name for h in selected if facts[h.name].docker != "ready" and any(s.can_run_on(h) for s in images))
 
 
 def check_docker_installable(hosts: Collection[str], facts: Mapping[str, Facts]) -> None:
@@ -148,10 +153,10 @@ def check_primary(cluster: Cluster, primary: str | None, running: Sequence[str] 
 def check_former_workers(former: Collection[Host], services_by_host: Mapping[str, Collection[str]]) -> None:
     """Raise RefusedError if a host that loses the worker role still runs services.
 
-    No agent would be left to stop, restart or deregister them.
+    No agent would be left to stop or restart them.
     """
     for host in former:
-        if names := sorted(services_by_host.get(host.name, ())):
+        if names := sorted(set(services_by_host.get(host.name, ()))):
             raise RefusedError(
                 Refusal.HOST_HAS_SERVICES,
                 f"{host.name} would lose the worker role, but still runs {', '.join(names)}",
@@ -235,25 +240,6 @@ def check_datacenter(cluster: Cluster, deployed: Collection[Facts]) -> None:
                 f"the cluster runs as datacenter {name}, not {cluster.datacenter}: Consul cannot rename it",
                 f"set `datacenter: {name}` in {cluster.source.name}; nothing was changed",
             )
-
-
-def check_rollback_ports(host: str, previous: Manifest, needed: Collection[OpenPort]) -> None:
-    """Raise RefusedError if the previous rules would close a service port or make an unneeded port public."""
-    for file in previous.files:
-        if file.path not in (FIREWALL_RULES_FILE, FIREWALL_UFW_FILE) or file.content is None:
-            continue
-        previous_ports = (parse_nft_ports if file.path == FIREWALL_RULES_FILE else parse_ufw_ports)(
-            file.content.decode("utf-8", "replace")
-        )
-        exposed = {port for port in previous_ports - set(needed) if port.public}
-        for ports, effect in ((exposed, "publicly opens"), (set(needed) - previous_ports, "closes")):
-            if ports:
-                first, more = min(ports), f" and {len(ports) - 1} more" if len(ports) > 1 else ""
-                raise RefusedError(
-                    Refusal.ROLLBACK_CHANGES_PORTS,
-                    f"{host}: the firewall of the previous generation {effect} port {first.number}/{first.protocol}{more}",
-                    "services are not rolled back: change services.yml or hosts.yml and deploy instead",
-                )
 
 
 def check_rollback_tokens(host: str, previous: Manifest, current: Manifest) -> None:

@@ -24,8 +24,13 @@ from ...config.model.versions import YAML_KEYS
 
 # Each host's identity file records the format of its agents. Release 0.1.0 has format 1; no release has 2 to 4.
 _RELEASE_0_2_FORMAT = 5
+NETWORK_FORMAT = 7  # instances have their own addresses
 # JSON keys added after release 0.2.0 -> the first format whose agents support the key. Give a new key the next number.
-SPEC_KEY_FORMATS: dict[str, int] = {"secret_paths": 6}  # of ServiceSpec and ContainerOptions
+SPEC_KEY_FORMATS: dict[str, int] = {  # of ServiceSpec and ContainerOptions
+    "secret_paths": 6,
+    # Every spec has `network`, which therefore also guards the limits of published ports.
+    **dict.fromkeys(("network", "networks", "internal", "aliases", "hostname"), NETWORK_FORMAT),
+}
 _SCRIPTS_FORMAT = 6  # executable files, and arguments of several lines
 ROUTE_KEY_FORMATS: dict[str, int] = {}
 SPEC_FORMAT = max([_RELEASE_0_2_FORMAT, *SPEC_KEY_FORMATS.values(), *ROUTE_KEY_FORMATS.values()])
@@ -102,7 +107,8 @@ def _refuse_older(features_by_service: Mapping[str, Features], formats: Mapping[
 def _spec_features(spec: ServiceSpec) -> Features:
     """Return the features of the spec that agents of format 1 ignore."""
     data = to_data(spec)
-    keys = (data.keys() - _FORMAT_1_KEYS - _DERIVED_KEYS) | (data.get("options", {}).keys() & SPEC_KEY_FORMATS.keys())
+    options = data.get("options", {}).keys() - {"network"}  # an option of release 0.2.0, unlike the spec's `network`
+    keys = (data.keys() - _FORMAT_1_KEYS - _DERIVED_KEYS) | (options & SPEC_KEY_FORMATS.keys())
     features = dict(sorted((_DISPLAY_NAMES.get(key, key), SPEC_KEY_FORMATS.get(key, _RELEASE_0_2_FORMAT)) for key in keys))
     if any(file.executable for file in spec.files):
         features["exec in files"] = _SCRIPTS_FORMAT

@@ -24,7 +24,11 @@ _UNITS = (FIREWALL_UNIT, NETWORK_UNIT, MESH_UNIT)
 
 
 def links_to_test(
-    plans: Mapping[str, HostPlan], facts: Mapping[str, Facts], addresses: Mapping[str, str], is_new_cluster: bool
+    plans: Mapping[str, HostPlan],
+    facts: Mapping[str, Facts],
+    addresses: Mapping[str, str],
+    is_new_cluster: bool,
+    established: Collection[str] = (),
 ) -> dict[str, frozenset[str]]:
     """Return the peers that each host must test: those with which its link is new or has changed.
 
@@ -34,9 +38,11 @@ def links_to_test(
     Args:
         addresses: The mesh address of each host, by name.
         is_new_cluster: Whether the cluster has never started, so that all links are new.
+        established: The hosts that an earlier deploy has published. Their claims about their Consul are ignored.
     """
     members = frozenset(plans) | {name for name, host_facts in facts.items() if MESH_UNIT in host_facts.units}
-    everywhere = {name for name in plans if is_new_cluster or consul_address(facts[name]) != addresses[name]}
+    joining = {name for name in plans if name not in established and consul_address(facts[name]) != addresses[name]}
+    everywhere = set(plans) if is_new_cluster else joining
     changed_lines = cache(_changed_peers)  # most hosts have the same lists
     targets: dict[str, set[str]] = {name: set(members if name in everywhere else everywhere) for name in members}
     for name in plans.keys() - everywhere:

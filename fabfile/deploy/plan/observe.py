@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -12,7 +11,7 @@ from ...artifacts.binaries import load_pins
 from ...common.errors import HostError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Host
-from ...config.model.service import Published, Services
+from ...config.model.service import Published
 from ...consul_client import lock
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
@@ -23,7 +22,6 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from . import checks
 from .compatibility import check_consul_version_change
-from .service_requirements import has_unneeded_open_ports, newly_assigned_ports, versions_on_old_ports
 
 if TYPE_CHECKING:
     from .planner import DeployPlan
@@ -58,21 +56,11 @@ def _import_planner() -> None:
         import_module(module, __package__)
 
 
-def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts], desired: Services | None = None) -> Published | None:
-    """Return the services that are published in Consul, or None if no manager is running and reachable.
+def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
+    """Return the services and hosts that are published in Consul, or None if no manager is running and reachable."""
+    from ...consul_client.published_services import read_published_services
 
-    If a desired service gets a new port, or the firewalls open ports that `desired` does not need, the result's
-    `draining_specs` lists the versions that still run on old ports.
-    """
-    from ...consul_client.published_services import read_assigned_specs, read_published_services
-
-    servers = fleet.select(running_managers(fleet.cluster, facts))
-    published, hosts = read_published_services(servers, with_routes=True), fleet.cluster.hosts
-    if published is None or published == Published() or desired is None:
-        return published
-    if newly_assigned_ports(desired, published) or has_unneeded_open_ports(facts, desired, hosts):
-        return replace(published, draining_specs=versions_on_old_ports(desired, read_assigned_specs(servers)))
-    return published
+    return read_published_services(fleet.select(running_managers(fleet.cluster, facts)), with_routes=True)
 
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:

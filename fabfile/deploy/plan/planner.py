@@ -10,6 +10,8 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from nexus_agents.protocol.network import DesiredHosts
+
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
 from ...common.formatting import Reporter
@@ -40,7 +42,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..desired import consul
 from ..desired.consul import FULL_SECURITY_LEVEL
-from ..desired.firewall import deployed_service_ports, known_chains
+from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest
 from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
 from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_versions
@@ -49,8 +51,8 @@ from . import checks, mesh_migration
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
 from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
+from .hosts import desired_hosts, diff_hosts
 from .network import links_to_test
-from .service_requirements import check_ports_vacated, hosts_without_engine, required_service_ports
 from .waves import managers_joining_first
 
 
@@ -72,6 +74,8 @@ class DeployPlan:
         moves_to_mesh: Whether the cluster is from an older release and must first move to the mesh.
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
+        host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
+        publishes: Whether the rollout ends by publishing the hosts and the services.
     """
 
     cluster: Cluster
@@ -93,6 +97,12 @@ class DeployPlan:
     packages: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     new_links: Mapping[str, frozenset[str]] = field(default_factory=dict)
     moves_to_mesh: bool = False
+    host_changes: tuple[str, ...] = ()
+    publishes: bool = True
+
+    def hosts_to_publish(self, published: DesiredHosts | None) -> DesiredHosts:
+        """Return the list of hosts that replaces `published` once this plan is applied."""
+        return desired_hosts(self.cluster, self.secrets, self.addresses, self.facts, published, self.host_plans)
 
     def addresses_of(self, host: Host) -> tuple[str, ...]:
         """Return the host's addresses. Raft can list a server from before the mesh under its own address."""
@@ -110,7 +120,7 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
-        return bool(self.changed_hosts or self.acl_stale or self.service_changes or self.images.uploads)
+        return bool(self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.uploads)
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -156,7 +166,6 @@ def plan_deploy(
         drift: The result of `fetch_acl_drift`.
         old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
     """
-    check_ports_vacated(services, published or Published())
     state = StateDirectory(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
     checks.check_datacenter(cluster, [facts[name] for name in identities])
@@ -167,6 +176,7 @@ def plan_deploy(
     if moves_to_mesh := mesh_migration.is_pending(cluster, identities):
         mesh_migration.require_all_hosts(cluster, selected, errors)
         mesh_migration.require_same_managers(cluster, identities)
+        mesh_migration.require_services_file(services, published)
     host_addresses = resolve_addresses(cluster, facts, state.addresses())
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
@@ -174,7 +184,7 @@ def plan_deploy(
     checks.check_ssh_port_conflicts(cluster, services, facts)
     check_quorum_preserved(cluster, facts, selected)
     checks.check_admin_access(cluster, facts, host_addresses)
-    docker_installs = hosts_without_engine(services, selected, facts)
+    docker_installs = checks.hosts_without_engine(services, selected, facts)
     checks.check_docker_installable(docker_installs, facts)
     checks.check_firewall_coexistence(selected, facts)
     builds = resolve_binaries(cluster, selected, facts, state, report)
@@ -185,9 +195,6 @@ def plan_deploy(
         state.save_addresses(host_addresses)
     nodes = {h.name: secrets.mesh[h.name] for h in selected}
     network_checks.check_peers_known({name: facts[name] for name in identities if name not in nodes}, nodes)
-    ports = required_service_ports(services, published, cluster.hosts)
-    if ports is None:  # the services are unknown, so each host keeps its open ports
-        ports = {name: deployed_service_ports(fact.files) for name, fact in facts.items()}
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
     if changes := diff_services(published, services):
         unselected = [h for h in cluster.hosts if h.name in identities.keys() - {other.name for other in selected}]
@@ -201,13 +208,9 @@ def plan_deploy(
     source_uploads = plan_source_uploads(services, selected, facts, published, report)
     if level is None:
         for line in (
+            *(mesh_migration.find_warnings(services, published, host_addresses) if moves_to_mesh else ()),
             *vulnerability_warnings(builds),
             *rollback_warnings(services),
-            *(
-                mesh_migration.find_old_address_warnings([s.spec() for s in services], host_addresses)
-                if moves_to_mesh
-                else ()
-            ),
             *find_volume_owner_warnings(services, published),
         ):
             report(f"warning: {line}")
@@ -219,7 +222,7 @@ def plan_deploy(
             *find_expiring_certificates(services, time.time()),
         ):
             report(f"warning: {warning}")
-        if services.source is None and any(ports.values()):
+        if services.source is None and published and published.services:
             report(
                 f"warning: no {services_file.SERVICES_FILE} next to {cluster.source.name}: "
                 "the cluster's services are left unchanged"
@@ -236,10 +239,11 @@ def plan_deploy(
         agents.build_agents(binaries.cache_dir(os.environ)),
         old_addresses=mesh_migration.old_addresses(host_addresses, facts) if old_ports_open else (),
         vantages={h.name: vantage_of(facts[h.name]) for h in selected},
-        service_ports=ports,
+        old_ports={name: mesh_migration.open_service_ports(f.files) for name, f in facts.items() if old_ports_open},
         levels={h.name: consul.level_after_step(h.name, deployed, level or levels[-1]) for h in selected},
         ssh_ports={name: (fact.ssh_port,) for name, fact in facts.items() if fact.ssh_port},
         ufw=frozenset(name for name, fact in facts.items() if fact.ufw),
+        legacy_ufw=frozenset(name for name, fact in facts.items() if fact.legacy_ufw),
         node_ids=existing_node_ids(facts),
         unmanaged_chains=known_chains(facts),
         services=services,
@@ -259,6 +263,9 @@ def plan_deploy(
         if drift is None
         else bool(drift)
     )
+    listed = published.hosts if published else None
+    hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, plans)
+    established = listed.hosts.keys() & identities.keys() if listed else ()
     return DeployPlan(
         cluster,
         facts,
@@ -278,7 +285,10 @@ def plan_deploy(
         packages={
             h.name: names for h in selected if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh))
         },
-        new_links=links_to_test(plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None),
+        new_links=links_to_test(
+            plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None, established
+        ),
+        host_changes=diff_hosts(listed, hosts) if published else (),
         moves_to_mesh=moves_to_mesh,
     )
 
@@ -348,7 +358,6 @@ def plan_rollback(
         published: The services that are published in Consul.
     """
     identities, _ = _check_identity(cluster, facts)
-    ports = required_service_ports(Services(), published, cluster.hosts)
     plans = {}
     for host in selected:
         previous = facts[host.name].previous
@@ -357,8 +366,6 @@ def plan_rollback(
             mesh_migration.check_rollback(host.name, identity.parse_identity(previous_identity), facts[host.name])
             identity.check_rollback(host.name, previous, identities.get(host.name))
             network_checks.check_rollback_peers(host.name, previous, facts[host.name])
-            needed = deployed_service_ports(facts[host.name].files) if ports is None else ports[host.name]
-            checks.check_rollback_ports(host.name, previous, needed)
             checks.check_rollback_tokens(host.name, previous, facts[host.name].manifest)
             if host.has_role("manager"):
                 checks.check_rollback_consul_version(
@@ -373,4 +380,4 @@ def plan_rollback(
             )
     host_addresses = resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses())
     secrets = Vault(cluster.state).ensure(cluster)
-    return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, {}, (), False)
+    return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, {}, (), False, publishes=False)

@@ -2,7 +2,7 @@
 
 A rollout takes a snapshot, installs Docker where it is needed, and applies the host plans wave by wave, with a health gate
 after each wave. Consul's ACLs are synced as early as possible. A second probe must then find no remaining difference.
-Finally, images and sources are uploaded and the services are published.
+Finally, images and sources are uploaded, and the hosts and services are published.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
+from ...consul_client.published_hosts import publish_hosts, read_published_hosts
 from ...consul_client.published_services import publish_services
 from ...facts.identity import hosts_gaining_role, read_identities
 from ...facts.managers import demoted_managers
@@ -118,20 +119,33 @@ def roll_out(
             upload_images(fleet, plan.images, progress)
         if plan.source_uploads:
             upload_sources(fleet, plan.source_uploads, progress)
-        if plan.service_changes:
-            # Try running managers first: a host may be reachable over SSH while its Consul is down.
-            servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
-            require_no_orphaned_workers(
-                servers, fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
-            )
+        if not plan.publishes:
+            return
+        # Try running managers first: a host may be reachable over SSH while its Consul is down.
+        servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
+        if not plan.service_changes:
+            _publish_only_hosts(servers, plan, progress)
+        else:
+            workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
+            require_no_orphaned_workers(servers, workers)
             before_publishing(servers)
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             progress.step("services", ", ".join(plan.service_changes))
             save_previous_versions(servers, plan.services)
-            publish_services(servers, plan.services)
+            publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
             specs = [service.spec() for service in plan.services]  # for a rolled-back service, the previous version
             if images := [image for spec in specs for image in (spec.image, spec.release_image) if image]:
                 prune_images(fleet.select(_workers_with_docker(plan)), images, progress)
+
+
+def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
+    """Publish the hosts if they differ. The list is read again, because Consul may have been down during planning."""
+    if not plan.host_changes and not has_leader(servers, timeout=0):
+        progress.step("cluster", "the list of hosts was not checked, because Consul has no leader")
+        return
+    published = read_published_hosts(servers)
+    if (hosts := plan.hosts_to_publish(published)) != published:
+        publish_hosts(servers, hosts)
 
 
 def _complete_catalog(fleet: Fleet, plan: DeployPlan, changed: Collection[str]) -> None:

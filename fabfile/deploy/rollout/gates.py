@@ -97,9 +97,9 @@ def wait_for_quorum(remote: Remote, names: Collection[str], timeout: float = HEA
     wait_for_unit(find_problem, remote.host.name, "consul.service", remote, timeout)
 
 
-def has_leader(servers: Collection[Remote]) -> bool:
-    """Return whether any server reports a Raft leader, allowing time for an election."""
-    deadline = time.monotonic() + NEW_LEADER_TIMEOUT
+def has_leader(servers: Collection[Remote], timeout: float | None = None) -> bool:
+    """Return whether any server reports a Raft leader within `timeout` seconds. The default allows for an election."""
+    deadline = time.monotonic() + (NEW_LEADER_TIMEOUT if timeout is None else timeout)
     while True:
         for remote in servers:
             with suppress(HostError):

@@ -9,6 +9,7 @@ from typing import Any
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol.network import NetworkTable
 from nexus_agents.protocol.routes import RouteTable
 
 from ...common.errors import MultipleErrors, RefusedError
@@ -23,19 +24,20 @@ SERVICES_UNKNOWN = "the managers are new and have no record of the services"  # 
 
 
 def read_disk_states(remotes: Iterable[Remote]) -> dict[str, HostDiskState]:
-    """Read the epochs, assignments and routes that the hosts have saved on disk. Unreachable hosts are omitted."""
+    """Read the cluster state that the hosts have saved on disk. Unreachable hosts are omitted."""
     return for_each_host(remotes, _read_disk_state)[0]
 
 
 def _read_disk_state(remote: Remote) -> HostDiskState:
-    epoch, assignment_data, route_data = (
-        _parse_state_line(line) for line in f"{run_orchestrator_script(remote, 'memory')}\n\n".split("\n")[:3]
+    epoch, assignment_data, route_data, network_data = (
+        _parse_state_line(line) for line in f"{run_orchestrator_script(remote, 'memory')}\n\n\n".split("\n")[:4]
     )
     assignment, table = try_from_data(Assignment, assignment_data), try_from_data(RouteTable, route_data)
     return HostDiskState(
         max(try_from_data(int, epoch) or 0, assignment.epoch if assignment else 0),
         assignment.services if assignment else None,
         table.routes if table else (),
+        try_from_data(NetworkTable, network_data.get("table")) if isinstance(network_data, dict) else None,
     )
 
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from nexus_agents.protocol import keys
+
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import Host
@@ -63,7 +65,7 @@ def _service_blockers(service: ServiceHealth, name: str, is_drained: bool) -> It
 
     If the host is drained, one instance may be missing: an instance that is tied to a volume there has been stopped.
     """
-    unhealthy = [i.host for i in service.instances if i.host != name and not i.passing and not i.paused]
+    unhealthy = sorted({i.host for i in service.instances if i.host != name and not i.passing and not i.paused})
     if unhealthy:
         yield f"service {service.name} is unhealthy on {', '.join(unhealthy)}"
     elif len(service.instances) < service.expected - is_drained:
@@ -96,7 +98,7 @@ def is_managed_unit(unit: str) -> bool:
 def refuse_instance_unit(unit: str) -> None:
     """Raise RefusedError for a service instance, which must be taken out of the load balancers before a restart."""
     if unit.startswith(_INSTANCE_UNIT_PREFIX):
-        service = unit.removeprefix(_INSTANCE_UNIT_PREFIX).removesuffix(".service")
+        service = keys.service_of(unit.removeprefix(_INSTANCE_UNIT_PREFIX))
         raise RefusedError(
             Refusal.INVALID_ARGUMENT, f"{unit} is an instance of the service {service}", f"inv service.restart {service}"
         )

@@ -37,6 +37,7 @@ NETWORK = "nexus/network/"  # readable by all routers and balancers
 NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
 INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
 CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
+ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/told"  # alerts.AlertState
@@ -70,8 +71,6 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
-NODE_META_ROLES = "nexus_roles"  # comma-separated
-NODE_META_LABEL_PREFIX = "label_"
 SERVICE_META_CHECK_PATH = "nexus_check_path"
 INSTANCE_PREFIX = "nexus-svc-"
 
@@ -194,6 +193,12 @@ def instance_name(service: str, slot: int) -> str:
 def service_of(instance: str) -> str:
     """Return the service of an instance or a one-off run. A service's name contains no dot."""
     return instance.partition(".")[0]
+
+
+def slot_of(instance: str) -> int:
+    """Return the slot in an instance's name, or 1 if it has none."""
+    suffix = instance.partition(".")[2]
+    return int(suffix) if suffix.isdecimal() else 1
 
 
 def instance_id(instance: str) -> str:

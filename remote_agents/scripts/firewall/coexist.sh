@@ -3,6 +3,8 @@
 #   into nft FAMILY TABLE CHAIN          the same, for a table that iptables did not create
 #   iptables RULE, ip6tables RULE        iptables arguments for the chains nexus-ops and nexus-ops-from
 #   nft RULE, nft6 RULE                  a rule for the chain nexus-ops in an nft table; nft6 is for IPv6-only tables
+#   mark BIT                             accept this mark in nexus-ops, and in nexus-ops-forward, to which the forward chains
+#                                        of the same tables jump
 
 # `program_of BACKEND`: print the program that manages this backend's rules. Fail if it is not installed.
 program_of() {
@@ -26,10 +28,16 @@ uses_backend() { grep -q "^into $1 INPUT\$" "$coexist_file"; }
 # file lists this backend, or delete the chains if it does not.
 load_xtables() {
   program=$(program_of "$1") || return 1
-  jumps=$("$program" -w 10 -S INPUT) || return 1   # read first: iptables-restore takes the lock as soon as it starts
+  jumps=$("$program" -w 10 -S INPUT && "$program" -w 10 -S FORWARD) || return 1   # before iptables-restore takes the lock
   {
-    printf '*filter\n:nexus-ops - [0:0]\n:nexus-ops-from - [0:0]\n'
-    printf '%s\n' "$jumps" | sed -n 's/^-A \(INPUT .*-j nexus-ops\)$/-D \1/p'
+    printf '*filter\n:nexus-ops - [0:0]\n:nexus-ops-from - [0:0]\n:nexus-ops-forward - [0:0]\n'
+    printf '%s\n' "$jumps" | sed -n 's/^-A \(INPUT .*-j nexus-ops\)$/-D \1/p; s/^-A \(FORWARD .*-j nexus-ops-forward\)$/-D \1/p'
+    if uses_backend "$1" && [ -n "$mark" ]; then
+      echo '-I FORWARD 1 -m comment --comment nexus -j nexus-ops-forward'
+      for chain in nexus-ops nexus-ops-forward; do echo "-A $chain -m mark --mark $mark/$mark -j ACCEPT"; done
+    else
+      echo '-X nexus-ops-forward'
+    fi
     if uses_backend "$1"; then
       echo '-I INPUT 1 -m comment --comment nexus -j nexus-ops'
       sed -n "s/^${1%-legacy} -A/-A/p" "$coexist_file"
@@ -50,7 +58,17 @@ has_managed_chain() {
 # Print one nft transaction that removes the managed jumps and chains from all tables except `excluded`, and adds them to
 # each existing chain in `chains`. Both variables are comma-separated lists of `FAMILY TABLE [CHAIN]`.
 nft_script() {
-  nft -a -t list ruleset | awk -v chains="$chains" -v excluded="$excluded" '
+  nft -a -t list ruleset | awk -v chains="$chains" -v excluded="$excluded" -v mark="$mark" '
+    function accept_mark(table,    rule, forward, f) {
+      rule = " meta mark & " mark " != 0 accept"
+      forward = table " nexus-ops-forward"
+      print "add rule " table " nexus-ops" rule
+      print "add chain " forward
+      print "add rule " forward rule
+      filled[forward]
+      for (f = 1; f <= forward_count[table]; f++)
+        print "insert rule " table " " forwards[table, f] " jump nexus-ops-forward comment \"nexus\""
+    }
     BEGIN {
       targets = split(chains, into, ",")
       for (n = split(excluded, fields, ","); n > 0; n--) skip[fields[n]]
@@ -59,8 +77,9 @@ nft_script() {
     { gsub(/"[^"]*"/, "") }
     /^table / { table = $2 " " $3; next }
     table in skip { next }
-    /^\tchain / { chain = $2; existing[table " " chain]; if (chain ~ /^nexus-ops(-from)?$/) managed[++found] = table " " chain; next }
-    /jump nexus-ops / { print "delete rule " table " " chain " handle " $NF }
+    /^\tchain / { chain = $2; existing[table " " chain]; if (chain ~ /^nexus-ops(-from|-forward)?$/) managed[++found] = table " " chain; next }
+    /type filter hook forward / { forwards[table, ++forward_count[table]] = chain }
+    /jump nexus-ops(-forward)? / { print "delete rule " table " " chain " handle " $NF }
     END {
       for (n = 1; n <= found; n++) print "flush chain " managed[n]
       for (n = 1; n <= targets; n++) {
@@ -71,6 +90,7 @@ nft_script() {
         if (!(ops in filled)) {
           print "add chain " ops
           for (r = 1; r <= count[kind]; r++) print "add rule " ops " " rules[kind, r]
+          if (mark != "") accept_mark(fields[1] " " fields[2])
         }
         filled[ops]
         print "insert rule " into[n] " jump nexus-ops comment \"nexus\""
@@ -84,6 +104,7 @@ nft_script() {
 apply_coexist_rules() {
   chains=$(sed -n 's/^into nft //p' "$coexist_file" | tr '\n' ',')
   excluded='inet nexus'
+  mark=$(sed -n 's/^mark //p' "$coexist_file")
   for backend in iptables ip6tables; do
     uses_backend "$backend" || continue
     family=ip
@@ -127,7 +148,8 @@ active_coexist_rules() {
       *-legacy)
         program=$(program_of "$backend") || continue
         { "$program" -w 10 -S INPUT 2>/dev/null || :; } | jump_position
-        for chain in nexus-ops nexus-ops-from; do "$program" -w 10 -S "$chain" 2>/dev/null || :; done
+        "$program" -w 10 -S FORWARD 2>/dev/null | grep -c 'j nexus-ops-forward$' || :
+        for chain in nexus-ops nexus-ops-from nexus-ops-forward; do "$program" -w 10 -S "$chain" 2>/dev/null || :; done
         continue
         ;;
       iptables) target="ip filter $target" ;;
@@ -135,7 +157,9 @@ active_coexist_rules() {
     esac
     # shellcheck disable=SC2086  # family, table and chain
     { nft -s list chain $target 2>/dev/null || :; } | jump_position
-    for chain in nexus-ops nexus-ops-from; do
+    # shellcheck disable=SC2086
+    nft -s -t list table ${target% *} 2>/dev/null | grep -c 'jump nexus-ops-forward' || :
+    for chain in nexus-ops nexus-ops-from nexus-ops-forward; do
       # shellcheck disable=SC2086
       nft -s list chain ${target% *} "$chain" 2>/dev/null || :
     done

@@ -1,4 +1,4 @@
-# Load the managed rules: the table inet nexus, or ufw rules with the comment `nexus` plus that table for containers only.
+# Load the managed rules: the table inet nexus, or ufw rules with the comment `nexus`.
 
 # Print the active rules. probe.sh computes its checksum from exactly the same lines.
 rules() {
@@ -45,10 +45,11 @@ load_ufw() {
   [ -z "$stale" ] || allow_all               # a desired rule may have been deleted because ufw printed it differently
 }
 
-# A host with ufw may not have nft. The plan warns if this leaves container ports exposed.
+# The file exists only during the upgrade from release 0.2.0. Its mark must be accepted before ufw closes the old ports.
 load_forward() {
   if [ -f "$root/etc/nexus/firewall.forward" ] && command -v nft >/dev/null 2>&1; then
     nft -f "$root/etc/nexus/firewall.forward"
+    load_coexist_rules
   else
     drop_forward
   fi
