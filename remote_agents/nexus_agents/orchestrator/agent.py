@@ -19,6 +19,7 @@ from ..protocol import keys
 from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
 from ..protocol.monitoring import OrchestratorStats
+from .catalog import CatalogMirror
 from .cluster_view import ClusterView
 from .election.lock import FencedLock, NotPrimaryError
 from .election.promotion import YIELD_TIMEOUT, PromotionRequest, PromotionTracker
@@ -60,6 +61,7 @@ class Orchestrator:
         self._view = ClusterView(consul)
         self._standby = Standby(consul, self._session, self._view, host)
         self._primary_loop = PrimaryLoop(consul, self._lock, self._view)
+        self._mirror = CatalogMirror(consul, lambda: self._primary_loop.catalog if self._lock.held else None)
         self._heartbeat_at = float("-inf")  # when the last successful heartbeat write started
         self._promotions = PromotionTracker()
         self._is_primary = False
@@ -70,6 +72,7 @@ class Orchestrator:
     def run(self) -> None:
         on_stop_signal(self.stop)
         self._session.start()
+        self._mirror.start()
         notify("READY=1")
         while not self._stopping:
             ping_watchdog(self._consul.connection_status.status())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from ..common.consul import set_operation
@@ -14,9 +15,9 @@ from ..protocol.spec import ServiceSpec
 from .placement.model import Action, DesiredService
 
 MAX_TRANSACTION_BYTES = 400_000  # of values per transaction; Consul's limit for the whole request is 512 KiB
-Assignments = dict[str, dict[str, ServiceSpec]]  # host -> service -> spec
+Assignments = dict[str, dict[str, ServiceSpec]]  # host -> instance -> spec
 Specs = Mapping[str, ServiceSpec]
-Unreadable = Mapping[str, Mapping[str, object]]  # host -> service -> the JSON of an assigned spec that cannot be decoded
+Unreadable = Mapping[str, Mapping[str, object]]  # host -> instance -> the JSON of an assigned spec that cannot be decoded
 
 
 def assignment_operation(host: str, epoch: int, services: Specs, unreadable: Unreadable | None = None) -> dict[str, Any]:
@@ -26,14 +27,27 @@ def assignment_operation(host: str, epoch: int, services: Specs, unreadable: Unr
     return set_operation(keys.assignment_key(host), value)
 
 
+def value_bytes(operations: Sequence[Mapping[str, Any]]) -> int:
+    """Return the size that counts towards MAX_TRANSACTION_BYTES."""
+    return sum(len(operation.get("Value", "")) for operation in operations)
+
+
 def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, DesiredService]:
     """Return the planner's input for the specs. `counts` has the autoscaler's replica counts."""
     desired = {}
     for name, spec in specs.items():
         count = None if spec.replicas.all else counts.get(name, spec.replicas.min)
         volumes = () if count is None else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
-        start_period = spec.check.start_period or 0.0
-        desired[name] = DesiredService(name, spec.revision, count, spec.labels, spec.in_place, volumes, start_period)
+        desired[name] = DesiredService(
+            name=name,
+            revision=spec.revision,
+            count=count,
+            labels=spec.labels,
+            in_place=spec.in_place,
+            volumes=volumes,
+            start_period=spec.check.start_period or 0.0,
+            stackable=not (count is None or volumes or spec.uses_host_ports or spec.is_job),
+        )
     return desired
 
 
@@ -42,9 +56,10 @@ def apply_actions(assignments: Assignments, actions: Sequence[Action], specs: Sp
     updated = {host: dict(services) for host, services in assignments.items()}
     for action in actions:
         if action.kind == "remove":
-            updated.setdefault(action.host, {}).pop(action.service, None)
+            updated.setdefault(action.host, {}).pop(action.instance, None)
         else:
-            updated.setdefault(action.host, {})[action.service] = specs[action.service]
+            spec = replace(specs[action.service], slot=action.slot, address=action.address)
+            updated.setdefault(action.host, {})[action.instance] = spec
     return updated
 
 
@@ -59,10 +74,12 @@ def refresh_assignments(
     """
     updated, operations, size = dict(assignments), list[dict[str, Any]](), 0
     for host, services in sorted(assignments.items()):
-        newest = {name: _newest_spec(spec, specs.get(name)) for name, spec in services.items()}
+        newest = {name: _newest_spec(spec, specs.get(keys.service_of(name))) for name, spec in services.items()}
         if newest == services:
             continue
         operation = assignment_operation(host, epoch, newest, unreadable)
+        if len(operation["Value"]) > MAX_TRANSACTION_BYTES:
+            continue  # Consul could reject it in every cycle, and these settings can wait for the next revision
         size += len(operation["Value"])
         if operations and (size > MAX_TRANSACTION_BYTES or len(operations) >= max_operations):
             break
@@ -72,7 +89,9 @@ def refresh_assignments(
 
 
 def _newest_spec(assigned: ServiceSpec, spec: ServiceSpec | None) -> ServiceSpec:
-    return spec if spec is not None and spec.revision == assigned.revision else assigned
+    if spec is None or spec.revision != assigned.revision:
+        return assigned
+    return replace(spec, slot=assigned.slot, address=assigned.address)
 
 
 def fit_transaction(
@@ -84,12 +103,12 @@ def fit_transaction(
         operations = [
             assignment_operation(h, epoch, updated[h], unreadable) for h in updated if updated[h] != assignments.get(h)
         ]
-        if len(actions) <= 1 or sum(len(o["Value"]) for o in operations) <= MAX_TRANSACTION_BYTES:
+        if len(actions) <= 1 or value_bytes(operations) <= MAX_TRANSACTION_BYTES:
             return actions, updated, operations
         actions = actions[: len(actions) // 2]
 
 
 def action_event(action: Action) -> Event:
     """Return the event that records a placement action."""
-    text = f"{action.kind} {action.service} on {action.host}: {action.reason}"
+    text = f"{action.kind} {action.instance} on {action.host}: {action.reason}"
     return Event(kind=EventKind(action.kind), service=action.service, target=action.host, text=text)

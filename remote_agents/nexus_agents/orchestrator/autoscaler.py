@@ -10,6 +10,7 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from ..protocol import keys
 from ..protocol.codec import valid_entries
 from ..protocol.reports import InstanceState
 from .assignments import Specs
@@ -124,7 +125,7 @@ class Autoscaler:
 def live_reports(
     reports: InstanceReports, workers: Mapping[str, Worker], assignments: Mapping[str, Specs]
 ) -> InstanceReports:
-    """Return the reports of live workers on their assigned services. A dead worker's last report remains in Consul."""
+    """Return the reports of live workers on their assigned instances. A dead worker's last report remains in Consul."""
     return {
         host: {name: report for name, report in services.items() if name in assignments.get(host, {})}
         for host, services in reports.items()
@@ -134,5 +135,5 @@ def live_reports(
 
 def measured_cpus(name: str, reports: InstanceReports) -> list[float]:
     """Return the CPU usage of a service's running instances, in percent of one core."""
-    instances = [services[name] for services in reports.values() if name in services]
+    instances = [report for on_host in reports.values() for n, report in on_host.items() if keys.service_of(n) == name]
     return [i.cpu for i in instances if i.state is InstanceState.RUNNING and i.cpu is not None]

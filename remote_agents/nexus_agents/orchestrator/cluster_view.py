@@ -1,24 +1,29 @@
 """Maintain the orchestrator's view of the cluster from Consul watches.
 
 `ClusterView` stores and decodes the latest value of each watch. `WorkerLiveness` decides which workers are dead or
-flapping, and `observed_instances` combines the workers' reports with Consul's health checks.
+flapping, and `observed_instances` combines the workers' reports with Consul's gossip check.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import json
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network
+from itertools import islice
 from typing import Any, TypeVar
 
 from ..common.consul import Consul, decode_entry
 from ..common.runtime import Event
 from ..common.watch import Watch
 from ..protocol import keys
-from ..protocol.codec import try_from_data
+from ..protocol.codec import MAX_TEXT, try_from_data
 from ..protocol.hosts import Drain
 from ..protocol.leadership import Heartbeat
+from ..protocol.network import ClusterHost, DesiredHosts, TableVersion
 from ..protocol.reports import InstanceState, WorkerReport
 from ..protocol.spec import DesiredServices
+from .admission import MAX_INSTANCES
 from .election.promotion import PromotionRequest, parse_request
 from .jobs import JobState, read_jobs, read_stop_requests
 from .maintenance import active_pauses, read_drains, read_pauses
@@ -34,6 +39,7 @@ FLAP_COOLDOWN = 300.0  # seconds after its last death until a worker is no longe
 # deaths therefore do not affect the result.
 MAX_TRACKED_DEATHS = FLAP_THRESHOLD + 1
 DEAD_AFTER = 6.0  # seconds for which Consul must report a worker as failed, so that an agent restart moves nothing
+MAX_REPORTED_PATHS = 20  # anonymous volumes per instance
 # Name -> (path, whether a stale read is acceptable).
 _WATCHES = {
     "lock": (f"/v1/kv/{keys.PRIMARY_LOCK}", True),
@@ -45,7 +51,8 @@ _WATCHES = {
     "jobs": (f"/v1/kv/{keys.JOBS}?recurse", False),
     "hosts": (f"/v1/kv/{keys.HOST_REQUESTS}?recurse", False),
     "reports": (f"/v1/kv/{keys.REPORTS}?recurse", False),
-    "nodes": ("/v1/catalog/nodes", False),
+    "inventory": (f"/v1/kv/{keys.DESIRED_HOSTS}", False),
+    "confirmations": (f"/v1/kv/{keys.CONFIRMATIONS}?recurse", False),
     "health": ("/v1/health/state/any", False),
 }
 
@@ -110,7 +117,7 @@ class ClusterView:
         return self._decode(_read_desired, self._values.get("desired"))
 
     def reports(self) -> InstanceReports:
-        """Return the instance reports by host and service."""
+        """Return the instance reports by host and instance."""
         return {host: report.services for host, report in self._raw_reports().items()}
 
     def _raw_reports(self) -> dict[str, WorkerReport]:
@@ -125,7 +132,7 @@ class ClusterView:
             if entry["Key"] == keys.report_key(host):
                 cached = self._reports.get(host)
                 if cached is None or cached[0] != value:
-                    cached = value, try_from_data(WorkerReport, decode_entry(entry)) or WorkerReport()
+                    cached = value, try_from_data(WorkerReport, _bounded_report(decode_entry(entry))) or WorkerReport()
                 reports[host] = cached
         self._reports = reports
         return {host: report for host, (_, report) in reports.items()}
@@ -166,8 +173,13 @@ class ClusterView:
         """Return the hosts whose worker agent supports jobs. An older agent would restart each run indefinitely."""
         return frozenset(host for host, report in self._raw_reports().items() if report.supports_jobs)
 
-    def nodes(self) -> list[Mapping[str, Any]]:
-        return list(self._values.get("nodes") or ())
+    def desired_hosts(self) -> DesiredHosts | None:
+        """Return the operator's list of hosts, or None if it is unpublished or invalid."""
+        return self._decode(_read_hosts, self._values.get("inventory"))
+
+    def confirmations(self) -> dict[str, TableVersion]:
+        """Return the valid confirmations by `keys.confirmation_key`."""
+        return self._decode(_read_confirmations, self._values.get("confirmations"))
 
     def health(self) -> list[Mapping[str, Any]]:
         return list(self._values.get("health") or ())
@@ -186,6 +198,39 @@ def _read_heartbeat(entries: Sequence[Mapping[str, Any]]) -> Heartbeat | None:
 
 def _read_desired(entries: Sequence[Mapping[str, Any]]) -> DesiredServices | None:
     return try_from_data(DesiredServices, decode_entry(entries[0])) if entries else None
+
+
+def _read_hosts(entries: Sequence[Mapping[str, Any]]) -> DesiredHosts | None:
+    desired = try_from_data(DesiredHosts, decode_entry(entries[0])) if entries else None
+    if desired is None or not desired.hosts:
+        return None
+    try:
+        network = IPv4Network(desired.range)
+        return desired if all(IPv4Address(host.address) in network for host in desired.hosts.values()) else None
+    except ValueError:
+        return None
+
+
+def _read_confirmations(entries: Sequence[Mapping[str, Any]]) -> dict[str, TableVersion]:
+    return {entry["Key"]: version for entry in entries if (version := try_from_data(TableVersion, decode_entry(entry)))}
+
+
+def _bounded_report(data: Any) -> Any:
+    """Trim a report's JSON in place, and return it.
+
+    Decoding tens of thousands of entries would outlast the lease. Texts are copied into the primary's transactions, where
+    an escaped character takes up to 12 bytes.
+    """
+    for section, text_key in (("services", "note"), ("releases", "why")):
+        if not isinstance(data, dict) or not isinstance(data.get(section), dict):
+            continue
+        data[section] = dict(islice(data[section].items(), 2 * MAX_INSTANCES))  # as many again may be stopping
+        for entry in (entry for entry in data[section].values() if isinstance(entry, dict)):
+            if isinstance(entry.get("unkept"), list):
+                del entry["unkept"][MAX_REPORTED_PATHS:]
+            if isinstance(text := entry.get(text_key), str) and len(json.dumps(text[:MAX_TEXT])) > 2 * MAX_TEXT:
+                entry[text_key] = text[: 2 * MAX_TEXT // 12]
+    return data
 
 
 def is_flapping(deaths: Sequence[float], now: float) -> bool:
@@ -209,21 +254,25 @@ class WorkerLiveness:
 
     dead_since: dict[str, float] = field(default_factory=dict)
     deaths: dict[str, list[float]] = field(default_factory=dict)
+    joined: set[str] = field(default_factory=set)
 
     def workers(
-        self, nodes: Iterable[Mapping[str, Any]], health: Iterable[Mapping[str, Any]], now: float
+        self, hosts: Mapping[str, ClusterHost], health: Iterable[Mapping[str, Any]], now: float, in_use: Collection[str] = ()
     ) -> dict[str, Worker]:
-        """Return the workers in Consul's catalog by name. Roles and labels come from the node metadata."""
-        down = {c["Node"] for c in health if c["CheckID"] == "serfHealth" and c["Status"] == "critical"}
+        """Return the workers among the operator's hosts, by name.
+
+        A host without a gossip check is not alive. DEAD_AFTER applies to it only if it had joined: it was seen before, or
+        it is among the hosts with instances in `in_use`.
+        """
+        gossip = {c["Node"]: c["Status"] for c in health if c["CheckID"] == "serfHealth"}
+        self.joined = hosts.keys() & {*self.joined, *gossip, *in_use}
         workers = {}
-        for node in nodes:
-            name, meta = str(node["Node"]), node.get("Meta") or {}
-            if "worker" not in meta.get(keys.NODE_META_ROLES, "").split(","):
-                continue
-            alive = self._is_alive(name, name in down, now)
-            prefix = keys.NODE_META_LABEL_PREFIX
-            labels = {"host": name} | {k.removeprefix(prefix): v for k, v in meta.items() if k.startswith(prefix)}
-            workers[name] = Worker(name, alive, labels, is_flapping(self.deaths.get(name, ()), now))
+        for name, host in hosts.items():
+            if "worker" in host.roles:
+                reachable = gossip.get(name, "critical") != "critical"
+                alive = name in self.joined and self._is_alive(name, not reachable, now)
+                flapping = is_flapping(self.deaths.get(name, ()), now)
+                workers[name] = Worker(name, alive, {"host": name, **host.labels}, flapping, reachable=reachable)
         return workers
 
     def _is_alive(self, name: str, down: bool, now: float) -> bool:
@@ -236,20 +285,12 @@ class WorkerLiveness:
         return now - self.dead_since[name] < DEAD_AFTER
 
 
-def observed_instances(reports: InstanceReports, health: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], Instance]:
-    """Return the instances by (service, host). One is passing if it is reported as running and all its checks pass."""
-    failing: set[tuple[str, str]] = set()
-    registered: set[tuple[str, str]] = set()
-    for check in health:
-        key = (str(check["Node"]), str(check.get("ServiceID") or check["CheckID"]))
-        registered.add(key)
-        if check["Status"] != "passing":
-            failing.add(key)
+def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) -> dict[tuple[str, str], Instance]:
+    """Return the workers' instances by (instance, host)."""
     instances = {}
-    for host, services in reports.items():
-        for name, report in services.items():
-            key = (host, keys.instance_id(name))
-            healthy = key in registered and not failing & {key, (host, "serfHealth")}
-            passing = report.state is InstanceState.RUNNING and healthy
+    for host, worker in workers.items():
+        for name, report in reports.get(host, {}).items():
+            # A worker of release 0.2.0 reports no check result.
+            passing = report.state is InstanceState.RUNNING and report.passing is not False and worker.reachable
             instances[name, host] = Instance(report.revision or "", passing, report.state, report.failures, report.note)
     return instances

@@ -110,6 +110,7 @@ class JobInputs:
         dead_for: Host -> seconds since Consul reported it as failed.
         run_requests: The jobs that an operator asked to run now.
         stop_requests: Job -> due time of the run that an operator asked to stop.
+        refusals: (job, host) -> why a run does not fit there. See `admission`.
     """
 
     observed: ObservedState
@@ -120,6 +121,7 @@ class JobInputs:
     dead_for: Mapping[str, float] = field(default_factory=dict)
     run_requests: frozenset[str] = frozenset()
     stop_requests: Mapping[str, float | None] = field(default_factory=dict)
+    refusals: Mapping[tuple[str, str], str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,12 +381,15 @@ def _choose_worker(name: str, inputs: JobInputs) -> tuple[str | None, str]:
     """Choose a run's worker as for a service. Return the host and an empty string, or None and the reason."""
     service = inputs.desired[name]
     workers = {n: w if n in inputs.capable_hosts else replace(w, alive=False) for n, w in inputs.observed.workers.items()}
-    observed = replace(inputs.observed, workers=workers)
+    observed = replace(inputs.observed, workers=workers, capacity=dict.fromkeys(inputs.refusals, 0))
+    refusal = next((reason for (job, _), reason in inputs.refusals.items() if job == name), "")
     load = Counter({host: len(services) for host, services in inputs.assignments.items()})
     if service.volumes:
+        if refusal:
+            return None, refusal
         plan = VolumePlanner(observed, inputs.desired, load).plan(service)
         host = next((action.host for action in plan.actions if action.kind == "place"), None)
         return host, "" if host else plan.wait_reason or " ".join(plan.notes)
     placement = current_placement(service, observed, load)
     free = (*placement.free, *placement.last_resort)
-    return (free[0], "") if free else (None, "no live worker can run it")
+    return (free[0], "") if free else (None, refusal or "no live worker can run it")

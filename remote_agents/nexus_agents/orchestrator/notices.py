@@ -33,12 +33,13 @@ def collect_anonymous_volumes(
     `known` is the previous value. Its entries remain valid for their revision, even while no worker reports them.
     """
     volumes: dict[str, AnonymousVolumes] = {}
+    reported: dict[tuple[str, str | None], set[str]] = {}
+    for on_host in reports.values():
+        for instance, report in on_host.items():
+            reported.setdefault((keys.service_of(instance), report.revision), set()).update(report.anonymous_volumes)
     for name in sorted(specs):
         revision = specs[name].revision
-        instances = [
-            services[name] for services in reports.values() if name in services and services[name].revision == revision
-        ]
-        paths = {path for report in instances for path in report.anonymous_volumes}
+        paths = reported.get((name, revision), ())
         # Measured as stored, because an escaped character takes up to 12 bytes.
         directories = sorted(directory for directory in paths if len(json.dumps(directory)) - len('""') <= MAX_PATH_LENGTH)
         if directories:

@@ -1,4 +1,4 @@
-"""The primary's cycle: read the cluster, plan, and write each worker's assignments."""
+"""The primary's cycle: read the cluster, plan, and write the network table and each worker's assignments."""
 
 from __future__ import annotations
 
@@ -11,9 +11,13 @@ from ..common.runtime import now, wall_time
 from ..protocol import keys
 from ..protocol.assignments import Assignment
 from ..protocol.codec import to_data, try_from_data
-from ..protocol.hosts import HostRequestStatus, RemainingReason, RemainingService
+from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, RemainingService
 from ..protocol.leadership import Event, EventKind
+from ..protocol.network import DesiredHosts
+from ..protocol.spec import DesiredServices
+from .admission import Admission, next_admitted_job_step, plan_within_limits
 from .assignments import (
+    MAX_TRANSACTION_BYTES,
     Assignments,
     Specs,
     Unreadable,
@@ -23,21 +27,24 @@ from .assignments import (
     desired_services,
     fit_transaction,
     refresh_assignments,
+    value_bytes,
 )
 from .autoscaler import Autoscaler, live_reports
+from .catalog import CatalogEntry, catalog_entries
 from .cluster_view import ClusterView, WorkerLiveness, observed_instances
 from .election.lock import MAX_OPERATIONS, FencedLock
-from .jobs import JobInputs, JobStep, next_job_step
+from .jobs import JobInputs, JobStep
 from .maintenance import apply_maintenance, maintenance_status, paused_maintenance_status
+from .network_store import NETWORK_OPERATIONS, NetworkStore
+from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
 from .placement.backoff import BackoffTracker
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
-from .placement.planner import plan_placement
-from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
+from .release_commands import IndexedRelease, next_release_step, ready_specs
 from .volume_store import backfill_operations, find_volume_copies, limit_actions, placement_operations
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
-MAX_ACTIONS = 24  # per transaction; each needs an event and at most one assignment
+MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
 _JOB_RUNNING = RemainingService(code=RemainingReason.JOB_RUNNING, reason="until its run ends")
 _RELEASE_RUNNING = RemainingService(code=RemainingReason.RELEASE_RUNNING, reason="until its release command ends")
 
@@ -53,42 +60,77 @@ class PrimaryLoop:
         self._assignments: Assignments | None = None  # None if they must be reloaded
         self._unreadable: Unreadable = {}
         self._notices = Notices()
+        self._network = NetworkStore(consul, lock)
+        self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
+        self.catalog: Mapping[str, CatalogEntry] | None = None  # read by the mirror's thread, so replaced and never modified
 
     def start(self) -> None:
         self.invalidate()
         self._liveness.dead_since.clear()
+        self.catalog = None
 
     def invalidate(self) -> None:
         """Make the next cycle reload its state from Consul, for example after a write whose outcome is unknown."""
         self._assignments = None
 
     def assignment_counts(self) -> dict[str, int]:
-        """Return the number of services that are assigned to each worker."""
+        """Return the number of instances that are assigned to each worker."""
         return {host: len(services) for host, services in (self._assignments or {}).items()}
 
     def cycle(self) -> str:
         """Read the cluster, plan once and write the changes. Return a summary for the journal.
 
-        Assignments, release commands and jobs each use at most one transaction.
-
         Raises:
             NotPrimaryError: The lease has expired or the lock was lost.
             ConsulError: A call failed. The caller must call `invalidate`.
         """
-        if self._assignments is None:
+        try:
+            return self._cycle()
+        except ConsulError as error:
+            if error.code != 409:
+                raise
+            self.invalidate()
+            self._view.changed.set()
+            return "a record changed since it was read: planning again"
+
+    def _cycle(self) -> str:
+        if self._assignments is None or self._network.was_modified():
             self._assignments = self._reload_state()
         self._lock.prune_events()
-        published, reports = self._view.desired_specs(), self._view.reports()
+        if (hosts := self._view.desired_hosts()) is None:
+            return "no hosts have been published yet: nothing was changed"
+        published, reports = self._view.desired_specs(), self._relevant_reports(hosts, self._assignments)
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
-        workers = apply_maintenance(self._liveness.workers(self._view.nodes(), self._view.health(), now()), drains, pauses)
+        in_use = [host for host, assigned in self._assignments.items() if assigned]
+        workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
+        inputs = NetworkInputs(hosts, published, reports, self._view.confirmations(), self._unreadable)
+        if table := self._network.table:
+            self.catalog = catalog_entries(table, reports, workers)
+        if published is not None and keys.ALL_HOSTS not in pauses:
+            return self._place(published, inputs, workers, drains, pauses)
+        # New managers know no instances until a restore. Their empty table would disconnect the ones that still run.
+        if table or published or in_use or all(self._view.reports().get(host) == {} for host in workers):
+            self._network.write(inputs, self._assignments)
         if keys.ALL_HOSTS in pauses:
             self._publish_maintenance(paused_maintenance_status(self._notices.maintenance, pauses))
             return f"placement is paused {pauses[keys.ALL_HOSTS]}"
-        if published is None:
-            self._publish_maintenance(maintenance_status(drains, pauses, {}, {}))
-            return "no services have been published yet"
+        self._publish_maintenance(maintenance_status(drains, pauses, {}, {}))
+        return "no services have been published yet"
+
+    def _place(
+        self,
+        published: DesiredServices,
+        inputs: NetworkInputs,
+        workers: Mapping[str, Worker],
+        drains: Mapping[str, Drain],
+        pauses: Mapping[str, str],
+    ) -> str:
+        """Plan and write the next step of services, release commands and jobs. Return a summary."""
+        assert self._assignments is not None  # noqa: S101  loaded by the caller
+        reports = inputs.reports
         specs, unreadable = published.services, frozenset(entry.key for entry in published.rejected)
         self._drop_unreadable(self._assignments, keep=unreadable)
+        self._repair_addresses(self._assignments, inputs)
         measured = live_reports(reports, workers, self._assignments)
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
         observed = self._observe(workers, reports, unreadable)
@@ -100,7 +142,8 @@ class PrimaryLoop:
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
-        plan = plan_placement(replace(observed, backoffs=self._backoffs.reasons()), desired)
+        admission = Admission(self._network.planner(inputs), self._assignments, specs)
+        plan = plan_within_limits(replace(observed, backoffs=self._backoffs.reasons()), desired, admission)
         drain_blockers = {
             host: {**blockers, **self._one_off_blockers(host, releases)} for host, blockers in plan.drain_blockers.items()
         }
@@ -113,24 +156,45 @@ class PrimaryLoop:
         extra += [set_operation(keys.REPLICA_COUNTS, self._autoscaler.dump())] if scale_reasons else []
         extra += notices.write_operations(self._notices)
         events = [*notices.events(self._notices), *service_events(EventKind.SCALE, scale_reasons)]
-        actions = plan.actions[:MAX_ACTIONS]  # the next cycle handles the rest
-        released = self._apply_release_step(release_step)  # first, because it can choose a volume's host
-        self._write(self._assignments, actions, specs, desired, observed, events, extra)
+        if release_step.event:  # first, because it can choose a volume's host
+            self._network.write(inputs, self._assignments, release_step.operations, [release_step.event])
+            self._view.changed.set()
+        self._write(inputs, plan.actions, specs, desired, observed, events, extra)
         self._notices = notices
-        if released:
+        if release_step.event:
             self.invalidate()  # reload the release record to get its new ModifyIndex
         if self._assignments is not None:
-            self._run_jobs(specs, with_jobs, observed, reports)
+            self._run_jobs(specs, with_jobs, observed, inputs)
         return "; ".join((plan.summary, *plan.notes))
 
     def _reload_state(self) -> Assignments:
         """Reload the state that this or a previous primary stored. After a ConsulError, the next cycle starts over."""
         self._view.refresh_consistent()
+        self._network.load()
         assignments = self._read_assignments()
         self._autoscaler.load(self._consul.read(keys.REPLICA_COUNTS, consistent=True)[1])
         self._backoffs.load(self._consul.read(keys.PLACEMENT_FAILURES, consistent=True)[1])
         self._notices = read_notices(self._consul)
+        for entry in self._network.table.services.values() if self._network.table else ():
+            for endpoint in entry.endpoints:
+                self._known.setdefault(endpoint.host, set()).add(endpoint.instance)
         return assignments
+
+    def _relevant_reports(self, hosts: DesiredHosts, assignments: Assignments) -> InstanceReports:
+        """Return the listed hosts' reports on instances that they have been assigned. Any other claim is ignored."""
+        self._known = {host: {*self._known.get(host, ()), *assignments.get(host, ())} for host in hosts.hosts}
+        return {
+            host: {name: report for name, report in on_host.items() if name in self._known[host]}
+            for host, on_host in self._view.reports().items()
+            if host in self._known
+        }
+
+    def _repair_addresses(self, assignments: Assignments, inputs: NetworkInputs) -> None:
+        """Give a new address to instances that have no valid one, for example because their host has a new subnet."""
+        for host, specs in self._network.planner(inputs).readdressed(assignments).items():
+            operation = assignment_operation(host, self._lock.epoch, specs, self._unreadable)
+            self._network.write(inputs, {**assignments, host: specs}, [operation])
+            assignments[host] = specs
 
     def _drop_unreadable(self, assignments: Assignments, keep: frozenset[str]) -> None:
         """Remove damaged specs from the assignments, except those of the services in `keep`.
@@ -138,8 +202,8 @@ class PrimaryLoop:
         A worker does not stop a service whose spec it cannot read, so the entry must not stay behind.
         """
         for host, specs in self._unreadable.items():
-            if not specs.keys() <= keep:
-                retained = {host: {name: spec for name, spec in specs.items() if name in keep}}
+            if not set(map(keys.service_of, specs)) <= keep:
+                retained = {host: {name: spec for name, spec in specs.items() if keys.service_of(name) in keep}}
                 self._lock.write([assignment_operation(host, self._lock.epoch, assignments[host], retained)], [])
                 self._unreadable = {**self._unreadable, **retained}
 
@@ -154,7 +218,7 @@ class PrimaryLoop:
         return ObservedState(
             workers,
             revisions,
-            observed_instances(reports, self._view.health()),
+            observed_instances(reports, workers),
             volume_placements=self._view.volume_placements(),
             volume_copies=copies,
             unreadable=unreadable,
@@ -181,24 +245,12 @@ class PrimaryLoop:
         released = [name for name, release in releases.items() if release.is_running and release.record.host == host]
         return {**dict.fromkeys(runs, _JOB_RUNNING), **dict.fromkeys(released, _RELEASE_RUNNING)}
 
-    def _apply_release_step(self, step: ReleaseStep) -> bool:
-        """Start a release command or record its result. Return False if the step is empty."""
-        if step.event is None:
-            return False
-        try:
-            self._lock.write(step.operations, [step.event])
-        except ConsulError as error:
-            if error.code != 409:  # 409: a record or volume placement changed since it was read, so plan again
-                raise
-        self._view.changed.set()
-        return True
-
     def _run_jobs(
         self,
         specs: Specs,
         desired: Mapping[str, DesiredService],
         observed: ObservedState,
-        reports: InstanceReports,
+        network: NetworkInputs,
     ) -> None:
         """Write the next job step, if any, in one transaction, and trigger another cycle for the step after it."""
         assert self._assignments is not None  # noqa: S101  checked by the caller
@@ -218,30 +270,27 @@ class PrimaryLoop:
         inputs = JobInputs(
             replace(observed, assignments=revisions),
             self._assignments,
-            reports,
+            network.reports,
             self._view.job_capable_hosts(),
             with_single_runs,
             dead_for,
             run_requests,
             stop_requests,
         )
-        if (step := next_job_step(specs, states, inputs, wall_time())) is None:
+        if (step := next_admitted_job_step(specs, states, inputs, self._network.planner(network), wall_time())) is None:
             return
-        events = [step.event] if step.event else []
-        try:
-            self._lock.write(
-                _job_operations(step, self._assignments, with_single_runs, observed, self._lock.epoch, self._unreadable),
-                events,
-            )
-        except ConsulError as error:
-            if error.code != 409:  # 409: the job's state or a volume placement changed since it was read
-                raise
+        updated, operations = self._assignments, _job_state_operations(step)
+        if action := step.action:
+            updated = apply_actions(updated, [action], {step.name: step.spec} if step.spec else {})
+            operations.append(assignment_operation(action.host, self._lock.epoch, updated[action.host], self._unreadable))
+            operations += placement_operations([action], with_single_runs, observed.volume_placements)
+        self._network.write(network, updated, operations, [step.event] if step.event else [])
         self.invalidate()  # reload the job's state to get its new ModifyIndex
         self._view.changed.set()
 
     def _write(
         self,
-        assignments: Assignments,
+        network: NetworkInputs,
         actions: Sequence[Action],
         specs: Specs,
         desired: Mapping[str, DesiredService],
@@ -249,29 +298,29 @@ class PrimaryLoop:
         extra_events: Sequence[Event],
         extra: Sequence[Mapping[str, Any]],
     ) -> None:
-        """Write assignments, volume placements, other state and their events in one transaction.
+        """Write the actions that fit in one transaction, with other state and their events. The next cycle does the rest.
 
         `observed` is the state on which the actions were planned. `extra` has the other KV operations, such as replica
         counts and backoffs, and `extra_events` has the events that do not belong to an action.
         """
+        assert self._assignments is not None  # noqa: S101  loaded by the caller
+        assignments, available = self._assignments, MAX_OPERATIONS - NETWORK_OPERATIONS - len(extra)
         if actions:
-            actions = limit_actions(actions, desired, observed.volume_placements, MAX_OPERATIONS - len(extra))
+            actions = limit_actions(actions, desired, observed.volume_placements, available)
             actions, updated, operations = fit_transaction(assignments, actions, specs, self._lock.epoch, self._unreadable)
             volume_operations = placement_operations(actions, desired, observed.volume_placements)
         else:  # a refresh needs no event, because no instance is moved or replaced
-            updated, operations = refresh_assignments(assignments, specs, self._lock.epoch, MAX_ACTIONS, self._unreadable)
+            updated, operations = refresh_assignments(
+                assignments, specs, self._lock.epoch, MAX_REFRESHED_ASSIGNMENTS, self._unreadable
+            )
             volume_operations = backfill_operations(observed, desired)[:MAX_BACKFILLED_PLACEMENTS]
-        if not operations and not extra and not volume_operations:
-            return
+        if extra and value_bytes([*operations, *extra]) > MAX_TRANSACTION_BYTES:
+            self._lock.write(extra, [])
+            extra = []
         # Events that do not fit are dropped, but the changes that they describe are all written.
-        free_operations = MAX_OPERATIONS - len(operations) - len(volume_operations) - len(extra) - len(actions)
+        free_operations = available - len(operations) - len(volume_operations) - len(actions)
         events = [*extra_events[:free_operations], *map(action_event, actions)]
-        try:
-            self._lock.write([*operations, *volume_operations, *extra], events)
-        except ConsulError as error:
-            if error.code != 409:
-                raise
-            self.invalidate()  # a volume placement changed since it was read: nothing was written, so plan again
+        if not self._network.write(network, updated, [*operations, *volume_operations, *extra], events):
             return
         self._assignments = updated
         if any(operation["Verb"] == "cas" for operation in volume_operations):
@@ -289,27 +338,22 @@ class PrimaryLoop:
         self._unreadable = {
             host: {r.key: r.data for r in assignment.rejected} for host, assignment in stored.items() if assignment.rejected
         }
-        return {host: dict(assignment.services) for host, assignment in stored.items()}
+        return {
+            host: {
+                name: spec
+                for name, spec in assignment.services.items()
+                if name == keys.instance_name(keys.service_of(name), max(1, spec.slot))
+            }
+            for host, assignment in stored.items()
+        }
 
 
-def _job_operations(
-    step: JobStep,
-    assignments: Assignments,
-    desired: Mapping[str, DesiredService],
-    observed: ObservedState,
-    epoch: int,
-    unreadable: Unreadable,
-) -> list[dict[str, Any]]:
-    """Return the KV operations of a job step: its state, the run's assignment, volume placements and handled requests."""
+def _job_state_operations(step: JobStep) -> list[dict[str, Any]]:
+    """Return the KV operations that store a job's state and delete the requests that the step has handled."""
     key = keys.job_key(step.name)
     operations = [{"Verb": "delete", "Key": key} if step.state is None else step.state.write_operation(step.name)]
     if step.clears_run_request:
         operations.append({"Verb": "delete", "Key": keys.job_run_request_key(step.name)})
     if step.clears_stop_request:
         operations.append({"Verb": "delete", "Key": keys.job_stop_request_key(step.name)})
-    if step.action:
-        host, actions = step.action.host, [step.action]
-        services = apply_actions(assignments, actions, {step.name: step.spec} if step.spec else {})[host]
-        operations.append(assignment_operation(host, epoch, services, unreadable))
-        operations += placement_operations(actions, desired, observed.volume_placements)
     return operations

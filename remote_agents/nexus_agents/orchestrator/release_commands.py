@@ -18,7 +18,7 @@ from ..protocol.codec import to_data, try_from_data
 from ..protocol.leadership import Event, EventKind
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import Replicas, ServiceSpec
-from .assignments import MAX_TRANSACTION_BYTES, Specs
+from .assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
 from .placement.model import DesiredService, Instance, ObservedState
 from .placement.replicas import current_placement, is_up
 from .placement.rollout import plan_service
@@ -90,7 +90,7 @@ def is_ready(spec: ServiceSpec, release: IndexedRelease | None, observed: Observ
     """
     if not spec.release or spec.rolled_back_from or (release and release.has_ended(ReleaseState.DONE, spec.revision)):
         return True
-    return any(revisions.get(spec.name) == spec.revision for revisions in observed.assignments.values())
+    return any(spec.revision in observed.assigned(spec.name, host).values() for host in observed.assignments)
 
 
 def ready_specs(
@@ -121,16 +121,21 @@ def _interim_replicas(previous: ServiceSpec, spec: ServiceSpec) -> Replicas:
 def _previous_spec(
     name: str, assignments: Mapping[str, Specs], instances: Mapping[tuple[str, str], Instance]
 ) -> ServiceSpec | None:
-    """Return the assigned spec. If there are several, as in a rolling update, choose the one that is up on most hosts."""
-    assigned = (services[name] for _, services in sorted(assignments.items()) if name in services)
+    """Return the assigned spec. If there are several, as in a rolling update, choose the one with most replicas up."""
+    assigned = {
+        (instance, host): spec
+        for host, on_host in sorted(assignments.items())
+        for instance, spec in on_host.items()
+        if keys.service_of(instance) == name
+    }
     # The result can be placed on any worker, so it must not be a spec that a restore took from one worker's disk.
-    specs = {spec.revision: spec for spec in assigned if not spec.unverified}
+    specs = {spec.revision: spec for spec in assigned.values() if not spec.unverified}
 
     def rank(revision: str) -> tuple[int, int, str]:
-        hosts = [host for host, services in assignments.items() if name in services and services[name].revision == revision]
-        return sum(is_up(instances.get((name, host)), revision) for host in hosts), len(hosts), revision
+        replicas = [key for key, spec in assigned.items() if spec.revision == revision]
+        return sum(is_up(instances.get(key), revision) for key in replicas), len(replicas), revision
 
-    return specs[max(specs, key=rank)] if specs else None
+    return replace(specs[max(specs, key=rank)], slot=1, address=None) if specs else None
 
 
 def next_release_step(
@@ -147,7 +152,7 @@ def next_release_step(
     `specs` and `desired` describe services.yml, including versions that are not ready. `at` is the Unix time in
     seconds. It is part of the run ID, so it must differ between steps.
     """
-    if not observed.workers:  # an empty catalog, as after a restore, must not trigger any change
+    if not observed.workers:  # an empty list must not trigger any change
         return ReleaseStep()
     planner, waiting = _ReleasePlanner(desired, releases, observed, epoch, at), dict[str, str]()
     steps = list[ReleaseStep]()
@@ -221,7 +226,10 @@ class _ReleasePlanner:
             plan = VolumePlanner(self.observed, self.desired, load).plan(service)
             actions, wait_reason = plan.actions, plan.wait_reason
         else:
-            actions, wait_reason = plan_service(current_placement(service, self.observed, load)), ""
+            placement = current_placement(service, self.observed, load)
+            # Ignore surplus replicas. The previous version keeps one for as long as a move cannot finish.
+            placement = replace(placement, count=max(placement.count, len(placement.well_placed)))
+            actions, wait_reason = plan_service(placement), ""
         first = next((action for action in actions if action.kind != "remove"), None)
         if first is None:
             return None, wait_reason
@@ -237,7 +245,7 @@ class _ReleasePlanner:
         hosts = {first.host, *([previous.record.host] if previous and previous.is_running else [])}
         text = f"run the release command of {name} on {first.host} for version {spec.revision}"
         step = self._step(name, previous, record, hosts, text)
-        if sum(len(operation.get("Value", "")) for operation in step.operations) > MAX_TRANSACTION_BYTES:
+        if value_bytes(step.operations) > MAX_TRANSACTION_BYTES:
             return None, "is waiting: it is too large for a release command; move long env values and arguments into files"
         volume_operations = placement_operations([first], self.desired, self.observed.volume_placements)
         return ReleaseStep((*step.operations, *volume_operations), step.event), ""

@@ -63,7 +63,8 @@ def backfill_operations(observed: ObservedState, services: Services) -> list[dic
     """Return operations that recreate the missing placements of volumes in use, for example after a key was deleted."""
     hosts_by_volume: dict[str, set[str]] = {}
     for host, revisions in observed.assignments.items():
-        for name, revision in revisions.items():
+        for instance, revision in revisions.items():
+            name = keys.service_of(instance)
             if name in services and services[name].revision == revision:
                 for volume in services[name].volumes:
                     hosts_by_volume.setdefault(volume, set()).add(host)
@@ -79,7 +80,12 @@ def limit_actions(
     actions: Sequence[Action], services: Services, placements: Mapping[str, VolumePlacement], max_operations: int
 ) -> Sequence[Action]:
     """Return the leading actions whose assignments, events and volume placements fit in `max_operations`."""
-    while 2 * len(actions) + len(placement_operations(actions, services, placements)) > max_operations:
+
+    def count_operations(batch: Sequence[Action]) -> int:
+        return len({a.host for a in batch}) + len(batch) + len(placement_operations(batch, services, placements))
+
+    actions = actions[:max_operations]
+    while count_operations(actions) > max_operations:
         actions = actions[:-1]
     return actions
 

@@ -32,6 +32,11 @@ class ClusterHost:
     external_addresses: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     ssh_ports: tuple[int, ...] = field(default=(22,), metadata=OPTIONAL)
 
+    def instance_addresses(self) -> list[str]:
+        """Return the addresses that the primary can assign on this host, lowest first."""
+        prefix = self.address.rpartition(".")[0]
+        return [f"{prefix}.{octet}" for octet in INSTANCE_OCTETS]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredHosts:
@@ -89,6 +94,20 @@ class NetworkTable:
     version: TableVersion
     hosts: Mapping[str, ClusterHost]
     services: Mapping[str, ServiceEntry]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddressLedger:
+    """The addresses that a host may still route. The primary writes it to `keys.ADDRESS_LEDGER` with each table."""
+
+    version: TableVersion  # of that table
+    owners: Mapping[str, str]  # address -> service
+    # Address -> the first version that no longer lists it.
+    withdrawn: Mapping[str, TableVersion] = field(default_factory=dict, metadata=OPTIONAL)
+    # Set after the ledger was lost: tables before this version can list addresses that are not in `owners`.
+    complete_from: TableVersion | None = field(default=None, metadata=OPTIONAL)
+    # Written by a restore, in place of the lost table. The entries have no endpoints.
+    recovered: Mapping[str, ServiceEntry] = field(default_factory=dict, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

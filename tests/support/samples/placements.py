@@ -9,14 +9,21 @@ from nexus_agents.protocol.reports import InstanceState
 def worker(text: str) -> Worker:
     """Parse a worker: a name followed by marks, such as `w1` or `w1:zone=a:flaps`.
 
-    Marks are `dead`, `flaps`, `paused`, `drained`, `LABEL=VALUE` and `downtime` (drained even if that stops the last
-    instance of a service).
+    Marks are `dead`, `unreachable`, `flaps`, `paused`, `drained`, `LABEL=VALUE` and `downtime` (drained even if that
+    stops the last instance of a service).
     """
     name, *marks = text.split(":")
     labels = dict(m.split("=") for m in marks if "=" in m)
     downtime = "downtime" in marks
     return Worker(
-        name, "dead" not in marks, labels, "flaps" in marks, "drained" in marks or downtime, downtime, "paused" in marks
+        name,
+        "dead" not in marks,
+        labels,
+        "flaps" in marks,
+        "drained" in marks or downtime,
+        downtime,
+        "paused" in marks,
+        reachable="unreachable" not in marks,
     )
 
 
@@ -51,4 +58,4 @@ def desired_services(notation: str) -> dict[str, DesiredService]:
 
 def action_texts(actions: tuple[Action, ...]) -> list[str]:
     """Format each action like `place web w1`."""
-    return [f"{a.kind} {a.service} {a.host}" for a in actions]
+    return [f"{a.kind} {a.instance} {a.host}" for a in actions]

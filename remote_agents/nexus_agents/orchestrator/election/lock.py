@@ -116,8 +116,8 @@ class FencedLock:
         if self._term_log:
             self._term_log.begin(epoch, session, self._lease.remaining(now()))
 
-    def write(self, operations: Iterable[Mapping[str, Any]], events: Iterable[Event]) -> None:
-        """Commit operations and their events atomically behind the fence, and renew the lease.
+    def write(self, operations: Iterable[Mapping[str, Any]], events: Iterable[Event]) -> int:
+        """Commit operations and their events atomically behind the fence, renew the lease, and return the index.
 
         Raises:
             NotPrimaryError: The lease has expired or the fence failed. Nothing was written.
@@ -126,7 +126,7 @@ class FencedLock:
         """
         fenced = self._fenced(operations, events)
         try:
-            self._commit(fenced)
+            index = self._commit(fenced)
         except ConsulError as error:
             if error.code == 409 and min(error.failed_operations, default=0) < FENCE_OPERATIONS:
                 self.drop("Consul rejected a write")
@@ -134,6 +134,7 @@ class FencedLock:
             raise
         if self._term_log:
             self._term_log.extend(self._lease.remaining(now()))
+        return index
 
     def _fenced(self, operations: Iterable[Mapping[str, Any]], events: Iterable[Event]) -> list[Mapping[str, Any]]:
         """Return a transaction that starts with the fence. Raises NotPrimaryError if the lease has expired."""

@@ -2,7 +2,8 @@
 
 A service can fail on one worker only, for example because its port is in use, its image cannot be pulled or the disk
 is full. The planner then prefers every other worker for BACKOFF_DURATION. The backoffs are stored in Consul, so that a
-new primary continues with them. This module does no I/O.
+new primary continues with them. A worker on which one replica of the revision is up gets no backoff.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from ...protocol import keys
 from ...protocol.assignments import PlacementFailure
 from ...protocol.codec import valid_entries
 from ...protocol.reports import InstanceState
@@ -32,7 +34,7 @@ class BackoffTracker:
 
     def __init__(self) -> None:
         self._backoffs: dict[ServiceHost, PlacementFailure] = {}
-        # (service, host, revision, whether it is pulling) -> monotonic time
+        # (instance, host, revision, whether it is pulling) -> monotonic time
         self._down_since: dict[tuple[str, str, str, bool], float] = {}
 
     def load(self, stored: object) -> None:
@@ -65,16 +67,17 @@ class BackoffTracker:
         down_since: dict[tuple[str, str, str, bool], float] = {}
         down: list[tuple[DesiredService, str, Instance | None, float]] = []
         for host, revisions in sorted(observed.assignments.items()):
+            up = {(keys.service_of(n), r) for n, r in revisions.items() if is_up(observed.instances.get((n, host)), r)}
             for name in sorted(revisions):
-                service = desired.get(name)
+                service = desired.get(keys.service_of(name))
                 worker = observed.workers.get(host)
                 if worker is None or not worker.alive or worker.paused:
                     continue
                 if service is None or service.revision != revisions[name]:
                     continue
                 instance = observed.instances.get((name, host))
-                if is_up(instance, service.revision):
-                    self._backoffs.pop((name, host), None)
+                if (service.name, service.revision) in up:
+                    self._backoffs.pop((service.name, host), None)
                 elif service.count is not None and not service.volumes:
                     state = instance.state if instance else None
                     key = (name, host, service.revision, state in (PULLING, PULL_FAILED))

@@ -1,6 +1,7 @@
 """Define the inputs and outputs of the placement planner.
 
-A revision is an opaque identifier of a service's whole spec. Hosts and services are identified by name.
+A revision is an opaque identifier of a service's whole spec. Hosts and services are identified by name, and an
+instance by its host and `keys.instance_name`.
 """
 
 from __future__ import annotations
@@ -9,10 +10,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
+from ...protocol import keys
 from ...protocol.hosts import RemainingService
 from ...protocol.reports import InstanceReport, InstanceState
 
-InstanceReports = Mapping[str, Mapping[str, InstanceReport]]  # by host and service
+InstanceReports = Mapping[str, Mapping[str, InstanceReport]]  # by host and instance
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,7 @@ class Worker:
         allow_downtime: The drain may stop a service that cannot run anywhere else.
         paused: An operator is working on it. It gets no new instances, and its instances are not moved or changed,
             even if they are down.
+        reachable: Consul's gossip check passes now. An unreachable worker is still `alive` for a few seconds.
     """
 
     name: str
@@ -35,6 +38,7 @@ class Worker:
     drained: bool = False
     allow_downtime: bool = False
     paused: bool = False
+    reachable: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +46,7 @@ class Instance:
     """An instance as its worker reports it.
 
     Attributes:
-        passing: It is running and all its checks pass in Consul.
+        passing: It is running, its check passes and its host is reachable.
         failures: The number of exits since it last passed.
         note: The worker's explanation, for display only.
     """
@@ -74,12 +78,13 @@ class ObservedState:
     """The current state of the cluster.
 
     Attributes:
-        assignments: Host -> service -> revision, as stored in Consul.
-        instances: By (service, host).
+        assignments: Host -> instance -> revision, as stored in Consul.
+        instances: By (instance, host).
         backoffs: (service, host) -> why the desired revision failed there. See `backoff`.
         volume_placements: By volume name.
         volume_copies: Volume -> the hosts that have data of it. Used only if the volume has no placement.
         unreadable: Desired services whose spec cannot be decoded. They have not been removed, so they are left unchanged.
+        capacity: (service, host) -> how many more instances fit there. Unlimited if missing. See `admission`.
     """
 
     workers: Mapping[str, Worker]
@@ -89,6 +94,15 @@ class ObservedState:
     volume_placements: Mapping[str, VolumePlacement] = field(default_factory=dict)
     volume_copies: Mapping[str, Collection[str]] = field(default_factory=dict)
     unreadable: frozenset[str] = frozenset()
+    capacity: Mapping[tuple[str, str], int] = field(default_factory=dict)
+
+    def assigned(self, service: str, host: str) -> dict[str, str]:
+        """Return the revision of each instance of a service that is assigned to a host."""
+        return {
+            instance: revision
+            for instance, revision in self.assignments.get(host, {}).items()
+            if instance.startswith(service) and keys.service_of(instance) == service
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +115,7 @@ class DesiredService:
         volumes: The names of its volumes whose data is on a single host.
         start_period: Seconds that it may take to start.
         held: It has no instances and must not get any yet, because its first release command has not succeeded.
+        stackable: A host can run several of its instances.
     """
 
     name: str
@@ -111,17 +126,27 @@ class DesiredService:
     volumes: tuple[str, ...] = ()
     start_period: float = 0.0
     held: bool = False
+    stackable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One change to a worker's assignments. `revision` is the new revision, or the old one for a removal."""
+    """One change to a worker's assignments. `revision` is the new revision, or the old one for a removal.
+
+    The planner leaves `address` empty, and `admission` sets it.
+    """
 
     kind: Literal["place", "remove", "replace"]
     service: str
     host: str
     revision: str
     reason: str
+    slot: int = 1
+    address: str | None = None
+
+    @property
+    def instance(self) -> str:
+        return keys.instance_name(self.service, self.slot)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +159,7 @@ class PlacementPlan:
         waiting: Service -> why it cannot run until the state of its volumes changes.
         drain_blockers: Drained host -> service -> why it is still there after the actions.
         missing_replicas: Service -> how many instances cannot be placed because workers are drained.
+        incomplete: The services that need more replicas than the eligible workers can take.
     """
 
     actions: tuple[Action, ...]
@@ -142,3 +168,4 @@ class PlacementPlan:
     waiting: Mapping[str, str] = field(default_factory=dict)
     drain_blockers: Mapping[str, Mapping[str, RemainingService]] = field(default_factory=dict)
     missing_replicas: Mapping[str, int] = field(default_factory=dict)
+    incomplete: frozenset[str] = frozenset()

@@ -1,8 +1,7 @@
 """Plan the next assignment changes for all services.
 
-A host runs at most one instance of a service, because the service's port is fixed. Replicas are spread across workers.
-Healthy instances are never rebalanced, so a worker that returns gets only missing replicas. The result does not depend
-on the order of the input.
+Each service's replicas are spread evenly across workers. A healthy instance moves only to restore that spread, never to
+even out the load. The result does not depend on the order of the input.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
+from ...protocol import keys
 from ...protocol.hosts import RemainingReason, RemainingService
 from .model import Action, DesiredService, ObservedState, PlacementPlan
 from .replicas import ServicePlacement, current_placement
@@ -30,13 +30,14 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
 
     Planning again after each change of the input converges on a plan without actions.
     """
-    if not observed.workers:  # an empty catalog, as after a restore, must not clear every host
-        no_workers = "Consul lists no workers: nothing was changed"
+    if not observed.workers:  # an empty list must not clear every host
+        no_workers = "the cluster has no workers: nothing was changed"
         return PlacementPlan((), (no_workers,), no_workers)
     actions = list(_remove_obsolete(observed, desired))
-    load = Counter(h for h, o in observed.assignments.items() if h in observed.workers for name in o if name in desired)
+    assigned = {host: [keys.service_of(name) for name in observed.assignments.get(host, ())] for host in observed.workers}
+    load = Counter(host for host, names in assigned.items() for name in names if name in desired)
     all_notes = [
-        f"{w.name} is flapping: it gets new instances only if no other worker can run them"
+        f"{w.name} is flapping: other workers are preferred, and no healthy instance moves to it"
         for _, w in sorted(observed.workers.items())
         if w.alive and w.flapping
     ]
@@ -65,16 +66,20 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         actions += steps
         all_notes += notes
     for host, services in remaining.items():
-        services.update(
-            {name: _SPEC_UNREADABLE for name in observed.assignments.get(host, ()) if name in observed.unreadable}
-        )
+        services.update({name: _SPEC_UNREADABLE for name in assigned[host] if name in observed.unreadable})
         if not observed.workers[host].alive:  # a dead worker cannot apply its assignments
-            services.update(dict.fromkeys(observed.assignments.get(host, ()), _HOST_DEAD))
+            services.update(dict.fromkeys(assigned[host], _HOST_DEAD))
     missing_replicas = {
         p.desired.name: count for p in placements if (count := count_missing_from_drains(p, observed, actions))
     }
     return PlacementPlan(
-        tuple(actions), tuple(all_notes), _summarize(placements, actions), waiting, remaining, missing_replicas
+        actions=tuple(actions),
+        notes=tuple(all_notes),
+        summary=_summarize(placements, actions),
+        waiting=waiting,
+        drain_blockers=remaining,
+        missing_replicas=missing_replicas,
+        incomplete=frozenset(p.desired.name for p in placements if len(p.well_placed) + len(p.free) < p.count),
     )
 
 
@@ -83,11 +88,12 @@ def _remove_obsolete(observed: ObservedState, desired: Mapping[str, DesiredServi
     for host, revisions in sorted(observed.assignments.items()):
         if host in observed.workers and observed.workers[host].paused:
             continue
-        for service, revision in sorted(revisions.items()):
+        for instance, revision in sorted(revisions.items()):
+            service, slot = keys.service_of(instance), keys.slot_of(instance)
             if service not in desired and service not in observed.unreadable:
-                yield Action("remove", service, host, revision, "no longer desired")
+                yield Action("remove", service, host, revision, "no longer desired", slot)
             elif host not in observed.workers:
-                yield Action("remove", service, host, revision, "the worker left the cluster")
+                yield Action("remove", service, host, revision, "the worker left the cluster", slot)
 
 
 def _summarize(placements: Sequence[ServicePlacement], actions: Sequence[Action]) -> str:
@@ -97,7 +103,7 @@ def _summarize(placements: Sequence[ServicePlacement], actions: Sequence[Action]
     if len(placements) > MAX_SUMMARY_ITEMS:
         counts += [f"{len(degraded) - MAX_SUMMARY_ITEMS} more not ready"] if len(degraded) > MAX_SUMMARY_ITEMS else []
         counts += [f"{len(placements) - len(degraded)} services ready"] if len(degraded) < len(placements) else []
-    changes = [f"{PAST_TENSE[a.kind][0]} {a.service} {PAST_TENSE[a.kind][1]} {a.host}" for a in actions]
+    changes = [f"{PAST_TENSE[a.kind][0]} {a.instance} {PAST_TENSE[a.kind][1]} {a.host}" for a in actions]
     overflow = [f"{len(changes) - MAX_SUMMARY_ITEMS} more"] if len(changes) > MAX_SUMMARY_ITEMS else []
     return "; ".join(filter(None, (", ".join(counts) or "no services", ", ".join(changes[:MAX_SUMMARY_ITEMS] + overflow))))
 

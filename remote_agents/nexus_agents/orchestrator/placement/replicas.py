@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 
+from ...protocol import keys
 from ...protocol.reports import InstanceState
 from .model import DesiredService, Instance, ObservedState, Worker
 
@@ -20,6 +22,7 @@ class Replica:
     Attributes:
         up: It is serving in the assigned revision.
         load: The number of assignments on its host, across all services.
+        rank: Its position among the service's replicas on its host, from 1. The highest rank is removed first.
     """
 
     host: str
@@ -27,6 +30,8 @@ class Replica:
     state: str
     up: bool
     load: int
+    slot: int = 1
+    rank: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +46,14 @@ class ServicePlacement:
         well_placed: Replicas on eligible workers.
         misplaced: Replicas on live workers that lack the labels, are drained or have a backoff.
         lost: Replicas on dead workers. Empty with `replicas: all`, where those assignments simply remain.
-        free: Eligible hosts without a replica, best first.
-        stable: The free hosts that are not flapping.
+        free: An eligible host for each further replica, best first. For a stackable service, hosts repeat.
+        stable: The eligible hosts that can take another replica and are not flapping, best first.
         eligible: The number of eligible workers, plus those that only a backoff excludes.
-        last_resort: Hosts without a replica that only a backoff excludes. They are better than no host.
+        last_resort: Like `free`, for the hosts that only a backoff excludes. They are better than no host.
         backoffs: Host -> why the service failed there. Empty with `replicas: all`, which leaves no choice of host.
         drained: Live drained host -> whether the service's last instance may stop there.
+        duplicates: Further replicas on an eligible worker, from when the service was stackable. They count nowhere else.
+        unreachable: The eligible hosts that may be about to be declared dead.
     """
 
     desired: DesiredService
@@ -60,6 +67,13 @@ class ServicePlacement:
     last_resort: tuple[str, ...] = ()
     backoffs: Mapping[str, str] = field(default_factory=dict)
     drained: Mapping[str, bool] = field(default_factory=dict)
+    duplicates: tuple[Replica, ...] = ()
+    unreachable: frozenset[str] = frozenset()
+
+    @property
+    def per_host(self) -> Counter[str]:
+        """The number of well-placed replicas on each host."""
+        return Counter(r.host for r in self.well_placed)
 
     @property
     def up(self) -> int:
@@ -74,59 +88,88 @@ class ServicePlacement:
 def current_placement(desired: DesiredService, observed: ObservedState, load: Mapping[str, int]) -> ServicePlacement:
     """Classify a service's replicas and candidate workers. `load` is the total number of assignments per host."""
     workers, replicas = observed.workers, current_replicas(desired, observed, load)
-    paused_replicas = [replicas.pop(host) for host in list(replicas) if workers[host].paused]
+    paused_replicas = [r for r in replicas if workers[r.host].paused]
     usable = {n for n, w in workers.items() if w.alive and not w.drained and not w.paused}
     matching = {n for n in usable if desired.labels.items() <= workers[n].labels.items()}
     backoffs = {
         h: reason for (name, h), reason in observed.backoffs.items() if name == desired.name and desired.count is not None
     }
     eligible = matching - backoffs.keys()
+    duplicates = tuple(r for r in replicas if r.rank > 1 and r.host in eligible and not desired.stackable)
+    replicas = [r for r in replicas if not workers[r.host].paused and r not in duplicates]
+    is_proven = any(r.up and r.revision == desired.revision for r in replicas)
 
-    def best_first(hosts: set[str]) -> list[str]:
-        return sorted(hosts - replicas.keys(), key=lambda h: (workers[h].flapping, load.get(h, 0), h))
+    def is_well_placed(replica: Replica) -> bool:
+        # A version that has only failed must not displace the old replicas that serve beside it.
+        return replica.host in (matching if desired.stackable and replica.up and not is_proven else eligible)
 
     count = len(matching) if desired.count is None else desired.count
     if paused_replicas and desired.count is not None:
         # A paused replica that is down is not replaced, but an existing replacement on another worker stays.
         min_count = 0 if all(r.up for r in paused_replicas) else min(count, len(replicas))
         count = max(count - len(paused_replicas), min_count)
-    free = best_first(eligible)
+    well_placed = tuple(filter(is_well_placed, replicas))
+    candidates = _Candidates(desired, observed, load, Counter(r.host for r in replicas))
+    needed = max(1, count - len(well_placed))
     return ServicePlacement(
         desired=desired,
         count=count,
-        well_placed=tuple(r for h, r in replicas.items() if h in eligible),
-        misplaced=tuple(r for h, r in replicas.items() if h not in eligible and workers[h].alive),
-        lost=tuple(r for h, r in replicas.items() if not workers[h].alive and desired.count is not None),
-        free=tuple(free),
-        stable=tuple(h for h in free if not workers[h].flapping),
+        well_placed=well_placed,
+        misplaced=tuple(r for r in replicas if not is_well_placed(r) and workers[r.host].alive),
+        lost=tuple(r for r in replicas if not workers[r.host].alive and desired.count is not None),
+        free=candidates.spread(eligible, needed),
+        stable=candidates.spread([h for h in eligible if not workers[h].flapping], len(eligible), per_host=1),
         eligible=len(matching),
-        last_resort=tuple(best_first(matching - eligible)),
+        last_resort=candidates.spread(matching - eligible, max(needed, len(backoffs))),
+        duplicates=duplicates,
+        unreachable=frozenset(h for h in eligible if not workers[h].reachable),
         backoffs={h: reason for h, reason in backoffs.items() if h in matching},
         drained={n: w.allow_downtime for n, w in workers.items() if w.alive and w.drained and not w.paused},
     )
 
 
-def current_replicas(desired: DesiredService, observed: ObservedState, load: Mapping[str, int]) -> dict[str, Replica]:
-    """Return a service's replicas by host, sorted by name. Hosts that left the cluster are ignored."""
-    name, workers = desired.name, observed.workers
-    return {
-        h: _make_replica(workers[h], revisions[name], observed.instances.get((name, h)), load.get(h, 0))
-        for h, revisions in sorted(observed.assignments.items())
-        if name in revisions and h in workers
-    }
+@dataclass(frozen=True, slots=True)
+class _Candidates:
+    """Chooses hosts for a service's new replicas. `present` counts the replicas that each host already has."""
+
+    desired: DesiredService
+    observed: ObservedState
+    load: Mapping[str, int]
+    present: Counter[str]
+
+    def spread(self, hosts: Collection[str], count: int, per_host: int | None = None) -> tuple[str, ...]:
+        """Return a host for each of up to `count` new replicas. Each goes to the host that has the fewest by then."""
+        options = []
+        for host in hosts:
+            worker, present = self.observed.workers[host], self.present[host]
+            limit = (per_host or count) if self.desired.stackable else 1 - present
+            for added in range(min(limit, self.observed.capacity.get((self.desired.name, host), limit))):
+                load = self.load.get(host, 0) + added
+                options.append((not worker.reachable, present + added, worker.flapping, load, host))
+        return tuple(option[-1] for option in sorted(options)[:count])
 
 
-def _make_replica(worker: Worker, revision: str, instance: Instance | None, load: int) -> Replica:
+def current_replicas(desired: DesiredService, observed: ObservedState, load: Mapping[str, int]) -> list[Replica]:
+    """Return a service's replicas, sorted by host and rank. Hosts that left the cluster are ignored."""
+    replicas = []
+    for host, worker in sorted(observed.workers.items()):
+        on_host = []
+        for name, revision in observed.assigned(desired.name, host).items():
+            state, up = _replica_state(worker, revision, observed.instances.get((name, host)))
+            on_host.append(Replica(host, revision, state, up, load=load.get(host, 0), slot=keys.slot_of(name)))
+        on_host.sort(key=lambda r: (r.revision != desired.revision, not r.up, r.slot))
+        replicas += [replace(replica, rank=rank) for rank, replica in enumerate(on_host, 1)]
+    return replicas
+
+
+def _replica_state(worker: Worker, revision: str, instance: Instance | None) -> tuple[str, bool]:
+    """Return the state for display, and whether the replica is up."""
     if not worker.alive:
-        return Replica(worker.name, revision, "dead", False, load)
+        return "dead", False
     if instance is None or instance.revision != revision:
-        is_preparing = instance is not None and instance.state in _PREPARING
-        return Replica(
-            worker.name, revision, instance.state if instance and is_preparing else InstanceState.STARTING, False, load
-        )
+        return instance.state if instance and instance.state in _PREPARING else InstanceState.STARTING, False
     up = is_up(instance, revision)
-    state = "not passing" if instance.state is InstanceState.RUNNING and not up else instance.state
-    return Replica(worker.name, revision, state, up, load)
+    return "not passing" if instance.state is InstanceState.RUNNING and not up else instance.state, up
 
 
 def is_up(instance: Instance | None, revision: str) -> bool:

@@ -1,7 +1,8 @@
 """Plan repairs, rolling updates and drains for one service.
 
 Repairs come first: missing replicas are placed and surplus ones are removed. A rolling update takes its next step only
-when nothing needs repair.
+when nothing needs repair, and replicas are spread again only when the update is complete. Both add one surge replica,
+and the repair removes the worst replica once that one is up.
 
 A drain normally works like any other move: the replacement starts elsewhere and passes its check before the old
 instance stops. If no other worker can run it, the service continues with one replica fewer. Its last instance stops
@@ -15,6 +16,7 @@ version that has only failed so far.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import count as count_from
 from itertools import repeat
 
 from ...protocol.hosts import RemainingReason, RemainingService
@@ -43,7 +45,7 @@ def removable_without_replacement(
     failing = sum(r.state in FAILING_STATES for r in staying)
     starting = new_count + sum(not r.up for r in staying) - failing
     removable: list[Replica] = []
-    for replica in sorted(candidates, key=lambda r: (r.up, r.host)):
+    for replica in sorted(candidates, key=lambda r: (r.up, r.host, -r.slot)):
         downtime_ok = placement.drained[replica.host] and (up > 0 or starting == 0 or not replica.up)
         may_stop = downtime_ok and len(removable) < unplaced + failing
         stays_available = up > 0 and (on_all_workers or up == len(staying) or not replica.up) and len(removable) < unplaced
@@ -54,37 +56,44 @@ def removable_without_replacement(
 
 def drain_blockers(placement: ServicePlacement, steps: Collection[Action]) -> dict[str, RemainingService]:
     """Return why the service remains on each drained worker after these steps."""
-    removed = {a.host for a in steps if a.kind == "remove"}
-    starting = [f"{r.host} ({r.state})" for r in placement.well_placed if not r.up and r.host not in removed]
+    starting = [f"{r.host} ({r.state})" for r in _remaining(placement.well_placed, steps) if not r.up]
     starting += [f"{a.host} (starting)" for a in steps if a.kind == "place"]
-    hosts = [r.host for r in placement.misplaced if r.host in placement.drained and r.host not in removed]
+    hosts = [r.host for r in _remaining(placement.misplaced, steps) if r.host in placement.drained]
     if starting:
         blocker = RemainingService(
-            code=RemainingReason.REPLACEMENT_STARTING, reason=f"until it is ready on {', '.join(starting)}"
+            code=RemainingReason.REPLACEMENT_STARTING, reason=f"until it is ready on {', '.join(dict.fromkeys(starting))}"
         )
     else:
         blocker = RemainingService(code=RemainingReason.NO_OTHER_WORKER, reason="no other worker can run it", stuck=True)
     return dict.fromkeys(hosts, blocker)
 
 
+def _remaining(replicas: Iterable[Replica], steps: Iterable[Action]) -> list[Replica]:
+    """Return the replicas that their service's steps do not remove."""
+    removed = {(a.host, a.slot) for a in steps if a.kind == "remove"}
+    return [r for r in replicas if (r.host, r.slot) not in removed]
+
+
 def count_missing_from_drains(placement: ServicePlacement, observed: ObservedState, steps: Collection[Action]) -> int:
     """Return how many instances are unplaced only because workers are drained. Always 0 with `replicas: all`."""
     desired = placement.desired
     drained_hosts = {h for h in placement.drained if desired.labels.items() <= observed.workers[h].labels.items()}
-    remaining = {r.host for r in placement.misplaced} - {a.host for a in steps if a.service == desired.name}
+    remaining = [r.host for r in _remaining(placement.misplaced, (a for a in steps if a.service == desired.name))]
     capacity = len(placement.well_placed) + len(placement.free) + len(placement.last_resort) + len(remaining)
-    return 0 if desired.volumes else max(0, min(placement.count - capacity, len(drained_hosts - remaining)))
+    drained_capacity = placement.count if desired.stackable and drained_hosts else len(drained_hosts - set(remaining))
+    return 0 if desired.volumes else max(0, min(placement.count - capacity, drained_capacity))
 
 
 def volume_drain_blockers(
     service: DesiredService, observed: ObservedState, steps: Collection[Action]
 ) -> dict[str, RemainingService]:
     """Return why a service with volumes remains on each drained worker: it keeps running where its data is."""
-    removed, placed = ({a.host for a in steps if (a.kind == "remove") is is_removal} for is_removal in (True, False))
-    hosts = {host for host, revisions in observed.assignments.items() if service.name in revisions} | placed
+    removed = {(a.host, a.instance) for a in steps if a.kind == "remove"}
+    drained = {host for host, worker in observed.workers.items() if worker.drained}
+    hosts = {host for host in drained for name in observed.assigned(service.name, host) if (host, name) not in removed}
     reason = f"its data is on this host: inv volume.move {service.volumes[0]} HOST"
     blocker = RemainingService(code=RemainingReason.PINNED_BY_VOLUME, reason=reason, stuck=True)
-    return {host: blocker for host in sorted(hosts - removed) if host in observed.workers and observed.workers[host].drained}
+    return dict.fromkeys(sorted(hosts), blocker)
 
 
 def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
@@ -112,13 +121,18 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     uncovered = max(0, count - placed_count - len(placement.misplaced))  # replicas that only dead workers have
     covered = sorted(placement.lost, key=lambda r: (r.revision != desired.revision, r.host))[uncovered:]
     repair = (
-        *(_place(desired, host, reason) for host, reason in zip(chosen, _placement_reasons(placement), strict=False)),
+        *_place(placement, chosen, _placement_reasons(placement)),
         *(_remove(desired, r, f"{count} desired, {len(well_placed)} assigned") for r in surplus),
         *(_remove(desired, r, _removal_reason(placement, r.host)) for r in replaced),
         *(_remove(desired, r, "the worker is drained and no other worker can run it") for r in dropped),
         *(_remove(desired, r, "the worker is dead and its replica was replaced") for r in covered),
     )
-    return repair or _rolling_step(placement)
+    updated_hosts = {r.host for r in staying if r.up and r.revision == desired.revision}
+    duplicates = [r for r in placement.duplicates if r.host in updated_hosts or not r.up]
+    return (
+        *(repair or _rolling_step(placement) or _spreading_step(placement)),
+        *(_remove(desired, r, "a worker can run only one instance of it") for r in duplicates),
+    )
 
 
 def _placement_reasons(placement: ServicePlacement) -> Iterator[str]:
@@ -132,14 +146,18 @@ def _placement_reasons(placement: ServicePlacement) -> Iterator[str]:
 
 
 def _has_surge_replica(placement: ServicePlacement) -> bool:
-    """Return whether a rolling update is entitled to one extra replica, which it is until the new replicas are up."""
-    new = [r for r in placement.well_placed if r.revision == placement.desired.revision]
-    return len(new) < len(placement.well_placed) and not all(r.up for r in new)
+    """Return whether the service is entitled to one extra replica.
+
+    It is while a replica starts that will replace an old version, or a replica on a host that has more of them.
+    """
+    new, per_host = [r for r in placement.well_placed if r.revision == placement.desired.revision], placement.per_host
+    is_updating = len(new) < len(placement.well_placed)
+    return any(is_updating or per_host[r.host] < max(per_host.values()) for r in new if not r.up)
 
 
 def _worst_first(desired: DesiredService, replicas: Iterable[Replica]) -> list[Replica]:
     by_host = sorted(replicas, key=lambda r: r.host, reverse=True)
-    return sorted(by_host, key=lambda r: (r.revision == desired.revision, r.up, -r.load))
+    return sorted(by_host, key=lambda r: (r.revision == desired.revision, r.up, -r.rank, -r.load))
 
 
 def _removable(replicas: Iterable[Replica], excess: int, spare: int) -> list[Replica]:
@@ -162,12 +180,25 @@ def _rolling_step(placement: ServicePlacement) -> tuple[Action, ...]:
     if down:
         return (_replace(desired, down[0], f"it is not ready ({down[0].state}), so it is updated first"),)
     # Never use a flapping worker, because the surge replica stays where it is placed.
-    if placement.stable and not desired.in_place:
-        return (_place(desired, placement.stable[0], f"extra instance to replace {old[0].revision} without downtime"),)
+    surge_hosts = [host for host in placement.stable if not placement.per_host[host]]
+    if surge_hosts and not desired.in_place:
+        return _place(placement, surge_hosts[:1], [f"extra instance to replace {old[0].revision} without downtime"])
     if _has_only_failed(placement):
         return ()
     reason = "it must not run twice" if desired.in_place else "no worker is free for an extra instance"
     return (_replace(desired, old[0], f"updated in place: {reason}"),)
+
+
+def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
+    """Start moving one replica of a healthy service to a host that has at least two fewer than another.
+
+    Each move reduces the difference and load plays no part, so replicas never move back and forth.
+    """
+    replicas, per_host = placement.well_placed, placement.per_host
+    is_steady = len(replicas) == placement.count and all(r.up and r.revision == placement.desired.revision for r in replicas)
+    most = max(per_host.values(), default=0)
+    hosts = [host for host in placement.stable if per_host[host] + 1 < most and host not in placement.unreachable]
+    return _place(placement, hosts[:1], ["to spread the replicas over the workers"]) if is_steady else ()
 
 
 def _has_only_failed(placement: ServicePlacement) -> bool:
@@ -190,21 +221,20 @@ def blocking_replicas(placement: ServicePlacement) -> tuple[Replica, ...]:
 
 def service_notes(placement: ServicePlacement, steps: Collection[Action]) -> tuple[str, ...]:
     """Return the notes for operators on this service. `steps` is the result of `plan_service`."""
-    desired, removed_from = placement.desired, {a.host for a in steps if a.kind == "remove"}
+    desired = placement.desired
     name = desired.name
     blocking = () if steps else blocking_replicas(placement)
-    lost = [r.host for r in placement.lost if r.host not in removed_from]
+    lost = [r.host for r in _remaining(placement.lost, steps)]
     unplaced = placement.missing - len(lost)
     reason = _unplaced_reason(placement)
     old = any(r.revision != desired.revision for r in placement.well_placed)
     failed_on = placement.last_resort if old and not steps and _has_only_failed(placement) else ()
-    return (
+    notes = (
         *([f"{name}: {unplaced} of {placement.count} waiting for a worker: {reason}"] if unplaced > 0 else []),
         *(f"{name}: a replica is waiting for {host} to return: {reason}" for host in lost),
         *(
             f"{name} stays on {r.host}, which {_ineligible_reason(placement, r.host)}, until it is ready on another worker"
-            for r in placement.misplaced
-            if r.host not in removed_from
+            for r in _remaining(placement.misplaced, steps)
         ),
         *(f"{name}: the update to {desired.revision} is waiting for {r.host} ({r.state})" for r in blocking),
         *(
@@ -213,11 +243,13 @@ def service_notes(placement: ServicePlacement, steps: Collection[Action]) -> tup
             for host in failed_on
         ),
     )
+    return tuple(dict.fromkeys(notes))
 
 
 def _unplaced_reason(placement: ServicePlacement) -> str:
     if placement.eligible:
-        return "every eligible worker already has one" + (f"; {_describe_drained(placement)}" if placement.drained else "")
+        state = "is full" if placement.desired.stackable else "already has one"
+        return f"every eligible worker {state}" + (f"; {_describe_drained(placement)}" if placement.drained else "")
     if placement.drained:
         return _describe_drained(placement)
     return f"no live worker has {_format_labels(placement.desired)}" if placement.desired.labels else "no worker is alive"
@@ -243,13 +275,20 @@ def _format_labels(desired: DesiredService) -> str:
     return " ".join(f"{key}={value}" for key, value in sorted(desired.labels.items()))
 
 
-def _place(desired: DesiredService, host: str, reason: str) -> Action:
-    return Action("place", desired.name, host, desired.revision, reason)
+def _place(placement: ServicePlacement, hosts: Iterable[str], reasons: Iterable[str]) -> tuple[Action, ...]:
+    """Return a new replica for each entry of `hosts`, in the lowest free slot there."""
+    desired, actions = placement.desired, []
+    taken = {(r.host, r.slot) for r in (*placement.well_placed, *placement.misplaced)}
+    for host, reason in zip(hosts, reasons, strict=False):
+        slot = next(slot for slot in count_from(1) if (host, slot) not in taken)
+        taken.add((host, slot))
+        actions.append(Action("place", desired.name, host, desired.revision, reason, slot))
+    return tuple(actions)
 
 
 def _replace(desired: DesiredService, replica: Replica, reason: str) -> Action:
-    return Action("replace", desired.name, replica.host, desired.revision, reason)
+    return Action("replace", desired.name, replica.host, desired.revision, reason, replica.slot)
 
 
 def _remove(desired: DesiredService, replica: Replica, reason: str) -> Action:
-    return Action("remove", desired.name, replica.host, replica.revision, reason)
+    return Action("remove", desired.name, replica.host, replica.revision, reason, replica.slot)

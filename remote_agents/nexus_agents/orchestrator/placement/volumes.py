@@ -7,7 +7,7 @@ never move them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from ...protocol import keys
@@ -55,25 +55,32 @@ class VolumePlanner:
                 service, None, f"is waiting: its volumes are on different hosts ({locations}): inv volume.move"
             )
         host = next((placement.host for placement in placements.values()), None) or self._group_host(service)
-        return self._make_plan(service, None, "") if host is None else self._plan_on_host(service, host)
+        if host is not None:
+            return self._plan_on_host(service, host)
+        claimants = ", ".join(sorted(self._claimants([self._desired[name] for name in self._group(service)])))
+        reason = (
+            f"is waiting: its volumes have no recorded host, but data of them is reported on {claimants}; "
+            "choose the host with `labels: {host: NAME}`"
+        )
+        return self._make_plan(service, None, reason if claimants and service.count else "")
 
     def _plan_on_host(self, service: DesiredService, data_host: str) -> VolumeServicePlan:
         """Plan a service that can run only on `data_host`."""
         replicas, worker = self._replicas(service), self._observed.workers.get(data_host)
+        replica = next((r for r in replicas if r.host == data_host), None)
         if worker and worker.paused:
             wait_reason = f"is waiting for {data_host}, which has its data and is paused"
-            return self._make_plan(service, data_host, "" if data_host in replicas else wait_reason)
-        replica, removals = replicas.pop(data_host, None), _removals(service, replicas, f"its data is on {data_host}")
+            return self._make_plan(service, data_host, "" if replica else wait_reason)
+        removals = _removals(service, (r for r in replicas if r is not replica), f"its data is on {data_host}")
         if service.count == 0:
-            all_replicas = {**replicas, **({data_host: replica} if replica else {})}
             return self._make_plan(
-                service, data_host, "", _removals(service, all_replicas, f"0 desired, {len(all_replicas)} assigned")
+                service, data_host, "", _removals(service, replicas, f"0 desired, {len(replicas)} assigned")
             )
         if worker is None or not worker.alive:
             suffix = " and is not in the cluster" if worker is None else ""
             return self._make_plan(service, data_host, f"is waiting for {data_host}, which has its data{suffix}", removals)
         if worker.drained and (worker.allow_downtime or replica is None):  # nothing starts during maintenance
-            stopped = _removals(service, {data_host: replica} if replica else {}, f"{data_host} is drained")
+            stopped = _removals(service, [replica] if replica else [], f"{data_host} is drained")
             wait_reason = f"is waiting for {data_host}, which has its data and is drained"
             return self._make_plan(service, data_host, wait_reason, (*stopped, *removals))
         if replica is None and (removals or (running := self._still_running(service, data_host))):
@@ -84,7 +91,7 @@ class VolumePlanner:
             actions = (Action("place", service.name, data_host, service.revision, "its volumes are placed there"),)
         elif replica.revision != service.revision:
             reason = "updated in place on the host that has its data"
-            actions = (*removals, Action("replace", service.name, data_host, service.revision, reason))
+            actions = (*removals, Action("replace", service.name, data_host, service.revision, reason, replica.slot))
         missing_labels = " ".join(f"{k}={v}" for k, v in sorted(service.labels.items()) if worker.labels.get(k) != v)
         note = (
             f"{service.name} stays on {data_host}, which has its data and lacks {missing_labels}: inv volume.move"
@@ -102,13 +109,13 @@ class VolumePlanner:
         note: str = "",
     ) -> VolumeServicePlan:
         replicas, worker = self._replicas(service), self._observed.workers.get(data_host or "")
-        free = (data_host,) if data_host and worker and worker.alive and data_host not in replicas else ()
+        free = (data_host,) if data_host and worker and worker.alive and all(r.host != data_host for r in replicas) else ()
         placement = ServicePlacement(
             desired=service,
             count=service.count or 0,
-            well_placed=tuple(r for h, r in replicas.items() if self._observed.workers[h].alive),
+            well_placed=tuple(r for r in replicas if self._observed.workers[r.host].alive),
             misplaced=(),
-            lost=tuple(r for h, r in replicas.items() if not self._observed.workers[h].alive),
+            lost=tuple(r for r in replicas if not self._observed.workers[r.host].alive),
             free=() if wait_reason else free,
             stable=(),
             eligible=len(free),
@@ -119,7 +126,7 @@ class VolumePlanner:
             placement, actions, (f"{service.name} {wait_reason}",) if wait_reason else (note,) if note else (), wait_reason
         )
 
-    def _replicas(self, service: DesiredService) -> dict[str, Replica]:
+    def _replicas(self, service: DesiredService) -> list[Replica]:
         return current_replicas(service, self._observed, self._load)
 
     def _still_running(self, service: DesiredService, data_host: str) -> str:
@@ -128,7 +135,7 @@ class VolumePlanner:
         running = sorted(
             f"{name} on {host}"
             for name, host in self._observed.instances
-            if name in group
+            if keys.service_of(name) in group
             and host != data_host
             and host in workers
             and workers[host].alive
@@ -144,7 +151,7 @@ class VolumePlanner:
         observed = self._observed
         data_hosts = {
             observed.volume_placements[volume].host
-            for volume in self._desired[name].volumes
+            for volume in self._desired[keys.service_of(name)].volumes
             if volume in observed.volume_placements
         }
         return len(data_hosts) > 1 and name in observed.assignments.get(host, ())
@@ -173,12 +180,13 @@ class VolumePlanner:
             if v in observed.volume_placements
         } - {""}
         # A service that is assigned in its current revision has written data there, even if the placement is gone.
-        used = {h for h, revisions in observed.assignments.items() for s in group if revisions.get(s.name) == s.revision}
-        used |= {
-            h for s in group for v in s.volumes for h in observed.volume_copies.get(v, ()) if self._is_eligible(group, h)
-        }
-        if data_hosts or used:
-            return min(data_hosts) if data_hosts else min(used, key=lambda host: (self._host_rank(group, host), host))
+        used = {h for h in observed.assignments for s in group if s.revision in observed.assigned(s.name, h).values()}
+        claimants = self._claimants(group)
+        if data_hosts:
+            return min(data_hosts)
+        best = min(used | claimants, key=lambda host: (self._host_rank(group, host), host), default=None)
+        if best and self._count_assigned(group, best):
+            return best
         usable = [
             worker for worker in observed.workers.values() if worker.alive and not worker.drained and not worker.paused
         ]
@@ -186,22 +194,25 @@ class VolumePlanner:
 
         def rank(host: str) -> tuple[int, bool, int, str]:
             """Prefer the host that already runs most of the group, so that adding a volume does not move a service."""
-            present = sum(
-                s.name in observed.assignments.get(host, ()) or (s.name, host) in observed.instances for s in group
-            )
-            return -present, observed.workers[host].flapping, self._load.get(host, 0), host
+            return -self._count_assigned(group, host), observed.workers[host].flapping, self._load.get(host, 0), host
 
-        return min((worker.name for worker in candidates), key=rank, default=None)
+        # A claim alone must not win, or a compromised worker could obtain a service and its secrets. Ignoring it could
+        # start the service without its data, so the operator decides.
+        chosen = min((worker.name for worker in candidates), key=rank, default=best)
+        return chosen if not claimants or chosen in claimants else None
 
-    def _is_eligible(self, group: list[DesiredService], host: str) -> bool:
-        """Return whether the host qualifies by its labels or assignments.
+    def _claimants(self, group: list[DesiredService]) -> set[str]:
+        """Return the workers that report data of the group's volumes, and qualify by their labels or assignments."""
+        hosts = {host for s in group for volume in s.volumes for host in self._observed.volume_copies.get(volume, ())}
+        return {
+            host
+            for host, worker in self._observed.workers.items()
+            if host in hosts
+            and (self._count_assigned(group, host) or all(s.labels.items() <= worker.labels.items() for s in group))
+        }
 
-        A worker's claim to have data is not enough, or a compromised worker could obtain a service and its secrets.
-        """
-        worker, revisions = self._observed.workers.get(host), self._observed.assignments.get(host, ())
-        return worker is not None and (
-            any(s.name in revisions for s in group) or all(s.labels.items() <= worker.labels.items() for s in group)
-        )
+    def _count_assigned(self, group: list[DesiredService], host: str) -> int:
+        return sum(bool(self._observed.assigned(service.name, host)) for service in group)
 
     def _host_rank(self, group: list[DesiredService], host: str) -> tuple[bool, ...]:
         """Rank one of several hosts with data, as after `replicas: all`. Lower is better.
@@ -212,9 +223,8 @@ class VolumePlanner:
         if worker is None:
             return (True,)
         has_labels = all(s.labels.items() <= worker.labels.items() for s in group if s.count)
-        is_assigned = any(s.name in self._observed.assignments.get(host, ()) for s in group)
-        return False, not has_labels, not worker.alive, not is_assigned, worker.drained
+        return False, not has_labels, not worker.alive, not self._count_assigned(group, host), worker.drained
 
 
-def _removals(service: DesiredService, replicas: Mapping[str, Replica], reason: str) -> tuple[Action, ...]:
-    return tuple(Action("remove", service.name, host, r.revision, reason) for host, r in replicas.items())
+def _removals(service: DesiredService, replicas: Iterable[Replica], reason: str) -> tuple[Action, ...]:
+    return tuple(Action("remove", service.name, r.host, r.revision, reason, r.slot) for r in replicas)

@@ -47,6 +47,7 @@ from nexus_agents.protocol.assignments import Assignment, ReleaseRecord, Release
 from nexus_agents.protocol.codec import MAX_TEXT, encode, from_data, to_data
 from nexus_agents.protocol.hosts import Drain, HostRequestStatus, RemainingReason
 from nexus_agents.protocol.leadership import Event, EventKind
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, ReleaseReport, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec
 from tests.support.messages import make_instance_report, make_spec
@@ -54,10 +55,13 @@ from tests.support.messages import make_instance_report, make_spec
 CONSUL_MAX_OPERATIONS = 64  # per transaction: Consul's maxTxnOps
 
 
-def node(name: str, roles: str | None = "worker", **labels: str) -> dict[str, Any]:
-    """Return a /v1/catalog/nodes entry. With `roles` None, the node is not managed by Nexus Ops."""
-    meta = {"nexus_roles": roles, **{f"label_{key}": value for key, value in labels.items()}} if roles is not None else None
-    return {"Node": name, "Address": "192.0.2.1", "Meta": meta}
+def worker_hosts(*names: str) -> dict[str, ClusterHost]:
+    """Return workers with the subnets 198.19.1.0/24, 198.19.2.0/24 and so on."""
+    return {name: ClusterHost(address=f"198.19.{n}.1", roles=("worker",)) for n, name in enumerate(names, 1)}
+
+
+def inventory(*workers: str) -> list[dict[str, Any]]:
+    return [entry(keys.DESIRED_HOSTS, DesiredHosts(range="198.19.0.0/16", hosts=worker_hosts(*workers)))]
 
 
 def alive(name: str, status: str = "passing") -> dict[str, Any]:
@@ -76,28 +80,26 @@ def entry(key: str, value: object) -> dict[str, Any]:
 
 def observe_worker(liveness: WorkerLiveness, at: float, up: bool) -> Worker:
     """Observe a cluster whose only worker is w1, and return that worker."""
-    return liveness.workers([node("w1")], [alive("w1", "passing" if up else "critical")], at)["w1"]
+    return liveness.workers(worker_hosts("w1"), [alive("w1", "passing" if up else "critical")], at)["w1"]
 
 
 # Workers
 
 
-def test_only_nodes_with_the_worker_role_are_workers() -> None:
-    """A worker's labels are those in the node's metadata, plus its host name."""
-    nodes = [
-        node("m1", "manager"),
-        node("mw1", "manager,worker", zone="a"),
-        node("w1", "worker", zone="b", disk="ssd"),
-        node("lb1", "loadbalancer"),
-        node("other", None),
-        node("near", "workers"),
-        {"Node": "bare"},
-    ]
-    workers = WorkerLiveness().workers(nodes, [], 0.0)
-    assert workers == {
-        "mw1": Worker("mw1", True, {"host": "mw1", "zone": "a"}),
-        "w1": Worker("w1", True, {"host": "w1", "zone": "b", "disk": "ssd"}),
+def test_workers_and_labels_come_from_the_operator() -> None:
+    hosts = {
+        "m1": ClusterHost(address="198.19.1.1", roles=("manager",)),
+        "mw1": ClusterHost(address="198.19.2.1", roles=("manager", "worker"), labels={"zone": "a"}),
     }
+    workers = WorkerLiveness().workers(hosts, [alive("m1"), alive("mw1"), alive("unlisted")], 0.0)
+    assert workers == {"mw1": Worker("mw1", True, {"host": "mw1", "zone": "a"})}
+
+
+def test_a_worker_without_a_serf_check_is_not_alive() -> None:
+    """One that has instances gets the usual delay, because its Consul agent may be rejoining."""
+    liveness, hosts = WorkerLiveness(), worker_hosts("new", "used")
+    assert [w.alive for w in liveness.workers(hosts, [], 0.0, in_use=["used"]).values()] == [False, True]
+    assert [w.alive for w in liveness.workers(hosts, [], DEAD_AFTER, in_use=["used"]).values()] == [False, False]
 
 
 @pytest.mark.parametrize(
@@ -114,7 +116,7 @@ def test_only_nodes_with_the_worker_role_are_workers() -> None:
 def test_only_its_own_serf_check_marks_a_worker_dead(health: list[dict[str, Any]]) -> None:
     liveness = WorkerLiveness()
     for at in (0.0, 10 * DEAD_AFTER):
-        assert liveness.workers([node("w1")], health, at)["w1"].alive
+        assert liveness.workers(worker_hosts("w1"), [alive("w1"), *health], at)["w1"].alive
 
 
 def test_worker_is_dead_only_after_a_sustained_failure() -> None:
@@ -155,7 +157,7 @@ def test_long_outage_counts_as_one_death() -> None:
 
 def test_deaths_are_counted_per_transition_and_per_worker() -> None:
     liveness = WorkerLiveness()
-    nodes = [node("w1"), node("w2")]
+    nodes = worker_hosts("w1", "w2")
     for at, up in enumerate([True, False, False, False, True, False, True]):
         liveness.workers(nodes, [alive("w1", "passing" if up else "critical"), alive("w2")], float(at))
     assert liveness.deaths == {"w1": [1.0, 5.0]}
@@ -188,40 +190,23 @@ def report(state: str = "running", revision: str = "r1", **overrides: Any) -> In
     return make_instance_report(state=InstanceState(state), revision=revision, **overrides)
 
 
+WORKERS = {name: Worker(name, True) for name in ("w1", "w2")}
+
+
 @pytest.mark.parametrize(
-    ("health", "passing"),
-    [
-        ([check("w1", "web")], True),
-        ([alive("w1"), check("w1", "web"), check("w1", "api", "critical"), check("w2", "web", "critical")], True),
-        ([], False),
-        ([alive("w1")], False),
-        ([check("w2", "web"), check("w1", "api"), check("w1", "web-2")], False),
-        ([check("w1", "web", "critical")], False),
-        ([check("w1", "web", "warning")], False),
-        ([check("w1", "web"), check("w1", "web", "critical", "_service_maintenance")], False),
-        ([check("w1", "web", "critical", "_service_maintenance"), check("w1", "web")], False),
-        ([alive("w1", "critical"), check("w1", "web")], False),
-        ([{"Node": "w1", "CheckID": "service:web", "Status": "passing"}], False),
-    ],
+    ("reported", "reachable", "passing"),
+    [(True, True, True), (False, True, False), (True, False, False), (None, True, True)],
 )
-def test_instance_passes_when_all_its_checks_pass(health: list[dict[str, Any]], passing: bool) -> None:
-    """The instance must also be registered in Consul, and its host must be alive."""
-    reports = {"w1": {"web": report()}}
-    assert observed_instances(reports, health) == {("web", "w1"): Instance("r1", passing)}
+def test_instance_passes_by_its_report_on_a_reachable_host(reported: bool | None, reachable: bool, passing: bool) -> None:
+    """A report of release 0.2.0 has no check result."""
+    reports, workers = {"w1": {"web.2": report(passing=reported)}}, {"w1": Worker("w1", True, reachable=reachable)}
+    assert observed_instances(reports, workers) == {("web.2", "w1"): Instance("r1", passing)}
 
 
 @pytest.mark.parametrize("state", ["starting", "looping", "stopping", "stopped", "failed", "unknown"])
 def test_instance_that_is_not_running_does_not_pass(state: str) -> None:
-    """Consul's check may be older than the worker's report."""
-    instances = observed_instances({"w1": {"web": report(state)}}, [check("w1", "web")])
+    instances = observed_instances({"w1": {"web": report(state, passing=True)}}, WORKERS)
     assert instances == {("web", "w1"): Instance("r1", False, InstanceState(state))}
-
-
-def test_instances_come_from_reports_and_match_checks_by_host() -> None:
-    """Checks without a report occur on a host whose worker agent is not running."""
-    assert observed_instances({}, [check("w1", "web")]) == {}
-    instances = observed_instances({"w1": {"web": report()}, "w2": {"web": report(revision="r2")}}, [check("w2", "web")])
-    assert instances == {("web", "w1"): Instance("r1", False), ("web", "w2"): Instance("r2", True)}
 
 
 # The view
@@ -247,7 +232,7 @@ def test_view_is_ready_when_every_watch_has_responded() -> None:
     full = make_view(**dict.fromkeys(_WATCHES))
     assert full.is_ready()
     assert (full.desired_specs(), full.reports(), full.promotion_request()) == (None, {}, None)
-    assert (full.nodes(), full.health()) == ([], [])
+    assert (full.desired_hosts(), full.health()) == (None, [])
 
 
 def test_volume_markers_are_not_read_as_worker_reports() -> None:
@@ -285,7 +270,7 @@ def test_invalid_desired_services_differ_from_empty_ones(value: object, services
 
 def test_new_watch_value_sets_the_changed_event() -> None:
     assert not make_view().changed.is_set()
-    assert make_view(nodes=[]).changed.is_set()
+    assert make_view(health=[]).changed.is_set()
 
 
 @pytest.mark.parametrize(
@@ -394,7 +379,7 @@ def test_malformed_report_does_not_affect_other_workers(value: bytes) -> None:
     view = make_view(reports=[entry(keys.report_key("w2"), value), valid])
     reports = view.reports()
     assert reports["w1"] == {"web": report(cpu=50.0)}
-    instances = observed_instances(reports, [check("w1", "web"), check("w2", "web")])
+    instances = observed_instances(reports, WORKERS)
     assert instances["web", "w1"] == Instance("r1", True)
     assert measured_cpus("web", reports) == [50.0]
 
@@ -523,7 +508,7 @@ class FakeStore:
             elif o["Verb"] == "unlock":
                 assert (o["Key"], o["Session"]) == (keys.PRIMARY_LOCK, "s-1")
                 self.released = True
-            else:
+            elif o["Verb"] != "check-index":
                 self.values[o["Key"]] = json.loads(base64.b64decode(o["Value"]))
         return 1
 
@@ -543,7 +528,7 @@ class FakeSession:
 
 def make_primary(store: FakeStore, tmp_path: Path, specs: Mapping[str, Any] | None, **overrides: Any) -> Orchestrator:
     """Return m1 as the primary of epoch 3, with the workers w0, w1 and w2. No threads are started."""
-    nodes = [node(f"w{n}") for n in range(3)]
+    workers = ("w0", "w1", "w2")
     desired = None if specs is None else [entry(keys.DESIRED_SERVICES, {"digest": "d", "services": specs})]
     orchestrator = object.__new__(Orchestrator)
     orchestrator._host, orchestrator._view = (
@@ -554,9 +539,9 @@ def make_primary(store: FakeStore, tmp_path: Path, specs: Mapping[str, Any] | No
                 "promotion": None,
                 "desired": desired,
                 "reports": None,
-                "nodes": nodes,
-                "health": [],
+                "inventory": inventory(*workers),
                 **overrides,
+                "health": [*map(alive, workers), *overrides.get("health", ())],
             }
         ),
     )
@@ -587,7 +572,7 @@ def test_plan_and_its_events_are_written_in_one_transaction(tmp_path: Path) -> N
     store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec()})})
     orchestrator = make_primary(store, tmp_path, {"api": spec(), "web": spec("r7", 2)})
     run_cycles(orchestrator, store)
-    assert store.sizes == [2 + 2 + 2]
+    assert store.sizes == [2 + 2 + 2 + 2]  # the fence, the table and ledger, assignments, events
     assert store.placed() == {"w0": {"api"}, "w1": {"web"}, "w2": {"web"}}
     assert store.values[keys.assignment_key("w1")] == to_data(Assignment(epoch=3, services={"web": spec("r7", 2)}))
     assert store.values[keys.assignment_key("w0")]["epoch"] == 2
@@ -680,11 +665,12 @@ def test_only_changed_reports_are_decoded_again() -> None:
     assert view.reports()["w2"] == {}
 
 
-def test_missing_desired_services_key_changes_nothing(tmp_path: Path) -> None:
+def test_missing_desired_services_key_changes_no_assignment(tmp_path: Path) -> None:
     """Running services must survive the restore of an old snapshot."""
     store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"api": spec()})})
     run_cycles(make_primary(store, tmp_path, None), store)
-    assert store.sizes == []
+    assert store.values[keys.assignment_key("w0")] == to_data(Assignment(epoch=2, services={"api": spec()}))
+    assert store.values[keys.NETWORK_TABLE]["services"].keys() == {"api"}
 
 
 def test_a_primary_that_lost_its_lock_writes_nothing(tmp_path: Path) -> None:
@@ -735,7 +721,7 @@ def test_autoscaled_count_is_stored_with_its_event(tmp_path: Path) -> None:
     assert [e["kind"] for e in store.events()] == ["scale", "place", "place"]
 
 
-@pytest.mark.parametrize("count", [1, 23, 24, 25, 61, 64, 200])
+@pytest.mark.parametrize("count", [1, 54, 55, 56, 61, 64, 200])
 def test_large_plan_is_split_to_fit_the_transaction_limit(count: int, tmp_path: Path) -> None:
     store = FakeStore()
     run_cycles(make_primary(store, tmp_path, {f"s{n}": spec() for n in range(count)}), store)
@@ -847,13 +833,15 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.PROMOTION,
             keys.HEARTBEAT,
             keys.DESIRED_SERVICES,
+            keys.DESIRED_HOSTS,
+            keys.CONFIRMATIONS,
             keys.VOLUMES,
             keys.RELEASES,
             keys.JOBS,
             keys.REPORTS,
             keys.HOST_REQUESTS,
         )
-    } | {"/v1/catalog/nodes", "/v1/health/state/any"}
+    } | {"/v1/health/state/any"}
 
 
 def can_be_primary(host: str) -> list[dict[str, Any]]:
@@ -906,7 +894,7 @@ def test_old_events_are_pruned_one_batch_per_cycle(tmp_path: Path) -> None:
         orchestrator._act_as_primary()
         counts.append(len(store.events()))
     assert counts == [MAX_EVENTS + MAX_OPERATIONS + 5, MAX_EVENTS + 5, MAX_EVENTS, MAX_EVENTS, MAX_EVENTS]
-    assert min(store.values) == sorted(old)[-MAX_EVENTS]
+    assert min(store.values.keys() & old.keys()) == sorted(old)[-MAX_EVENTS]
 
 
 BIG = {f"s{n}": spec(env={"A": "x" * 30_000}) for n in range(20)}
@@ -984,7 +972,7 @@ def test_crash_looping_instance_is_moved_and_backoff_is_stored(tmp_path: Path) -
     store = FakeStore({keys.assignment_key("w0"): Assignment(epoch=2, services={"web": spec()})})
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, reports=reports)
     run_cycles(orchestrator, store)
-    assert store.sizes == [2 + 2 + 1 + 2]
+    assert store.sizes == [2 + 2 + 2 + 1 + 2]
     assert store.placed() == {"w0": set(), "w1": {"web"}}
     assert store.values[keys.PLACEMENT_FAILURES]["web"]["w0"]["why"] == reason
     assert [e["text"] for e in store.events()] == [
@@ -1001,7 +989,7 @@ def test_non_integer_failure_count_is_read_as_zero(failures: object) -> None:
     """A worker may write anything into its report."""
     report = {"revision": "r1", "state": "looping", "failures": failures, "note": "x" * 5000}
     instance = observed_instances(
-        make_view(reports=[entry(keys.report_key("w1"), {"services": {"web": report}})]).reports(), []
+        make_view(reports=[entry(keys.report_key("w1"), {"services": {"web": report}})]).reports(), WORKERS
     )["web", "w1"]
     assert instance.failures == 0
     assert len(instance.note) == MAX_TEXT

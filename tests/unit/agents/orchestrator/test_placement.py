@@ -39,12 +39,12 @@ CASES: dict[str, tuple[str, str, str, list[str], list[str]]] = {
     "a failing instance is left to its worker": ("w1 w2 w3", "web@w1 web@w2!failed", "web=2", [], []),
     # no healthy worker, and too few
     "no worker is alive": ("w1:dead w2:dead", "", "web=2", [], ["web: 2 of 2 waiting for a worker: no worker is alive"]),
-    "an empty catalog after a restore changes nothing": (
+    "an empty list of workers changes nothing": (
         "",
         "web@w1 old@w2",
         "web=1",
         [],
-        ["Consul lists no workers: nothing was changed"],
+        ["the cluster has no workers: nothing was changed"],
     ),
     "more replicas than workers": (
         "w1 w2",
@@ -59,28 +59,28 @@ CASES: dict[str, tuple[str, str, str, list[str], list[str]]] = {
         "a@w2 b@w2 a@w3 b@w3",
         "a=2 b=2 web=2",
         ["place web w2", "place web w3"],
-        ["w1 is flapping: it gets new instances only if no other worker can run them"],
+        ["w1 is flapping: other workers are preferred, and no healthy instance moves to it"],
     ),
     "a flapping worker is used if no other is free": (
         "w1:flaps w2",
         "web@w2",
         "web=2",
         ["place web w1"],
-        ["w1 is flapping: it gets new instances only if no other worker can run them"],
+        ["w1 is flapping: other workers are preferred, and no healthy instance moves to it"],
     ),
     "a flapping worker keeps its instances": (
         "w1:flaps w2 w3",
         "web@w1",
         "web=1",
         [],
-        ["w1 is flapping: it gets new instances only if no other worker can run them"],
+        ["w1 is flapping: other workers are preferred, and no healthy instance moves to it"],
     ),
     "a rolling update does not move a replica to a flapping worker": (
         "w1 w2 w3:flaps",
         "web@w1 web@w2",
         "web:r2=2",
         ["replace web w1"],
-        ["w3 is flapping: it gets new instances only if no other worker can run them"],
+        ["w3 is flapping: other workers are preferred, and no healthy instance moves to it"],
     ),
     "a dead worker's flapping is not noted": ("w1:flaps:dead w2", "web@w2", "web=1", [], []),
     # labels
@@ -626,7 +626,7 @@ def test_passing_check_does_not_override_a_failed_report(state: str) -> None:
         ("w1:dead w2", "web@w1 web@w2", "web=2", "web 1/2 (1 waiting for a worker)"),
         ("w1", "web@w1 old@w1", "web:r2=1", "web 1/1; removed old from w1, changed web on w1"),
         ("w1", "", "", "no services"),
-        ("", "web@w1", "web=1", "Consul lists no workers: nothing was changed"),
+        ("", "web@w1", "web=1", "the cluster has no workers: nothing was changed"),
         ("w1", " ".join(f"s{n}@w1" for n in range(8)), " ".join(f"s{n}=1" for n in range(8)), "8 services ready"),
         (
             "w1",

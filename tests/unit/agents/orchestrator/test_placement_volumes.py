@@ -113,7 +113,7 @@ CASES: dict[str, tuple[str, str, str, str, list[str], list[str]]] = {
         "data@w1",
         "db=1+data",
         ["place db w1"],
-        ["w1 is flapping: it gets new instances only if no other worker can run them"],
+        ["w1 is flapping: other workers are preferred, and no healthy instance moves to it"],
     ),
     "scaled to zero: the instance is removed": ("w1 w2", "db@w1", "data@w1", "db=0+data", ["remove db w1"], []),
     "scaled up from zero: returns to the volume host": ("w1 w2", "", "data@w2", "db=1+data", ["place db w2"], []),
@@ -374,7 +374,7 @@ def test_service_never_runs_away_from_its_volume(data: st.DataObject) -> None:
         ("w2 w3:zone=a", "db@w2", "w2", "db:r2=1/zone=a+data", ["replace db w2"]),
         ("w2 w3:zone=a", "", "w2", "db=1/zone=a+data", ["place db w3"]),  # the worker's own marker is not sufficient
         ("w1 w2:dead", "", "w2", "db:r2=1+data", []),
-        ("w1 w2", "", "w2", "db=1+data", ["place db w2"]),
+        ("w1 w2:host=w2", "", "w2", "db=1/host=w2+data", ["place db w2"]),
         ("w1 w2 w3:zone=a", "db@w1 db@w2 db@w3", "", "db=1/zone=a+data", ["remove db w1", "remove db w2"]),
         ("w1 w2", "db@w2", "w1 w2", "db=1+data", []),
         ("w1:dead w2", "", "w1 w2", "db=1+data", ["place db w2"]),
@@ -394,3 +394,11 @@ def test_volume_copies_come_from_markers_and_assignments(everywhere: bool, hosts
     assert find_volume_copies(
         [keys.volume_marker_key("w1", "data"), keys.reports_prefix("w3") + "other"], {"w2": {"db": spec}}
     ) == {"data": hosts}
+
+
+def test_a_marker_alone_neither_attracts_a_service_nor_is_ignored() -> None:
+    """It may be forged to obtain the service's secrets, or it may mark the only copy of the data."""
+    state = replace(make_state("w1 w2", "", ""), volume_copies={"data": ["w2"]})
+    plan = plan_placement(state, with_volumes("db=1+data"))
+    assert plan.actions == ()
+    assert "w2" in plan.waiting["db"]
