@@ -33,7 +33,7 @@ from .restore_plan import build_restore_archive, disputed_volumes, snapshot_valu
 
 Log = Callable[[str], None]
 AUTO_RESTART_DELAY = 600  # seconds until a host restarts its orchestrator automatically
-REGISTRATION_TIMEOUT = 60.0  # seconds for workers to register their instances with new managers
+REPORT_TIMEOUT = 60.0  # seconds for workers to report their instances to new managers
 RESTORE_TIMEOUT = 300.0  # seconds from stopping the orchestrators; after that the restore is abandoned
 
 
@@ -88,22 +88,25 @@ def require_live_managers_reachable(fleet: Fleet, servers: Sequence[Remote]) -> 
 
 
 def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> None:
-    """Wait for the workers to register their instances with new managers, or the load balancers would have no upstreams."""
+    """Wait for the workers to report their instances to new managers, or the load balancers would have no upstreams."""
     hosts = read_disk_states(fleet)
     orphaned = find_orphaned_workers(read_service_keys(servers), hosts)
-    names = {name for host in orphaned for name, spec in (hosts[host].services or {}).items() if not spec.is_job_run}
-    if names:  # left alone, the workers would retry their old servers only twice a minute
+    if orphaned:  # left alone, the workers would retry their old servers only twice a minute
         addresses = StateDirectory(fleet.cluster.state).addresses()
         _join_members(servers[:1], [address.cluster for address in addresses.values()])
         # The workers still gossip that managers with these names are dead. Each manager must hear that and refute it.
         # Otherwise the other members would send it nothing for up to a minute, even if it is the leader.
         _join_members(servers, [addresses[s.host.name].cluster for s in servers if s.host.name in addresses])
-    deadline = time.monotonic() + REGISTRATION_TIMEOUT
-    while missing := names - query_first_server(servers, lambda consul: set(consul.catalog.services()[1])):
+    deadline = time.monotonic() + REPORT_TIMEOUT
+    while orphaned and (missing := set(orphaned) - query_first_server(servers, _reporting_workers)):
         if time.monotonic() > deadline:
-            log(f"warning: no worker has registered {', '.join(sorted(missing))} in Consul")
+            log(f"warning: Consul has no health report from {', '.join(sorted(missing))}")
             return
         time.sleep(0.5)
+
+
+def _reporting_workers(consul: Consul) -> set[str]:
+    return {key.removeprefix(keys.INSTANCE_HEALTH) for key in consul.kv.get(keys.INSTANCE_HEALTH, keys=True)[1] or ()}
 
 
 def _join_members(servers: Sequence[Remote], addresses: Iterable[str]) -> None:

@@ -1,7 +1,7 @@
 """Merge a snapshot with the cluster's current state into the archive to restore.
 
 Desired state comes from the snapshot: the published services.yml and all keys that Nexus Ops does not manage.
-Observed state stays current: what runs where, volume placement, past epochs and revoked credentials.
+Observed state stays current: the hosts, what runs where, addresses, volume placement, past epochs and revoked credentials.
 
 Workers and load balancers are not trusted. Their disks can keep what already runs on them and can show that the snapshot is
 outdated, but they never supply a specification or a route for another host.
@@ -48,14 +48,16 @@ from ..consul_client.stored_state import (
     newest_plausible_epoch,
     newest_valid_epoch,
 )
+from .restore_network import recover_ledger, with_own_addresses
 
 RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS)  # taken from the snapshot if there is no current value
 # The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
 RESTORED_ON_NEW_MANAGERS = (keys.EVENTS, keys.AUDIT, keys.HOST_REQUESTS, keys.ROLLING_OPERATIONS)
 _PRIMARY_KEYS = (keys.PRIMARY_LOCK, keys.HEARTBEAT, keys.PROMOTION)
 RESTORE_EPOCH_GAP = 100  # allows for epochs issued by unreachable managers, or by ones that start during the restore
-MAX_ASSIGNMENT_BYTES = 400_000  # bytes per worker; the primary must be able to rewrite them in one transaction
-_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  # service and volume names
+MAX_ASSIGNMENT_BYTES = 300_000  # bytes per worker; the primary must be able to rewrite them in one transaction
+_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  # service and volume names, and revisions
+_NETWORK_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,252}")
 _ORCHESTRATOR_SESSION_PREFIX = b"nexus-orchestrator of "
 _MANAGEMENT_POLICY_ID = b"00000000-0000-0000-0000-000000000001"  # Consul's built-in global-management policy
 
@@ -100,8 +102,13 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
     running = {name: _valid_specs(host.services) for name, host in hosts.items() if host.services is not None}
     ahead = [name for name in running if hosts[name].epoch > assignment_epoch(current, name)]
     for name in ahead:
-        after |= _keys_for_running_services(name, running[name], desired_services(after), epoch)
+        after |= _keys_for_running_services(
+            name, with_own_addresses(name, running[name], current), desired_services(after), epoch
+        )
     after |= _volume_placements(after, running, ahead)
+    if ledger := recover_ledger(current, old, hosts, epoch):
+        after[keys.ADDRESS_LEDGER] = encode(ledger)
+        after.pop(keys.NETWORK_TABLE, None)
     if keys.DESIRED_SERVICES not in current and _is_outdated(after, running, hosts):
         # Without these keys the primary and the load balancers change nothing until a deploy publishes services.yml.
         after = {key: value for key, value in after.items() if key not in (keys.DESIRED_SERVICES, keys.ROUTES)}
@@ -112,10 +119,14 @@ def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostD
     """Return whether a worker runs a spec, or a load balancer serves routes, that differ from the snapshot's."""
     specs, table = desired_services(snapshot), try_decode(RouteTable, snapshot.get(keys.ROUTES))
     routes = _normalize_routes(table.routes if table else ())
-    services = ((name, spec) for host_specs in running.values() for name, spec in host_specs.items() if not spec.is_job_run)
-    return any(spec != specs.get(name) for name, spec in services) or any(
+    services = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
+    return any(not _is_published(spec, specs) for spec in services) or any(
         _normalize_routes(host.routes) != routes for host in hosts.values() if host.routes
     )
+
+
+def _is_published(assigned: ServiceSpec, published: Specs) -> bool:
+    return replace(assigned, slot=1, address=None) == published.get(assigned.name)
 
 
 def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:
@@ -124,22 +135,32 @@ def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:
 
 
 def _valid_specs(services: Specs) -> Specs:
-    """Return the specs whose names are safe in keys, without the marks of an earlier restore."""
+    """Return the specs that are safe in keys and in the network table, without the marks of an earlier restore."""
     specs = {
         name: replace(spec, unverified=False)
         for name, spec in services.items()
-        if _is_valid_name(name) and all(_is_valid_name(volume.source) for volume in spec.volumes if volume.is_named)
+        if name == spec.instance and _is_valid_spec(spec)
     }
     return specs if len(encode(specs)) <= MAX_ASSIGNMENT_BYTES else {}
 
 
-def _is_valid_name(text: str) -> bool:
-    return _NAME_PATTERN.fullmatch(text) is not None
+def _is_valid_spec(spec: ServiceSpec) -> bool:
+    names = (spec.name, spec.revision, *(volume.source for volume in spec.volumes if volume.is_named))
+    ports = (spec.port, spec.target_port, *(number for port in spec.ports for number in (port.host, port.container)))
+    return (
+        "." not in spec.name
+        and spec.slot >= 1
+        and all(map(_NAME_PATTERN.fullmatch, names))
+        and all(map(_NETWORK_PATTERN.fullmatch, spec.networks))
+        and all(port is None or 0 < port < 65536 for port in ports)
+    )
 
 
 def _keys_for_running_services(host: str, services: Specs, trusted: Specs, epoch: int) -> dict[str, bytes]:
     """Return the keys that keep a worker's services running: its own assignments, and the volumes that it has data of."""
-    marked = {name: spec if spec == trusted.get(name) else replace(spec, unverified=True) for name, spec in services.items()}
+    marked = {
+        name: spec if _is_published(spec, trusted) else replace(spec, unverified=True) for name, spec in services.items()
+    }
     return {
         keys.assignment_key(host): encode(Assignment(epoch=epoch, services=marked)),
         **{

@@ -10,6 +10,7 @@ from typing import Any
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.network import NetworkTable
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -22,7 +23,7 @@ MAX_EPOCH = 10**9  # larger values are corrupt
 # larger lead is ignored, so that a compromised worker cannot exhaust the epochs.
 MAX_EPOCH_LEAD = 100 * NEW_MANAGERS_EPOCH_GAP
 KeyValues = Mapping[str, bytes]  # contents of the KV store
-Specs = Mapping[str, ServiceSpec]  # by service
+Specs = Mapping[str, ServiceSpec]  # by service or, in an assignment, by instance
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,13 +32,15 @@ class HostDiskState:
 
     Attributes:
         epoch: The newest epoch that the host has seen.
-        services: The services assigned to its worker, or None if it has no assignment.
+        services: The instances assigned to its worker, or None if it has no assignment.
         routes: The routes of its load balancer.
+        table: The network table of its router, if any.
     """
 
     epoch: int = 0
     services: Specs | None = None
     routes: Sequence[Route] = ()
+    table: NetworkTable | None = None
 
 
 HostDiskStates = Mapping[str, HostDiskState]
@@ -45,12 +48,15 @@ HostDiskStates = Mapping[str, HostDiskState]
 
 def is_desired_state_key(key: str) -> bool:
     """Return whether the key holds desired state or user data, as opposed to runtime state."""
+    if key == keys.DESIRED_HOSTS:  # describes the machines and the mesh, which a restore does not change
+        return False
     return not key.startswith(keys.ROOT) or key.startswith(DESIRED_STATE_PREFIXES)
 
 
 def newest_plausible_epoch(hosts: HostDiskStates, trusted: int) -> int:
     """Return the newest of `trusted` and the hosts' epochs that are at most MAX_EPOCH_LEAD ahead of it."""
-    return newest_valid_epoch([trusted, *(host.epoch for host in hosts.values() if host.epoch <= trusted + MAX_EPOCH_LEAD)])
+    epochs = [host.epoch for host in hosts.values()] + [host.table.version.epoch for host in hosts.values() if host.table]
+    return newest_valid_epoch([trusted, *(epoch for epoch in epochs if epoch <= trusted + MAX_EPOCH_LEAD)])
 
 
 def newest_valid_epoch(epochs: Iterable[object]) -> int:

@@ -3,7 +3,7 @@
 #
 # usage: orchestrator.sh ROOT hold SECONDS   stop it; a timer starts it after SECONDS in case the operator disconnects
 #        orchestrator.sh ROOT free           start it
-#        orchestrator.sh ROOT memory         print three lines: the last epoch, worker assignments and load balancer input
+#        orchestrator.sh ROOT memory         print four lines: the last epoch, and the input of worker, balancer and router
 #        orchestrator.sh ROOT epoch NUMBER   set the epoch from which a new manager continues
 set -eu
 umask 077
@@ -27,7 +27,7 @@ free() {
 }
 
 memory() {
-  for file in nexus-orchestrator/epoch nexus-worker/orders.json nexus-balancer/last.json; do
+  for file in nexus-orchestrator/epoch nexus-worker/orders.json nexus-balancer/last.json nexus-router/network.json; do
     [ ! -f "$root/var/lib/$file" ] || tr -d '\n' <"$root/var/lib/$file"
     echo
   done

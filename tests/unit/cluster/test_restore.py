@@ -16,7 +16,6 @@ from fabfile.cluster.restore_plan import RESTORE_EPOCH_GAP
 from fabfile.common.errors import HostError, NexusError
 from fabfile.common.refusals import Refusal
 from fabfile.consul_client import snapshots
-from fabfile.consul_client.published_services import read_assigned_specs
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
 from fabfile.deploy.rollout.new_managers import require_no_orphaned_workers, seed_epoch
@@ -111,23 +110,24 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
     with refused(Refusal.ORPHANED_SERVICES, naming="w1") as caught:
         require_no_orphaned_workers(servers, remotes)
     assert "snapshot.restore" in caught.value.hint
-    consul.call("PUT", "/v1/agent/service/register", {"Name": "web"})
+    set_keys(consul, {keys.health_key("w1"): {"instances": {}}})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     epoch = 41 + NEW_MANAGERS_EPOCH_GAP + RESTORE_EPOCH_GAP
     assert read_keys(consul) == {
         keys.EPOCH: epoch,
+        keys.health_key("w1"): {"instances": {}},
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}},
     }
     require_no_orphaned_workers(servers, remotes)
 
 
-def test_forged_spec_cannot_open_ports_or_claim_a_volume(hosts: VolumeHosts, consul: RealConsul) -> None:
+def test_forged_spec_is_marked_and_cannot_claim_a_volume(hosts: VolumeHosts, consul: RealConsul) -> None:
     servers = [hosts.fleet["m1"]]
     set_keys(consul, {keys.DESIRED_SERVICES: {"services": {}}, keys.volume_key("data"): {"host": "w2", "hold": None}})
     cache_assignment(hosts, 41, web={**WEB, "volumes": [{"source": "data", "target": "/d"}]})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     assert list(read_keys(consul)[ASSIGNMENT_KEY]["services"]) == ["web"]
-    assert read_assigned_specs(servers) == []
+    assert read_keys(consul)[ASSIGNMENT_KEY]["services"]["web"]["unverified"]
     assert f"kv put {keys.volume_key('data')}" in hosts.messages[-1]
 
 

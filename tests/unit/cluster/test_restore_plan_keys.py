@@ -168,6 +168,10 @@ def test_worker_cannot_take_over_a_volume(
         {"volumes": [{}]},
         {"volumes": [{"source": "a/b", "target": "/d"}]},
         {"replicas": 1},
+        {"name": "other"},
+        {"slot": 2},
+        {"port": 70000},
+        {"networks": ["a b"]},
         {"env": {"A": "x" * 400_000}},
     ],
 )
