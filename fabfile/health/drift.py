@@ -30,11 +30,13 @@ from ..facts.paths import (
     CADDYFILE,
     CONSUL_BINARY,
     CONSUL_CONFIG_DIRECTORY,
+    DNS_UNIT,
     FIREWALL_COEXIST_FILE,
     FIREWALL_RULES_FILE,
     FIREWALL_SCRIPT,
     FIREWALL_UFW_FILE,
     GOSSIP_KEY_FILE,
+    INSTANCE_NETWORK_SCRIPT,
     MESH_KEY_FILE,
     MESH_PEERS_FILE,
     MESH_UNIT,
@@ -60,6 +62,8 @@ def unit_reads_file(unit: str, path: str) -> bool:
         return is_unit_file or path == AGENT_ZIPAPP or re.match(rf"/etc/nexus/(secret-)?{agent[1]}[-.]", path) is not None
     if unit in (NETWORK_UNIT, MESH_UNIT):
         return is_unit_file or path == NETWORK_SCRIPT or _is_read_on_reload(unit, path)
+    if unit == DNS_UNIT:
+        return is_unit_file or path == INSTANCE_NETWORK_SCRIPT
     if unit == "consul.service":
         return is_unit_file or path == CONSUL_BINARY or _is_consul_config(path)
     return unit == "caddy.service" and (is_unit_file or path in (CADDY_BINARY, CADDYFILE))

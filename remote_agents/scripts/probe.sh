@@ -203,7 +203,7 @@ unit_properties() {
     function flush() {
       if (unit != "") print "Id=" unit
       if (reload != "") print reload
-      if (unit ~ /^nexus-(orchestrator|worker|balancer|metrics|alerts)[.]service$/) {
+      if (unit ~ /^nexus-(orchestrator|worker|balancer|router|metrics|alerts)[.]service$/) {
         if (text != "") print "said", unit, text
         if (code) print "errno", unit, code
       }

@@ -13,8 +13,10 @@ from ...config.model.cluster import Cluster, Host
 from ...consul_client.acl_policies import clients_without_acls
 from ...consul_client.api import Consul, ConsulApiError, member_liveness
 from ...consul_client.quorum import Quorum, parse_quorum
+from ...facts.paths import DNS_UNIT, ROUTER_UNIT
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
+from ..plan.diff import UnitAction
 from ..plan.planner import DeployPlan
 from ..plan.waves import Wave
 from ..progress import ProgressListener
@@ -27,6 +29,8 @@ NEW_LEADER_TIMEOUT = 10.0  # seconds for a new leader to check the servers' heal
 _CATCH_UP_TIMEOUT = 6.0  # seconds: three of those health checks
 _ACL_PROPAGATION_TIMEOUT = 2.0  # seconds for agents to detect the ACLs without a restart, which takes about 1 s
 _POLL_INTERVAL = 0.15
+# systemd reports dnsmasq as active before it has read its configuration and bound its port.
+_DNS_LISTENS = f'systemctl is-active --quiet {DNS_UNIT} && ss -Hlun "sport = :8304" | grep -q .'
 
 
 def wait_for_unit(
@@ -82,6 +86,15 @@ def wait_for_first_start(remote: Remote, voters: int) -> None:
         return f"{len(peers)} of {voters} servers are in the Raft quorum" if len(peers) < voters else ""
 
     wait_for_unit(find_problem, remote.host.name, "consul.service", remote)
+
+
+def wait_for_dns(remote: Remote) -> None:
+    """Wait until the host's DNS server listens. The router needs no gate: its start ends when its rules are loaded."""
+
+    def find_problem() -> str:
+        return "it does not listen" if remote.run(["sh", "-c", _DNS_LISTENS], repeat=True).code else ""
+
+    wait_for_unit(find_problem, remote.host.name, DNS_UNIT, remote)
 
 
 def wait_for_quorum(remote: Remote, names: Collection[str], timeout: float = HEALTHY_TIMEOUT) -> None:
@@ -258,6 +271,10 @@ class WaveGates:
 
     def after(self, wave: Wave) -> None:
         """Wait until the wave's hosts are healthy. Raises ApplyError on timeout."""
+        for name in wave.hosts:
+            started = {unit.name for unit in self._plan.host_plans[name].units if unit.action is not UnitAction.STOP}
+            if started & {ROUTER_UNIT, DNS_UNIT}:
+                wait_for_dns(self._fleet[name])
         managers = [n for n in wave.hosts if self._plan.cluster.host(n).has_role("manager")]
         self._running |= set(managers)
         if blocker := self._bootstrap_blocker():
