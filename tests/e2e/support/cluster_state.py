@@ -18,7 +18,7 @@ from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 
 WORKERS = ("m1", "w1", "w2")
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
-PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u; done"
+PIDS = "for u in hello boxed; do systemctl show -P MainPID nexus-svc-$u.'*service'; done"
 
 
 def is_settled(lab: Lab) -> bool:
@@ -33,6 +33,18 @@ def running_pids(lab: Lab, unit: str) -> dict[str, str]:
         pid = lab.run(host, f"systemctl show -P MainPID {unit}", check=False).strip()
         if pid not in ("", "0"):
             pids[host] = pid
+    return pids
+
+
+def running_instances(lab: Lab, service: str) -> dict[tuple[str, str], str]:
+    """Return the main PID of each running instance by (host, unit), as systemd reports it. Stopped workers are skipped."""
+    patterns = shlex.join((keys.unit_name(service), keys.unit_name(f"{service}.[0-9]*")))
+    pids = {}
+    for host in WORKERS:
+        for block in lab.run(host, f"systemctl show -p Id -p MainPID {patterns}", check=False).split("\n\n"):
+            unit = dict(re.findall(r"^(\w+)=(.*)$", block, re.M))
+            if unit.get("MainPID", "0") != "0":
+                pids[host, unit["Id"]] = unit["MainPID"]
     return pids
 
 
@@ -101,9 +113,10 @@ def mesh_key(lab: Lab, node: str) -> str:
 
 
 def network_leftovers(lab: Lab, node: str) -> list[str]:
-    """Return the node's interfaces and routes that belong to the cluster network."""
-    devices = [device for device in lab.run(node, "ls /sys/class/net").split() if device in (BRIDGE_DEVICE, MESH_DEVICE)]
-    return [*devices, *lab.run(node, f"ip route show root {LAB_RANGE}").splitlines()]
+    """Return the node's interfaces, namespaces and routes that belong to the cluster network."""
+    names = lab.run(node, "ls /sys/class/net; ip netns list").split()
+    managed = [name for name in names if name.startswith((BRIDGE_DEVICE, MESH_DEVICE, "vethnx", "nexus-"))]
+    return [*managed, *lab.run(node, f"ip route show root {LAB_RANGE}").splitlines()]
 
 
 def consul_request(lab: Lab, host: str, token: str, action: tuple[str, str, str]) -> tuple[int, str]:

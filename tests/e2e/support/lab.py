@@ -131,7 +131,7 @@ class Lab:
         return dict(json.loads((self.state / "secrets.json").read_text()))
 
     def mesh_address(self, host: str) -> str:
-        """Return the address that Consul and the services use. `host` is a name in hosts.yml, such as w3 for the spare."""
+        """Return the address of the host in the mesh. `host` is a name in hosts.yml, such as w3 for the spare."""
         return host_address(LAB_RANGE, self.secrets()["mesh"][host]["subnet"])
 
     def consul(self, host: str, arguments: str, check: bool = True) -> str:
@@ -210,7 +210,8 @@ def services(lab: Lab) -> dict[str, dict[str, Any]]:
 
 
 def service_hosts(lab: Lab, name: str) -> list[str]:
-    return list(services(lab)[name]["hosts"])
+    """Return the host of each passing instance. A host with two instances is listed twice."""
+    return [instance["host"] for instance in services(lab)[name]["instances"] if instance["passing"]]
 
 
 def service_host(lab: Lab, name: str) -> str:
@@ -263,12 +264,15 @@ systemctl stop nexus-firewall-undo.timer nexus-orchestrator-undo.timer
 systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
 systemctl disable --now nexus-alerts nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
 systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
-systemctl disable --now consul caddy nexus-firewall
+systemctl stop 'nexus-netns@*'
+[ ! -e /run/docker.pid ] || docker network rm nexus
+systemctl disable --now nexus-dns nexus-router consul caddy nexus-firewall
 systemctl disable --now nexus-mesh
 systemctl disable --now nexus-network
 ip link delete dev nexus0
 ip route flush type unreachable
 for table in nexus $(nft list tables | awk '$3 ~ /^nexus_fault/ { print $3 }'); do nft delete table inet $table; done
+for family in inet bridge; do nft delete table $family nexus-router; done
 umount /var/lib/nexus
 rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.d /etc/nexus /etc/caddy /usr/local/lib/nexus
 rm -f /usr/local/bin/consul /usr/local/bin/caddy
