@@ -11,8 +11,9 @@ import pytest
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
-from tests.e2e.support.security_checks import ADDRESS, scan, scan_from_outside
+from tests.e2e.support.security_checks import ADDRESS, scan_from_outside
 
+MEMBER = "lb1"  # a host that has a router, but no instances
 OUTSIDER = "spare"  # a host outside the cluster
 MAIN, SECOND, UDP, UDP_INTERNAL = 8092, 9092, 9093, 9094  # the command's ports
 BOX, BOX_PUBLIC = 8095, 2080  # both map to the container's only port
@@ -78,28 +79,36 @@ def ports_lab(services_lab: Lab) -> Iterator[Lab]:
         services_lab.deploy()
 
 
-def is_udp_reachable(lab: Lab, origin: str, host: str, port: int) -> bool:
-    address = ADDRESS[host] if origin == OUTSIDER else lab.mesh_address(host)
+def service_address(lab: Lab, name: str) -> str:
+    return lab.run(MEMBER, f"grep ' {name}$' /run/nexus-router/dns/hosts").split()[0]
+
+
+def fetch_ports(lab: Lab, origin: str, address: str, *ports: int) -> list[str]:
+    urls = " ".join(f"http://{address}:{port}/" for port in ports)
+    return lab.run(origin, f"curl -sf -m 5 -w ' ' {urls}", check=False).split()
+
+
+def is_udp_reachable(lab: Lab, origin: str, address: str, port: int) -> bool:
     output = lab.run(origin, f"python3 - {address} {port} 2>/dev/null && echo yes", check=False, stdin=_PING_UDP)
     return output == "yes\n"
 
 
 def test_only_published_command_ports_are_open_outside_cluster(ports_lab: Lab) -> None:
     [host] = service_hosts(ports_lab, "multiport")
-    member = "m2"
-    assert scan(ports_lab, member, (MAIN, SECOND), (host,), mesh=True) == {(host, MAIN), (host, SECOND)}
+    addresses = {MEMBER: service_address(ports_lab, "multiport"), OUTSIDER: ADDRESS[host]}
+    eventually(lambda: fetch_ports(ports_lab, MEMBER, addresses[MEMBER], MAIN, SECOND) == ["first", "second"])
     assert scan_from_outside(ports_lab, (MAIN, SECOND), (host,)) == set()
     reachable = {
-        origin: [port for port in (UDP, UDP_INTERNAL) if is_udp_reachable(ports_lab, origin, host, port)]
-        for origin in (member, OUTSIDER)
+        origin: [port for port in (UDP, UDP_INTERNAL) if is_udp_reachable(ports_lab, origin, address, port)]
+        for origin, address in addresses.items()
     }
-    assert reachable == {member: [UDP, UDP_INTERNAL], OUTSIDER: [UDP]}
+    assert reachable == {MEMBER: [UDP, UDP_INTERNAL], OUTSIDER: [UDP]}
 
 
 def test_only_published_container_port_is_open_outside_cluster(ports_lab: Lab) -> None:
-    """Docker forwards both host ports to the same container port."""
+    """The service port and the published port lead to the same container port."""
     [host] = service_hosts(ports_lab, "box")
-    assert scan(ports_lab, "m2", (BOX, BOX_PUBLIC), (host,), mesh=True) == {(host, BOX), (host, BOX_PUBLIC)}
+    eventually(lambda: "container" in fetch_ports(ports_lab, MEMBER, service_address(ports_lab, "box"), BOX))
     assert scan_from_outside(ports_lab, (BOX, BOX_PUBLIC), (host,)) == {(host, BOX_PUBLIC)}
 
 
@@ -130,6 +139,6 @@ def test_port_ranges_are_mapped_from_first_to_last_port(services_lab: Lab) -> No
     }
     with extra_services(lab, service_lines({"ranged": ranged})):
         host = service_host(lab, "ranged")
-        urls = " ".join(f"http://{lab.mesh_address(host)}:{port}/" for port in (*internal, *public))
-        assert lab.run("m2", f"curl -sf -m 5 {urls}").split() == ["7000", "7001", "7002", "7100", "7101"]
+        eventually(lambda: fetch_ports(lab, MEMBER, service_address(lab, "ranged"), *internal) == ["7000", "7001", "7002"])
+        eventually(lambda: fetch_ports(lab, OUTSIDER, ADDRESS[host], *public) == ["7100", "7101"])
         assert scan_from_outside(lab, (*internal, *public), (host,)) == {(host, port) for port in public}

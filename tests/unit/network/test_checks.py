@@ -9,6 +9,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import Host, Role
 from fabfile.config.model.network import MeshNode
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.identity import HostIdentity
@@ -51,7 +52,17 @@ def with_unreadable_list(manifest: Manifest) -> Facts:
     ],
 )
 def test_missing_packages(lacks: str, mesh: bool, expected: tuple[str, ...]) -> None:
-    assert missing_packages(bare_facts(lacks=frozenset(lacks.split())), mesh) == expected
+    assert (
+        missing_packages(Host("m1", "198.18.0.1", ("manager",)), bare_facts(lacks=frozenset(lacks.split())), mesh)
+        == expected
+    )
+
+
+@pytest.mark.parametrize("role", ["manager", "worker", "loadbalancer"])
+def test_only_hosts_with_a_router_need_its_packages(role: Role) -> None:
+    facts = bare_facts(lacks=frozenset({"nft", "dnsmasq", "conntrack"}))
+    expected = () if role == "manager" else ("nftables", "dnsmasq-base", "conntrack")
+    assert missing_packages(Host("h1", "198.18.0.1", (role,)), facts, False) == expected
 
 
 def identities(**networks: str) -> dict[str, HostIdentity]:
