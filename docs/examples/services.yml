@@ -2,9 +2,15 @@
 # Every key of services.yml, with its meaning and default. A test checks that no key is missing.
 # The file belongs next to hosts.yml, and a real one is much shorter.
 # Quote strings that YAML would read as booleans, dates or other types.
+
+# Services can connect to each other only if they share a network. The network `default` always exists.
+networks:
+  partners: {}
+  back: {internal: true}         # gives no access to the internet or to the hosts
+
 services:
-  # The short form: a name (lowercase letters, digits and inner hyphens) and a command. It runs one instance with no
-  # port. The worker monitors the process and restarts it.
+  # The short form: a name (lowercase letters, digits and inner hyphens) and a command. It runs one instance on the
+  # host's network. The worker monitors the process and restarts it.
   hello-world: [python3, -m, http.server, 8080]
 
   # The long form is a mapping, which accepts all other keys.
@@ -13,9 +19,10 @@ services:
     # The program is an absolute path or a name in PATH. Set either command or image.
     command: [/srv/web/bin/serve, --port, 8081]
 
-    # The port on each host that runs the service, so two services cannot share it. Only other hosts of the cluster
-    # can connect to it. Default: none.
+    # The main port, for the health check and the domain. Each instance has its own address, so services can use the
+    # same number. Other services connect to web:8081, or to any other port. Default: none.
     port: 8081
+    networks: [default, back]    # default: [default]
 
     # The health check. An instance that keeps failing it is restarted. Use one of:
     #   http: /path   responds with 2xx (short form: `check: /health`)
@@ -31,7 +38,7 @@ services:
     # The service level objective. Drills send requests, and fail if it is not met.
     slo: {p99: 500ms, errors: 0.1%}
 
-    # The number of instances, each on a different worker: a number (default: 1; 0 stops the service), `all` for one
+    # The number of instances, spread over the workers: a number (default: 1; 0 stops the service), `all` for one
     # per worker, or a range. `{min: 2, max: 6, cpu: 60}` scales to keep each instance near 60 percent of one core.
     replicas: 2
 
@@ -78,11 +85,14 @@ services:
     # `inv service.maintenance web on` and `off` set this key.
     maintenance: false
 
-    # ports: additional ports for the cluster, like `port`; append /udp for UDP.
-    # publish: ports that are open to everyone, on each host that can run the service. It is then updated in place.
+    # ports: additional ports for routes, or with another target (PORT:TARGET); append /udp for UDP.
+    # publish: ports of the hosts that lead to the service. With one on the workers, it is updated in place.
     # routes: additional domains, each routed to one of the ports.
     ports: [9000, 6000-6010/udp]
-    publish: [25565]
+    publish:
+      - 25565                    # open to everyone, on the workers that run the service
+      - "127.0.0.1:9001:9000"    # only on this address of the worker
+      - {port: 1883, allow_from: [203.0.113.0/24], via: loadbalancers}
     routes:
       - {domain: ws.example.org, port: 9000}
       - {domain: www.example.org}
@@ -91,8 +101,9 @@ services:
   api:
     image: registry.example.org/api:1.4.2
     args: [serve, --workers, 2]  # default: the image's command
-    port: 8082                   # on the host
+    port: 8082                   # as clients specify it
     target_port: 80              # in the container; default: the same as port
+    networks: [partners, back]
     scheme: http                 # https if the program serves TLS itself
     check: /health
     replicas: {min: 2, max: 6, cpu: 60}
@@ -147,10 +158,10 @@ services:
     cap_add: [NET_ADMIN]
     devices: [/dev/net/tun]
     group_add: [video]           # a group name in the image, or a GID
-    dns: [192.0.2.53]            # replaces the host's name servers
+    dns: [192.0.2.53]            # for names other than those of services
     extra_hosts: ["printer:192.0.2.7", "host.docker.internal:host-gateway"]    # host-gateway is the container's host
 
-  # With the host's network, `port` must be the port that the program listens on.
+  # The host's network allows one instance per host, and has no isolation. `network: none` leaves only loopback.
   discovery:
     image: registry.example.org/discovery:2
     network: host
@@ -161,6 +172,9 @@ services:
   db:
     image: postgres:16
     port: 5432
+    networks: [back]
+    aliases: [postgres]          # additional DNS names
+    hostname: db1                # the container's host name, and also a DNS name
     # NAME:PATH mounts a named volume, and PATH:PATH a host directory. Append :ro for read-only. For a volume that all
     # workers mount at /var/lib/nexus-volumes/NAME (NFS), use {source: NAME, target: PATH, shared: true}.
     volumes:
@@ -193,6 +207,7 @@ services:
   # One instance on every worker.
   node-exporter:
     command: prometheus-node-exporter --web.listen-address=:9100
+    network: host
     port: 9100
     replicas: all
 

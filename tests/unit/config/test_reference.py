@@ -57,6 +57,7 @@ def test_every_service_key_maps_to_model_field() -> None:
         KEY_TO_FIELD[name].name for name in names & KEY_TO_FIELD.keys()
     }
     derived -= {"revision", "check_host", "in_place", "rolled_back_from", "unverified", "run_id", "unknown_fields"}
+    derived -= {"slot", "address", "internal"}
     assert derived == {
         "secret_paths",
         "name",
@@ -106,7 +107,9 @@ def test_shipped_file_matches_schema_in_its_first_line(path: Path) -> None:
         "services: {web: {command: x, args: [y]}}",
         "services: {web: {command: x, cap_drop: [ALL]}}",
         "services: {web: {image: x, ulimits: {nofiles: 5}}}",
-        "services: {web: {image: x, network: none}}",
+        "services: {web: {image: x, network: bridge}}",
+        "services: {web: {image: x, publish: [{port: 1, via: managers}]}}",
+        "{networks: {a: {driver: bridge}}, services: {}}",
         "services: {web: {image: x, privileged: true}}",
         "services: {web: {command: x, domain: example.org}}",
         "services: {web: {image: x, stop_timeout: 2 weeks}}",

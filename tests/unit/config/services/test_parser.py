@@ -23,7 +23,7 @@ from fabfile.config.services import parser
 from fabfile.config.services.keys.table import SERVICE_KEYS
 from fabfile.config.services.warnings import find_service_warnings
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas
 
 EXAMPLE = RESOURCES_DIR / "docs/examples/services.yml"
 SOURCE = Path("/ops/services.yml")
@@ -69,8 +69,9 @@ def test_example_file_is_valid_and_uses_every_key() -> None:
     services = parser.parse_services(text, EXAMPLE, lambda name: (EXAMPLE.parent / name).read_bytes())
     inventory = cluster(w1={"disk": "ssd"}, w2={"disk": "ssd"}, **{f"w{n}": {} for n in range(3, 7)})
     balancer = Host("lb1", "lb1", ("loadbalancer",))
-    assert find_service_warnings(services, replace(inventory, hosts=(*inventory.hosts, balancer))) == ()
-    assert len(known_keys()) == 82
+    [warning] = find_service_warnings(services, replace(inventory, hosts=(*inventory.hosts, balancer)))
+    assert "hello-world, discovery, node-exporter can connect" in warning  # they show the host's network
+    assert len(known_keys()) == 85
     assert [key for key in sorted(known_keys()) if f"{key}:" not in text] == []
     used = set().union(*(entry for entry in yaml.safe_load(text)["services"].values() if isinstance(entry, dict)))
     assert used == {key.name for key in SERVICE_KEYS}
@@ -79,7 +80,10 @@ def test_example_file_is_valid_and_uses_every_key() -> None:
 def test_argv_shorthand_gets_documented_defaults() -> None:
     web = service(["python3", "-m", "http.server", 8080])
     assert web == Service(
-        name="web", check=HealthCheck(kind=CheckKind.TTL), command=("python3", "-m", "http.server", "8080")
+        name="web",
+        check=HealthCheck(kind=CheckKind.TTL),
+        command=("python3", "-m", "http.server", "8080"),
+        network=NetworkMode.HOST,
     )
     assert to_data(web.spec()) == {
         "name": "web",
@@ -96,6 +100,7 @@ def test_argv_shorthand_gets_documented_defaults() -> None:
         "revision": web.revision,
         "replicas": {"all": False, "min": 1, "max": 1, "cpu": None},
         "labels": {},
+        "network": "host",
     }
 
 
@@ -128,6 +133,8 @@ def test_values_are_normalized() -> None:
         image="r.test/a/b:1",
         port=8080,
         target_port=80,
+        network=NetworkMode.CLUSTER,
+        networks=("default",),
         replicas=Replicas(min=1, max=3, cpu=70),
         env={"A": "x=$Y %n 'q'", "B": "1"},
         user="www-data",
@@ -247,17 +254,17 @@ services:
   hello.world: [python3, -m, http.server, yes]
   web:
     comand: run
-    port: 8500
+    publish: [8500]
     check: {http: health, interval: 100ms}
     env: {DEBUG: no, "A B": x}
   web: [run]
   api:
     image: nginx
     command: [run]
-    port: 8080
+    publish: [8080]
     memory: 1TB
     replicas: {min: 3, mx: 2}
-  db: {command: run, port: 8080, path: /x}
+  db: {command: run, port: 8080, path: /x, network: host}
 version: 3
 """
     assert parse_errors(text) == [
@@ -266,11 +273,13 @@ version: 3
         " inner hyphens); use hello-world",
         "services.yml:3: services.web: requires command or image",
         "services.yml:4: services.web.comand: unknown key; did you mean command?",
-        "services.yml:5: services.web.port: 8500 is reserved for Consul (HTTP API); choose another port",
+        "services.yml:5: services.web.publish[0]: port 8500 of the hosts is reserved for Consul (HTTP API);"
+        " choose another port",
         "services.yml:6: services.web.check.http: health is not a path such as /api"
         " (a leading /, then letters, digits, . _ ~ - and /)",
         "services.yml:6: services.web.check.interval: 100ms is not a duration from 1s to 1h (seconds, or with a unit:"
         " 500ms, 10s, 1m)",
+        "services.yml:6: services.web.check: requires port; without one, use an exec or ttl check",
         'services.yml:7: services.web.env.DEBUG: YAML reads no as false; write it in quotes: "no"',
         'services.yml:7: services.web.env."A B": the name is not a valid variable name (letters, digits and _,'
         " not starting with a digit)",
@@ -355,7 +364,7 @@ def test_empty_services_mapping_is_valid() -> None:
         ),
         (RUN | {"args": ["x"]}, "args: requires image; for a command, add the arguments to its list"),
         (RUN | {"port": 80, "target_port": 8080}, "target_port: requires image; a command listens directly on port"),
-        ({"image": "x", "target_port": 80}, "target_port: requires port: the port on the host"),
+        ({"image": "x", "target_port": 80}, "target_port: requires port: the port that clients use"),
         (RUN | {"port": "80800"}, "port: 80800 is not a port (1-65535)"),
         (RUN | {"backup": "a", "restore": "b"}, "backup: requires image; for a command, the volume's files are backed up"),
         ({"image": "x", "backup": ["a"]}, "backup: requires restore: the command that loads the backup"),
@@ -436,20 +445,11 @@ def test_invalid_value_has_specific_error(entry: Any, expected: str) -> None:
     assert len(errors) <= 2
 
 
-@pytest.mark.parametrize("port", [22, 80, 443, 2019, 8300, 8301, 8302, 8500, 8600])
-def test_reserved_host_port_is_refused(port: int) -> None:
-    """A container may still use the port internally."""
-    (error,) = web_errors(RUN | {"port": port})
-    assert error.startswith(f"port: {port} is ")
-    assert error.endswith("; choose another port")
-    assert service({"image": "x", "port": 8080, "target_port": port}).target_port == port
-
-
-@pytest.mark.parametrize("name", ["consul", "localhost", "nexus-orchestrator", "nexus-x", "nexus-"])
+@pytest.mark.parametrize("name", ["consul", "host", "localhost", "nexus-orchestrator", "nexus-x", "nexus-"])
 def test_reserved_service_name_is_refused(name: str) -> None:
     """Nexus Ops registers its own services in Consul under such names."""
     errors = parse_errors(json.dumps({"services": {name: ["run"]}}))
-    reserved = "consul, localhost, nexus-orchestrator, nexus-…"
+    reserved = "consul, host, localhost, nexus-…"
     assert f"services.{name}: {name} is a reserved name ({reserved})" in errors[-1]
 
 
@@ -458,7 +458,7 @@ def test_dns_label_is_valid_service_name(name: str) -> None:
     assert [s.name for s in parse(json.dumps({"services": {name: ["run"]}}))] == [name]
 
 
-def test_duplicate_port_or_route_is_refused() -> None:
+def test_duplicate_route_is_refused() -> None:
     """Routes are compared after normalization. Services may share a domain if their paths differ."""
     a = RUN | {"port": 8001, "domain": "Example.org", "path": "/x/"}
     b = RUN | {"port": 8002, "domain": "example.org", "path": "/x"}
@@ -466,8 +466,6 @@ def test_duplicate_port_or_route_is_refused() -> None:
     assert error.endswith("services.b.path: example.org/x is already routed to a")
     (error,) = parse_errors(json.dumps({"services": {"a": a, "b": b | {"path": "/X"}}}))
     assert error.endswith("services.b.path: example.org/x is already routed to a (paths are case-insensitive)")
-    (error,) = parse_errors(json.dumps({"services": {"a": a, "b": b | {"path": "/", "port": 8001}}}))
-    assert error.endswith("services.b.port: 8001 is already used by a; both services could run on the same host")
     both = parse(json.dumps({"services": {"a": a, "b": b | {"path": "/"}}}))
     assert [(r["service"], r["path"]) for r in to_data(desired_routes(both))["routes"]] == [("b", "/"), ("a", "/x")]
 
@@ -541,7 +539,7 @@ def test_services_exceeding_size_limit_are_refused() -> None:
 
 def test_revision_is_stable() -> None:
     """If a new version of Nexus Ops changed this value, upgrading would restart instances."""
-    assert service(["run"]).revision == "7e8c51ffc396"
+    assert service(["run"]).revision == "1c3ed4f20091"
     assert service(HTTP | {"env": {"A": "b", "C": "d"}}).revision == service(HTTP | {"env": {"C": "d", "A": "b"}}).revision
 
 
@@ -655,14 +653,18 @@ def test_routes_are_published_only_for_services_with_domain() -> None:
         ({"replicas": "all"}, None),
         ({"replicas": {"min": 1, "max": 2, "cpu": 9}}, None),
         ({"labels": {"disk": "ssd"}}, None),
-        ({"replicas": 3}, "replicas: 3 requested, but there are 2 workers; with one instance per host, at most 2 can run"),
+        ({"replicas": 3}, None),
         (
-            {"replicas": {"min": 1, "max": 5, "cpu": 9}},
-            "replicas: up to 5 requested, but there are 2 workers; with one instance per host",
+            {"replicas": 3, "network": "host"},
+            "replicas: 3 requested, but there are 2 workers; on the host's network, at most 2 can run",
         ),
         (
-            {"replicas": 2, "labels": {"disk": "ssd"}},
-            "replicas: 2 requested, but 1 worker has the labels; with one instance per host",
+            {"replicas": {"min": 1, "max": 5, "cpu": 9}, "network": "host"},
+            "replicas: up to 5 requested, but there are 2 workers; on the host's network",
+        ),
+        (
+            {"replicas": 2, "labels": {"disk": "ssd"}, "network": "host"},
+            "replicas: 2 requested, but 1 worker has the labels; on the host's network",
         ),
         ({"replicas": 0}, "replicas: is 0, so the service does not run"),
         ({"labels": {"disk": "hdd", "a": "b"}}, "labels: no worker has {disk: hdd, a: b}, so the service cannot run"),

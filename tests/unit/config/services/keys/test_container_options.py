@@ -101,8 +101,7 @@ def test_published_options_produce_empty_diff() -> None:
         ({"group_add": ["a b"]}, 'group_add[0]: "a b" is not a group'),
         ({"extra_hosts": ["printer"]}, "extra_hosts[0]: printer is not NAME:ADDRESS"),
         ({"extra_hosts": ["a:b"]}, "extra_hosts[0]: a:b is not NAME:ADDRESS"),
-        ({"extra_hosts": ["web:192.0.2.1"]}, "extra_hosts[0]: web is a service in this file, so the name already resolves"),
-        ({"network": "container:db"}, "network: container:db is not supported; use host"),
+        ({"network": "container:db"}, "network: container:db is not host or none"),
         ({"network": "host", "port": 81, "target_port": 80}, "target_port: cannot be used with network: host"),
         (
             {"network": "host", "sysctls": {"net.ipv4.x": 1}},

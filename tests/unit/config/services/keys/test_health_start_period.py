@@ -23,10 +23,10 @@ def service(check: Any, **settings: Any) -> Service:
 
 
 def test_unset_start_period_is_omitted_from_spec() -> None:
-    """The pinned revision predates the key. Changing it would restart existing services."""
+    """Changing the pinned revision would restart existing services."""
     plain = service("ttl")
     assert to_data(plain.spec())["check"] == {"kind": "ttl", "path": "", "interval": 2.0, "timeout": 1.0}
-    assert plain.revision == "f29a2e28cdb4"
+    assert plain.revision == "5badb3561485"
     assert to_data(service(SLOW).spec())["check"] == {**to_data(plain.spec())["check"], "start_period": 120.0}
 
 
@@ -37,9 +37,10 @@ def test_start_period_is_limited_to_one_hour() -> None:
 
 
 def test_startup_allowance_scales_with_instances() -> None:
-    """Instances start one at a time, with at most one per worker."""
+    """Instances start one at a time, with at most one per worker on the host's network."""
     assert startup_allowance([service("ttl"), service(SLOW)], 3) == 120.0
     assert startup_allowance([service(SLOW, replicas=2)], 3) == 240.0
     assert startup_allowance([service(SLOW, replicas="all"), service(SLOW)], 3) == 360.0
-    assert startup_allowance([service(SLOW, replicas=9)], 3) == 360.0
+    assert startup_allowance([service(SLOW, replicas=9)], 3) == 1080.0
+    assert startup_allowance([service(SLOW, replicas=9, network="host")], 3) == 360.0
     assert startup_allowance([service("ttl")], 3) == startup_allowance([], 3) == 0.0
