@@ -18,7 +18,7 @@ from ..config.yaml.file_reader import PathRefusedError
 from .builds import is_build_context
 from .model import ProjectFiles, ServiceDraft, as_mapping
 from .tracking import ignore_keys
-from .values import as_list, is_true
+from .values import as_list, is_true, unique_names
 
 _IGNORED_MOUNT_OPTIONS = (
     "z",
@@ -37,6 +37,7 @@ _GENERATED_DIRECTORY = re.compile(r".*/(node_modules|\.next|\.venv|venv|vendor|_
 _CONFIG_TARGET = re.compile(r"^/etc/|initdb\.d|conf\.d|provisioning|./config$")  # paths that programs rarely write to
 _CODE_DIRECTORIES = ("src", "app", "code", "backend", "frontend", "server", "client", "web", "api")
 _TOO_LARGE_REASON = f"files is limited to {MAX_FILE_BYTES >> 10} KiB per file; put larger files in the image or a volume"
+_READ_ONLY_NOTE = "project files are now read-only; use a volume for any that the program changes"
 _FILE_NAME = re.compile(r"[^/]+\.(?!d$)[A-Za-z0-9]{1,6}|\.env")
 _NON_CONFIG_FILE = re.compile(r"(.*/)?(\.(gitkeep|gitignore|keep|DS_Store)|README(\.\w+)?|Dockerfile)")
 # Paths that exist on every Linux host.
@@ -77,7 +78,9 @@ def add_mount(
             draft.note_decision(
                 key, f"{target} was an anonymous volume, which is recreated with each container; it is now a named volume"
             )
-            _add_named_volume(draft, f"{volume_prefix}-{posixpath.basename(target)}", target, read_only)
+            name = f"{volume_prefix}-{posixpath.basename(target.rstrip('/'))}"
+            used = [str(volume).partition(":")[0] for volume in draft.keys.get("volumes", ())]
+            _add_named_volume(draft, unique_names([name], str, taken=used)[name], target, read_only)
     elif source.startswith("/"):
         _add_host_mount(draft, source, target, read_only, key)
     elif source.startswith("${"):
@@ -193,6 +196,8 @@ def _add_project_mount(
     files = [file for file in project_files.list_files(path) if not _NON_CONFIG_FILE.fullmatch(file)]
     if (read_only and not is_written) or (files and _CONFIG_TARGET.search(target)):
         _add_directory_files(draft, path, target, files, project_files, key)
+        if not read_only:
+            draft.note_decision(key, _READ_ONLY_NOTE)
         return
     _add_named_volume(draft, name, target, read_only)
     draft.note_decision(key, f"{source} was a project directory; it is now the volume {name}, which starts empty")
@@ -220,6 +225,7 @@ def _add_directory_files(
         draft.note_unsupported(key, f"{path} (mounted at {target}) has {len(within_limit)} files; the limit is {MAX_FILES}")
         return
     if within_limit:
+        draft.note_decision(key, "a project directory is mounted file by file, so the image's files in it stay visible")
         draft.keys.setdefault("files", []).extend(
             _file_entry(f"{path}/{name}", f"{target.rstrip('/')}/{name}", project_files) for name in within_limit
         )
@@ -260,3 +266,5 @@ def _add_file(draft: ServiceDraft, path: str, target: str, project_files: Projec
         draft.note_decision(key, f"{path} looks like a secret, and inv plan prints files; use secret_files to hide it")
     if not read_only and path.endswith((".db", ".sqlite", ".sqlite3", ".json")):
         draft.note_decision(key, f"{path} is now read-only; use a volume for data that the program writes")
+    elif not read_only:
+        draft.note_decision(key, _READ_ONLY_NOTE)

@@ -22,11 +22,9 @@ from ..ports import parse_port_entry
 from ..tracking import TrackedMapping, consume, report_unread_keys, track
 from ..values import (
     as_list,
-    brace_variables,
     interpolate_mount,
     try_interpolate,
     unique_names,
-    with_original_spelling,
 )
 from .caddyfile import read_proxy_caddyfile
 from .compose_jobs import convert_one_off_services
@@ -39,7 +37,7 @@ from .compose_keys import (
     ComposeContext,
     read_top_level_keys,
 )
-from .compose_merge import load_project, resolve_extends
+from .compose_merge import compose_values, load_project, resolve_extends
 from .compose_networks import apply_links, apply_network_definitions
 from .proxy_labels import apply_traefik_middlewares, read_nginx_proxy_env
 
@@ -52,7 +50,7 @@ _WEB_SERVER_PROXIES = ("caddy",)  # also web servers: an image built from one pr
 def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, lookup: VariableLookup) -> ProjectDraft:
     """Merge Compose files and convert their services. Later files take precedence, and skipped services get a note."""
     project = ProjectDraft(from_docker=True, unset_is_empty=True)
-    documents = [brace_variables(with_original_spelling(tree)) for tree in trees]
+    documents = [compose_values(tree) for tree in trees]
     top = load_project(documents, project, project_files, lookup)
     services = top.get("services", {} if any(isinstance(document.get("include"), list) for document in documents) else None)
     if not isinstance(services, dict):

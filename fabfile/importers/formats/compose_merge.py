@@ -5,10 +5,11 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import reduce
 from typing import Any
 
-from ...config.yaml.document import parse_yaml
+from ...config.yaml.document import YamlDocument, parse_yaml
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE, load_env_file
 from ..model import ProjectDraft, ProjectFiles, as_mapping
@@ -29,6 +30,27 @@ _MERGE_TAGS = re.compile(r"(?<![\w.\"'-])([\w.-]+):[ \t]+!(override|reset)\b")
 def encode_merge_tags(text: str) -> str:
     """Rewrite `ports: !override` as the key `"ports!override"`, because the YAML parser does not accept tags."""
     return _MERGE_TAGS.sub(r'"\1!\2":', text)
+
+
+def compose_values(tree: YamlDocument) -> dict[str, Any]:
+    """Return the document with its scalars as strings, and its variables in the syntax of services.yml."""
+    spellings = {
+        path: _as_compose_prints(text) if path[1:] and str(path[-2]).partition("!")[0] in _KEY_VALUE_KEYS else text
+        for path, text in tree.spellings.items()
+    }
+    return dict(brace_variables(with_original_spelling(replace(tree, spellings=spellings))))
+
+
+def _as_compose_prints(text: str) -> str:
+    """Return what a container receives for an unquoted value: `True` is `true`, `1.10` is `1.1`, and `022` is `18`."""
+    digits = text.replace("_", "")
+    if text.lower() in ("true", "false"):
+        return text.lower()
+    if re.fullmatch(r"[-+]?0[0-7]{1,18}", digits):
+        return str(int(digits, 8))
+    if re.fullmatch(r"[-+]?(0x[0-9a-fA-F]{1,15}|[1-9][0-9]{0,17})", digits):
+        return str(int(digits, 0))
+    return repr(float(digits)).removesuffix(".0") if re.fullmatch(r"[-+]?[0-9]*\.[0-9]+", digits) else text
 
 
 def find_base_file(name: str, top: Mapping[str, Any], project_files: ProjectFiles) -> str:
@@ -176,7 +198,7 @@ def _read_document(file: str, project_files: ProjectFiles) -> dict[str, Any] | N
         tree = parse_yaml(encode_merge_tags(project_files.read(file).decode(errors="replace")), merges=True)
     except OSError:
         return None
-    return None if tree.errors or not isinstance(tree.value, dict) else dict(brace_variables(with_original_spelling(tree)))
+    return None if tree.errors or not isinstance(tree.value, dict) else compose_values(tree)
 
 
 def _merge_mappings(base: dict[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:

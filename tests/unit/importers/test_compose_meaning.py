@@ -85,7 +85,7 @@ def test_check_has_the_timing_of_compose(settings: dict[str, Any], expected: tup
     ],
 )
 def test_check_runs_unchanged_in_the_container(test: Any, argv: tuple[str, ...]) -> None:
-    [web] = parse_result(import_compose({"healthcheck": {"test": test}, "expose": [3000]}))
+    [web] = parse_result(import_compose({"healthcheck": {"test": test}, "expose": [3000], "labels": {"caddy": "a.org"}}))
     assert (web.check.command, web.port) == (argv, 3000)
 
 
@@ -103,20 +103,40 @@ def test_variable_that_cannot_be_empty_stays_required() -> None:
     assert "set A, TAG in your environment" in messages(result)
 
 
-@pytest.mark.parametrize(
-    "entry",
-    [
-        "192.168.1.5:9000:9000",
-        "10.0.0.1:80:80",
-        "[fd00::1]:53:53/udp",
-        "${IP:-10.0.0.1}:9000-9005:9000-9005",
-        {"target": 9000, "published": 9000, "host_ip": "10.0.0.1"},
-    ],
-)
-def test_port_limited_to_an_address_is_not_published(entry: Any) -> None:
-    result = import_compose({"ports": [entry]})
+def test_secrets_with_similar_names_stay_separate() -> None:
+    declared = {"a-b": {"file": "one"}, "a_b": {"file": "two"}, "PASSWORD": {"file": "three"}}
+    result = import_compose({"secrets": list(declared), "environment": {"PASSWORD": "other"}}, secrets=declared)
     [web] = parse_result(result)
-    assert (web.domain, [port for port in web.ports if port.public], lost(result)) == (None, [], ["ports"])
+    assert (web.secret_paths, web.secrets) == ({"a-b": "a_b_2"}, {"PASSWORD": "WEB_PASSWORD"})
+    assert {"inv secrets.set a_b_2   (--file one)", "inv secrets.set a_b   (--file two)"} <= {*result.next_steps}
+
+
+def test_anonymous_volumes_with_the_same_base_name_stay_separate() -> None:
+    [web] = parse_result(import_compose({"volumes": ["/a/data", "/b/data"]}))
+    assert [volume.source for volume in web.volumes] == ["web-data", "web-data_2"]
+
+
+def test_unquoted_values_are_those_that_compose_passes(tmp_path: Path) -> None:
+    text = "services: {web: {image: x, environment: {A: True, B: 1.10, C: 022, D: '022', E: yes}}}"
+    [web] = parse_result(import_directory(tmp_path, {"c.yml": text}))
+    assert web.env == {"A": "true", "B": "1.1", "C": "18", "D": "022", "E": "yes"}
+
+
+@pytest.mark.parametrize("mount", ["./d:/etc/d", "./d/a.conf:/etc/a.conf"])
+def test_mount_that_becomes_read_only_is_reported(tmp_path: Path, mount: str) -> None:
+    files = {"c.yml": f"services: {{web: {{image: x, volumes: ['{mount}']}}}}", "d/a.conf": ""}
+    assert "now read-only" in messages(import_directory(tmp_path, files))
+
+
+def test_service_of_inactive_profile_does_not_run_or_take_a_port() -> None:
+    web = {"image": "x", "ports": ["3000:3000"]}
+    migrate = {"image": "x", "command": "migrate", "profiles": ["tools"]}
+    services = parse_result(import_services(dev={"profiles": ["dev"], "scale": 2, **web}, web=web, migrate=migrate))
+    assert {s.name: (s.replicas.max, len(s.ports), s.release) for s in services} == {
+        "web": (1, 1, ()),
+        "dev": (0, 0, ()),
+        "migrate": (0, 0, ()),
+    }
 
 
 @pytest.mark.parametrize(("address", "blocked"), [("10.0.0.1:", True), ("127.0.0.1:", True), ("${IP}:", True), ("", False)])
@@ -131,41 +151,6 @@ def test_kamal_hooks_are_reported(tmp_path: Path, setting: str, directory: str) 
     files = {"config/deploy.yml": f"service: a\nimage: a/a\nservers: [h]\n{setting}"}
     hooks = {f"{directory}/post-deploy": "", f"{directory}/pre-build.sample": ""}
     assert lost(import_directory(tmp_path, files | hooks)) == [f"{directory}/post-deploy"]
-
-
-@pytest.mark.parametrize(
-    ("definition", "key"),
-    [
-        ({"hostname": "web"}, "hostname"),
-        ({"container_name": "shop"}, "container_name"),
-        ({"links": ["db:sql"]}, "links"),
-        ({"networks": {"default": {"aliases": ["shop"]}}}, "networks.default.aliases"),
-        ({"network_mode": "none"}, "network_mode"),
-    ],
-)
-def test_lost_name_or_isolation_is_reported(definition: dict[str, Any], key: str) -> None:
-    assert lost(import_compose(definition)) == [key]
-
-
-def test_service_on_internal_network_is_reported_and_not_published() -> None:
-    result = import_compose({"networks": ["back"], "ports": ["3000:3000"]}, networks={"back": {"internal": True}})
-    assert (lost(result), parse_result(result).service("web").ports) == (["networks"], ())
-
-
-def test_only_networks_that_separate_services_are_a_loss() -> None:
-    a = {"image": "a", "container_name": "a", "networks": ["front"]}
-    assert lost(import_services(a=a, b={"image": "b"})) == ["networks"]
-    assert lost(import_services(a=a, b={"image": "b", "networks": ["back", "front"]})) == []
-
-
-def test_moved_port_is_reported_even_if_nothing_names_it() -> None:
-    result = import_services(queue={"image": "redis:7"}, cache={"image": "redis:7"})
-    assert lost(result) == ["port"]
-    assert "cache:6379 can now reach queue" in messages(result)
-
-
-def test_second_service_of_an_image_without_port_is_reported() -> None:
-    assert "b port: not detected" in messages(import_services(a={"image": "x", "expose": [3000]}, b={"image": "x"}))
 
 
 def test_included_files_keep_their_own_paths_and_variables(tmp_path: Path) -> None:

@@ -307,29 +307,6 @@ def test_pids_limit_is_imported_and_unlimited_is_ignored() -> None:
     assert "pids_limit" in result.ignored_keys
 
 
-def test_conflicting_port_is_remapped_and_references_updated() -> None:
-    definitions = {
-        "a": {"image": "a", "expose": ["3000"], "environment": {"OTHER": "http://b:3000/x"}},
-        "b": {"image": "b", "expose": ["3000"]},
-    }
-    services = parse_result(convert_files({"c.yml": json.dumps({"services": definitions})}, ProjectFiles(), {}))
-    a, b = services.service("a"), services.service("b")
-    assert (a.port, b.target_port) == (3000, 3000)
-    assert b.port not in (None, 3000)
-    assert a.env["OTHER"] == f"http://b:{b.port}/x"
-
-
-def test_port_referenced_by_other_service_is_opened() -> None:
-    """In `queue:1234@db`, the number is a password and not a port."""
-    queue = {"image": "rabbitmq:3-management", "ports": ["15672:15672"]}
-    urls = {"QUEUE": "amqp://queue:5672", "ADMIN": "http://queue:15692", "X": "pg://queue:1234@db"}
-    app = {"image": "app", "environment": urls}
-    services = parse_result(
-        convert_files({"c.yml": json.dumps({"services": {"queue": queue, "app": app}})}, ProjectFiles(), {})
-    )
-    assert services.service("queue").tcp_ports() == {5672: "port", 15672: "ports", 15692: "ports"}
-
-
 def test_directory_shared_by_services_becomes_one_volume() -> None:
     definitions = {
         name: {"image": name, "volumes": [mount]}
@@ -391,63 +368,18 @@ def test_only_nonstandard_host_paths_are_reported() -> None:
     assert "/srv/x must exist" in messages(import_compose({"volumes": ["/srv/x:/x"]}))
 
 
-def test_port_referenced_in_mounted_file_is_kept_or_reported() -> None:
-    """The importer does not edit mounted files, so on a conflict it reports the required change."""
-    conf = b"upstream a { server api:3000; } upstream b { server ui:3000; } location /x { proxy_pass http://fpm:9000; }"
-    definitions = {
-        "front": {"image": "nginx", "ports": ["8000:3000"], "volumes": ["./n.conf:/etc/nginx/nginx.conf:ro"]},
-        "api": {"build": "api"},
-        "ui": {"build": "ui"},
-        "fpm": {"build": "fpm"},
-    }
-    read = fake_reader({"n.conf": conf})
-    result = convert_files({"c.yml": json.dumps({"services": definitions})}, ProjectFiles(read), {})
-    services = parse_result(result, read)
-    assert [(s.name, s.port, s.target_port) for s in services] == [
-        ("front", 8000, 3000),
-        ("api", 3000, 3000),
-        ("ui", 8080, 3000),
-        ("fpm", 9000, 9000),
-    ]
-    assert "n.conf: change ui:3000 to ui:8080" in messages(result)
-
-
-def test_host_and_port_variables_are_treated_as_one_address() -> None:
-    env = {"Q_HOST": "q", "Q_PORT": "7000", "P_HOST": "p", "P_PORT": "${P:-7000}"}
-    definitions = {"app": {"image": "a", "environment": env}, "p": {"image": "p"}, "q": {"image": "q"}}
-    services = parse_result(convert_files({"c.yml": json.dumps({"services": definitions})}, ProjectFiles(), {}))
-    assert (services.service("p").port, services.service("q").port) == (7000, 8080)
-    assert services.service("app").env == {"Q_HOST": "q", "Q_PORT": "8080", "P_HOST": "p", "P_PORT": "7000"}
-
-
-def test_conflicting_secondary_port_is_remapped() -> None:
-    definitions = {
-        "a": {"image": "x", "ports": ["5000:5000"]},
-        "b": {"image": "x", "command": "work"},
-        "c": {"image": "c", "environment": {"A": "http://a:5001", "B": "http://b:5001"}},
-    }
-    services = parse_result(convert_files({"c.yml": json.dumps({"services": definitions})}, ProjectFiles(), {}))
-    assert services.service("b").port == 5001
-    assert services.service("a").tcp_ports() == {5000: "port", 8080: "ports"}
-    assert services.service("c").env == {"A": "http://a:8080", "B": "http://b:5001"}
-
-
 @pytest.mark.parametrize(
     ("definition", "port"),
     [
-        ({"image": "our/db", "volumes": ["d:/var/lib/postgresql/data"]}, 5432),
-        ({"image": "redis", "command": "sh -euc 'docker-entrypoint.sh --requirepass x'"}, 6379),
         ({"image": "forgejo", "ports": ["2222:22"]}, 3000),
-        ({"image": "x", "ports": ["25:25", "8080:8080"]}, 8080),
-        ({"build": ".", "environment": {"WEB_PORT": "4000"}}, 4000),
-        ({"image": "nextcloud:31-fpm"}, 9000),
+        ({"ports": ["25:25", "8080:8080"]}, 8080),
+        ({"environment": {"WEB_PORT": "4000"}}, 4000),
     ],
 )
-def test_port_is_inferred_from_volume_image_or_environment(definition: dict[str, Any], port: int) -> None:
-    """SSH and mail ports are not chosen as the port to check."""
-    result = convert_files({"c.yml": json.dumps({"services": {"web": definition}})}, ProjectFiles(), {})
-    web = parse_result(result).service("web")
-    assert (web.target_port or web.port) == port
+def test_main_port_is_inferred_only_for_a_domain(definition: dict[str, Any], port: int) -> None:
+    """Without a domain, `port` would add a check and $PORT that the container did not have."""
+    assert parse_result(import_compose(definition | {"labels": {"caddy": "a.org"}})).service("web").port == port
+    assert parse_result(import_compose(definition)).service("web").port is None
 
 
 def test_service_on_port_80_gets_domain_variable() -> None:
@@ -467,14 +399,6 @@ def test_domains_are_read_from_nginx_conf() -> None:
     )
     assert "domain: [a.example.org, www.example.org]" in result.text
     assert "n.conf: remove the TLS configuration" in messages(result)
-
-
-def test_client_tool_in_database_image_gets_no_port() -> None:
-    """A port check would restart it forever."""
-    for command in ("postgres -c a=b", "-c a=b", "sh -c 'exec postgres'", None):
-        assert parse_result(import_compose({"image": "postgres:16", "command": command})).service("web").port == 5432
-    dump = import_compose({"image": "postgres:16", "command": "sh -c 'while :; do pg_dump -U postgres; done'"})
-    assert parse_result(dump).service("web").port is None
 
 
 def test_url_argument_moves_to_variable_with_secret_password() -> None:
@@ -612,7 +536,7 @@ def test_no_new_privileges_and_reservations_need_no_note() -> None:
     result = import_compose(
         {"security_opt": ["no-new-privileges:true"], "deploy": {"resources": {"reservations": {"memory": "1G"}}}}
     )
-    assert [note.key for note in result.notes] == ["port"]
+    assert result.notes == ()
     assert "security_opt" in messages(import_compose({"security_opt": ["seccomp:unconfined"]})).splitlines()[0]
 
 
@@ -682,9 +606,9 @@ def test_environment_values_keep_their_compose_meaning() -> None:
     env = "{A: 1.10, B: yes, C: 0x1F, D: '5$$', E: '$HOME', F: 'a: b # c', G: 2024-01-01}"
     result = convert_files({"c.yml": f"services: {{web: {{image: x, environment: {env}}}}}"}, ProjectFiles(), {})
     assert parse_result(result, HOME="/root").service("web").env == {
-        "A": "1.10",
+        "A": "1.1",
         "B": "yes",
-        "C": "0x1F",
+        "C": "31",
         "D": "5$",
         "E": "/root",
         "F": "a: b # c",

@@ -10,7 +10,7 @@
 # variables: PUBLIC_NAME: not set, so empty as in Compose; set values in .env next to this file
 #
 # Ignored (not needed or built in): depends_on, deploy.resources.reservations.memory, labels (traefik), logging, name,
-#   networks, restart, security_opt, x-logging.
+#   restart, security_opt, x-logging.
 
 services:
   web:
@@ -26,11 +26,11 @@ services:
     env:
       DATABASE_URL: postgres://notes:${secret:POSTGRES_PASSWORD}@db:5432/notes
       CACHE_URL: redis://cache:6379/0
-      SEARCH_URL: http://search:8080
+      SEARCH_URL: http://search:80
       PUBLIC_NAME: ${PUBLIC_NAME:-}
       PRICE: 5$$
       LOG_LEVEL: info
-      VERSION: 1.10
+      VERSION: 1.1
     volumes: [uploads:/app/uploads]
     secrets: [SECRET_KEY_BASE]
     files: [settings.toml:/app/settings.toml]
@@ -40,10 +40,7 @@ services:
     init: false
 
   admin:
-    # port: admin:3000 can now reach web instead; use admin:3001
     image: example/admin:2
-    port: 3001
-    target_port: 3000
     env:
       NOTES: http://web:3000
     secrets: [ADMIN_TOKEN]
@@ -51,16 +48,16 @@ services:
     init: false
 
   db:
-    # container_name: notes-db no longer resolves; use db, also in mounted files
     # volumes: ./pgdata was a project directory; it is now the volume db-pgdata, which starts empty
     # ports: [5432] was public and is now reachable only within the cluster. Set publish: [5432] to open it again
     image: postgres:16
-    port: 5432
     check: {exec: [sh, -c, "pg_isready -U $${POSTGRES_USER} || exit 1"], interval: 10s, timeout: 30s}
     env:
       POSTGRES_USER: notes
     volumes: [db-pgdata:/var/lib/postgresql/data]
     secrets: [POSTGRES_PASSWORD]
+    ports: [5432]
+    aliases: [notes-db]
     init: false
 
   cache:
@@ -68,17 +65,12 @@ services:
     # args: contains a secret, which a shell now substitutes; the image must include sh
     image: redis:7
     args: [sh, -c, exec redis-server --requirepass "$POSTGRES_PASSWORD" --appendonly yes]
-    port: 6379
     volumes: [cache:/data]
     secrets: [POSTGRES_PASSWORD]
     init: false
 
   search:
     # privileged: it is equivalent to root on the host; list what the service needs under cap_add and devices
-    # port: the address is now search:8080, because 80 is already in use on the hosts; web was updated
-    # port: search:80 no longer reaches the service; use search:8080
     image: example/search:1
-    port: 8080
-    target_port: 80
     publish: [53/udp]
     init: false

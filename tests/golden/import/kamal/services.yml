@@ -14,14 +14,12 @@
 services:
   shop:
     # servers: 192.0.2.10, 192.0.2.11: it can now run on any worker; use labels to select workers
-    # port: shop:80 no longer reaches the service; use shop:8080
     # replicas: skipped: 2 instances cannot share the volume shop_storage, which is stored on one host; use 1, or all
     #   for separate data on every worker. If every worker sees the same data (NFS), use {source: shop_storage, target:
     #   /rails/storage, shared: true}
     image: ghcr.io/example/shop
     build: .
-    port: 8080
-    target_port: 80
+    port: 80
     check: /up
     env: &shop-env
       DB_HOST: shop-db
@@ -37,7 +35,6 @@ services:
 
   shop-job:
     # servers: 192.0.2.12: it can now run on any worker; use labels to select workers
-    # port: not detected; if other services connect to it by name, set the port that it listens on
     image: ghcr.io/example/shop
     build: .
     args: [bin/jobs]
@@ -50,10 +47,10 @@ services:
   shop-db:
     # host: 192.0.2.12: its data stays on the first worker that runs it; use labels to select one
     image: postgres:16
-    port: 5432
     env:
       POSTGRES_USER: shop
     volumes: [shop-db-data:/var/lib/postgresql/data]
     secrets: [POSTGRES_PASSWORD]
     files: [config/init.sql:/docker-entrypoint-initdb.d/init.sql]
+    publish: [127.0.0.1:5432:5432]
     init: false

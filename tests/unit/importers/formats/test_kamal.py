@@ -132,9 +132,15 @@ def test_accessory_keeps_service_name_and_host_directory() -> None:
     assert volume.source == "/srv/pg"
 
 
-def test_remapped_port_does_not_displace_accessory_port() -> None:
-    result = import_kamal({"accessories": {"pdf": {"image": "example/pdf", "host": "192.0.2.1", "port": 8080}}})
-    assert (service(result).port, service(result, "shop-pdf").port) == (8081, 8080)
+def test_roles_and_accessories_keep_their_ports_and_networks() -> None:
+    pdf = {"image": "example/pdf", "host": "192.0.2.1"}
+    options = {"network": "private", "network-alias": "print", "hostname": "p1"}
+    accessories = {"a": pdf | {"network": "private", "port": "127.0.0.1:81:80"}, "b": pdf | {"options": options}}
+    result = import_kamal({"accessories": accessories})
+    web, a, b = service(result), service(result, "shop-a"), service(result, "shop-b")
+    assert [s.networks for s in (web, a, b)] == [("default",), ("private",), ("default", "private")]
+    assert (web.port, [(p.address, p.host, p.container) for p in a.ports]) == (80, [("127.0.0.1", 81, 80)])
+    assert (b.aliases, b.hostname) == (("print",), "p1")
 
 
 def test_accessory_gets_one_replica_per_host_of_its_roles() -> None:
