@@ -19,14 +19,14 @@ from .peers import deployed_peers, parse_peers
 
 _MAX_NAMES_SHOWN = 5
 # Packages by the probe's name for what they provide.
-_BRIDGE_PACKAGES = {"ip": "iproute2"}
+_HOST_PACKAGES = {"ip": "iproute2", "nft": "nftables"}
 _MESH_PACKAGES = {"wg": "wireguard-tools", "wireguard": "wireguard-go"}
-_ROUTER_PACKAGES = {"nft": "nftables", "dnsmasq": "dnsmasq-base", "conntrack": "conntrack"}
+_ROUTER_PACKAGES = {"dnsmasq": "dnsmasq-base", "conntrack": "conntrack"}
 
 
 def missing_packages(host: Host, facts: Facts, mesh: bool) -> tuple[str, ...]:
     """Return the packages that a host lacks. Without `mesh`, it is the only host and needs no WireGuard."""
-    needed = _BRIDGE_PACKAGES | (_MESH_PACKAGES if mesh else {}) | (_ROUTER_PACKAGES if router_units(host) else {})
+    needed = _HOST_PACKAGES | (_MESH_PACKAGES if mesh else {}) | (_ROUTER_PACKAGES if router_units(host) else {})
     return tuple(package for need, package in needed.items() if need in facts.lacks)
 
 

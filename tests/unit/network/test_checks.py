@@ -61,7 +61,7 @@ def test_missing_packages(lacks: str, mesh: bool, expected: tuple[str, ...]) -> 
 @pytest.mark.parametrize("role", ["manager", "worker", "loadbalancer"])
 def test_only_hosts_with_a_router_need_its_packages(role: Role) -> None:
     facts = bare_facts(lacks=frozenset({"nft", "dnsmasq", "conntrack"}))
-    expected = () if role == "manager" else ("nftables", "dnsmasq-base", "conntrack")
+    expected = ("nftables",) if role == "manager" else ("nftables", "dnsmasq-base", "conntrack")
     assert missing_packages(Host("h1", "198.18.0.1", (role,)), facts, False) == expected
 
 
