@@ -33,11 +33,11 @@ _FOOTPRINT = "ls /run/netns /run/nexus-router/leases /run/nexus-router/routed; l
 
 
 def command(**keys: Any) -> dict[str, Any]:
-    return {"command": ["sh", "-c", _SERVER], "port": 80, "on": {"host": HOST}, **keys}
+    return {"command": ["sh", "-c", _SERVER], "port": 80, "labels": {"host": HOST}, **keys}
 
 
 def container(**keys: Any) -> dict[str, Any]:
-    return {"image": demo_services.DEMO_IMAGE, "port": 8081, "on": {"host": HOST}, **keys}
+    return {"image": demo_services.DEMO_IMAGE, "port": 8081, "labels": {"host": HOST}, **keys}
 
 
 SERVICES = {
@@ -210,7 +210,7 @@ def test_network_survives_docker_prune_restart_and_drop_policy(network_lab: Lab)
 def test_service_address_follows_a_move(network_lab: Lab) -> None:
     lab, file = network_lab, network_lab.inventory.parent / "services.yml"
     address, reply, text = resolve(lab, "db"), get(lab, "app", "db"), file.read_text()
-    moved = service_lines({"db": command(networks=["back"], on={"host": "w2"})})
+    moved = service_lines({"db": command(networks=["back"], labels={"host": "w2"})})
     try:
         file.write_text(text.replace(service_lines({"db": SERVICES["db"]}), moved))
         lab.inv_ok("service.deploy", "--yes")

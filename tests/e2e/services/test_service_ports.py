@@ -10,6 +10,7 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
+from tests.e2e.support.instances import service_address
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
 from tests.e2e.support.security_checks import ADDRESS, scan_from_outside
 
@@ -77,10 +78,6 @@ def ports_lab(services_lab: Lab) -> Iterator[Lab]:
     finally:
         file.write_text(before)
         services_lab.deploy()
-
-
-def service_address(lab: Lab, name: str) -> str:
-    return lab.run(MEMBER, f"grep ' {name}$' /run/nexus-router/dns/hosts").split()[0]
 
 
 def fetch_ports(lab: Lab, origin: str, address: str, *ports: int) -> list[str]:
