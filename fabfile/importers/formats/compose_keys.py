@@ -445,7 +445,7 @@ def _read_restart(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
 def _read_env_file_key(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     """Read `env_file`. Passwords in the files become secrets, because the other values are stored in Consul."""
     for entry in as_list(value):
-        name = str(as_mapping(entry).get("path") or entry).removeprefix("./")
+        name = str(interpolate_mount(as_mapping(entry).get("path") or entry, context.lookup)).removeprefix("./")
         draft.note_ignored(*ignore_keys(as_mapping(entry), "env_file", "required"))  # a missing file is reported anyway
         import_env_file(draft, name, context.files.read, context.lookup)
 

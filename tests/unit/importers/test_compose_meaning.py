@@ -116,6 +116,12 @@ def test_anonymous_volumes_with_the_same_base_name_stay_separate() -> None:
     assert [volume.source for volume in web.volumes] == ["web-data", "web-data_2"]
 
 
+def test_path_of_env_file_can_have_variables(tmp_path: Path) -> None:
+    files = {"c.yml": "services: {web: {image: x, env_file: '${ENV_DIRECTORY:-.}/a.env'}}", "a.env": "A=1"}
+    [web] = parse_result(import_directory(tmp_path, files), open_project_files(tmp_path).read)
+    assert web.env == {"A": "1"}
+
+
 def test_unquoted_values_are_those_that_compose_passes(tmp_path: Path) -> None:
     text = "services: {web: {image: x, environment: {A: True, B: 1.10, C: 022, D: '022', E: yes}}}"
     [web] = parse_result(import_directory(tmp_path, {"c.yml": text}))
