@@ -43,7 +43,7 @@ METRICS_SOCKET = f"{STATS_DIRECTORY}/metrics/metrics.sock"
 ALERTS_USER, ALERTS_HOME = "nexus-alerts", "/var/lib/nexus-alerts"
 _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
-# The metrics agent measures the latency of services, and reaches containers on Docker's networks.
+# Until they are replaced, the worker checks containers of release 0.2.0 on Docker's default networks.
 _CONTAINER_NETWORKS = ("172.16.0.0/12", "192.168.0.0/16")
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # first Caddy version that supports this setting
 _HANDOVER_SINCE = (2, 10, 0)  # Caddy may be built with Go 1.25 from here on, which the listener handover works around
@@ -80,10 +80,12 @@ def agents_manifest(
         }
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
+        subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
+        view = AgentUnitView(cluster.name, (subnet, *_CONTAINER_NETWORKS)) if agent == "worker" else cluster
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),
             text_file(token_path, secrets.tokens[f"{agent}/{host.name}"].secret + "\n", "0600", *_TOKEN_OWNERS[agent]),
-            text_file(AGENT_UNIT_FILE_FORMAT.format(agent), render_template(f"systemd/nexus-{agent}.service.j2", cluster)),
+            text_file(AGENT_UNIT_FILE_FORMAT.format(agent), render_template(f"systemd/nexus-{agent}.service.j2", view)),
         )
         files += agent_files
         units.append(Unit(f"nexus-{agent}.service", compute_stamp([binary.sha256, *(p.sha256 for p in agent_files)])))
@@ -103,7 +105,7 @@ def _agent_settings(
         directories = {"state": "/var/lib/nexus-orchestrator", "runtime": "/run/nexus-orchestrator"}
         return {"host": host.name, "preferred": preferred, **directories}
     if agent == "worker":
-        return {"host": host.name, "address": address.mesh, "advertise": address.mesh, "state": "/var/lib/nexus-worker"}
+        return {"host": host.name, "address": address.mesh, "state": "/var/lib/nexus-worker"}
     return {
         "state": "/var/lib/nexus-balancer",
         "runtime": "/run/nexus-balancer",
@@ -126,8 +128,8 @@ def _optional_balancer_settings(cluster: Cluster, others: Iterable[str]) -> dict
 
 
 @dataclass(frozen=True, slots=True)
-class MetricsView:
-    """Template context of the metrics unit.
+class AgentUnitView:
+    """Template context of the units of the worker and the metrics agent.
 
     Attributes:
         peers: Addresses and networks that the agent may communicate with, in addition to loopback.
@@ -144,7 +146,6 @@ def metrics_manifest(
     settings: dict[str, object] = {
         "token": METRICS_TOKEN_FILE,
         "host": host.name,
-        "address": address.mesh,
         "told": STATS_DIRECTORY,
         "socket": METRICS_SOCKET,
         "agents": [AGENT_BY_ROLE[role] for role in host.roles],
@@ -165,7 +166,7 @@ def metrics_manifest(
             text_file(METRICS_CERT_FILE, pair.cert),
             text_file(METRICS_KEY_FILE, pair.key, "0600", _METRICS_USER, _METRICS_USER),
         )
-    view = MetricsView(cluster.name, (address.mesh, *_CONTAINER_NETWORKS, *cluster.metrics_from))
+    view = AgentUnitView(cluster.name, tuple(cluster.metrics_from))
     files = (
         text_file(METRICS_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
         text_file(

@@ -1,4 +1,4 @@
-"""The main loop of nexus-metrics, which collects metrics and times health checks.
+"""The main loop of nexus-metrics, which collects and serves a host's metrics.
 
 The agent runs on every host. It collects the metrics when they are scraped, and stores one day of history in Consul. It
 runs as its own unprivileged user, so the other agents export the statistics that only they can read.
@@ -7,17 +7,15 @@ runs as its own unprivileged user, so the other agents export the statistics tha
 from __future__ import annotations
 
 import errno
-import http.client
-import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from ..common.consul import SOCKET, Consul, ConsulError, Status
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Thread, now, sleep
+from ..common.runtime import Thread, sleep
 from ..common.stats import read_stats
-from ..protocol.monitoring import AgentStats, BalancerStats, CheckTarget, OrchestratorStats, WorkerStats
+from ..protocol.monitoring import AgentStats, BalancerStats, OrchestratorStats, WorkerStats
 from .agent_stats import agent_samples
 from .host import host_samples
 from .openmetrics import EOF_MARKER, Sample, convert_caddy_metrics, convert_consul_metrics, render
@@ -26,76 +24,30 @@ from .server import LocalServer, ScrapeServer
 
 POLL_INTERVAL = 10.0  # seconds
 LISTEN_RETRY_DELAY = 30.0  # seconds between attempts to bind the scrape address
-CHECK_INTERVAL = 30.0  # seconds between rounds of timed checks
-CHECK_TIMEOUT = 2.0  # seconds; a hung service must not delay the others
 _STATS: Mapping[str, type[AgentStats]] = {
     "worker": WorkerStats,
     "orchestrator": OrchestratorStats,
     "balancer": BalancerStats,
 }
 
-Checks = Mapping[str, CheckTarget]  # by service
-
-
-class CheckTimer(Thread):
-    """A thread that periodically repeats each service's health check, because Consul does not report its duration.
-
-    Attributes:
-        seconds: The latest response time of each service. Services that did not respond are omitted.
-    """
-
-    def __init__(self, address: str, checks: Callable[[], Checks]) -> None:
-        super().__init__(name="checks", daemon=True)
-        self._address, self._checks = address, checks
-        self.seconds: Mapping[str, float] = {}
-
-    def run(self) -> None:
-        while True:
-            self.tick()
-            sleep(CHECK_INTERVAL)
-
-    def tick(self) -> None:
-        durations = {name: measure_response_time(self._address, check) for name, check in self._checks().items()}
-        self.seconds = {name: seconds for name, seconds in durations.items() if seconds is not None}
-
-
-def measure_response_time(address: str, check: CheckTarget) -> float | None:
-    """Return the seconds until the HTTP response starts or the TCP connection is established, or None on failure."""
-    started = now()
-    try:
-        if check.path is None:
-            socket.create_connection((address, check.port), CHECK_TIMEOUT).close()
-            return now() - started
-        connection = http.client.HTTPConnection(address, check.port, timeout=CHECK_TIMEOUT)
-        try:
-            host = {"Host": check.host, "X-Forwarded-Proto": "https"} if check.host else {}
-            connection.request("GET", check.path, headers={"User-Agent": "nexus-metrics", "Connection": "close", **host})
-            connection.getresponse()
-            return now() - started
-        finally:
-            connection.close()
-    except (OSError, http.client.HTTPException, ValueError):
-        return None
-
 
 class MetricsCollector:
     """The source of all of a host's metrics.
 
     Args:
-        settings: "host", "version", "address" (the host's own), "agents" (the other agents on the host) and "told" (the
+        settings: "host", "version", "agents" (the other agents on the host) and "told" (the
             directory of their exported statistics).
     """
 
     def __init__(self, settings: Mapping[str, Any], consul: Consul) -> None:
         self._settings, self._consul = settings, consul
-        self.check_times = CheckTimer(settings["address"], self._checks)
 
     def render(self) -> str:
         """Return all metrics as OpenMetrics text. A source that fails is omitted, as the others then matter most."""
         stats = self._read_agent_stats()
         balancer = stats.get("balancer")
         parts: tuple[Callable[[], str], ...] = (
-            lambda: render([*self._info_samples(), *host_samples(), *self._agent_samples(stats)]),
+            lambda: render([*self._info_samples(), *host_samples(), *agent_samples(stats)]),
             lambda: convert_consul_metrics(self._consul.clone().get("/v1/agent/metrics")[1] or {}),
             lambda: convert_caddy_metrics(balancer.caddy if isinstance(balancer, BalancerStats) else ""),
         )
@@ -104,21 +56,9 @@ class MetricsCollector:
     def _info_samples(self) -> Iterator[Sample]:
         yield Sample("nexus_host", 1, {"host": self._settings["host"], "version": self._settings["version"]})
 
-    def _agent_samples(self, stats: Mapping[str, AgentStats | None]) -> Iterable[Sample]:
-        durations = [
-            Sample("nexus_service_check_duration_seconds", seconds, {"service": name})
-            for name, seconds in sorted(self.check_times.seconds.items())
-        ]
-        return [*agent_samples(stats), *durations]
-
     def _read_agent_stats(self) -> dict[str, AgentStats | None]:
         directory = Path(self._settings["told"])
         return {agent: read_stats(directory / agent, _STATS.get(agent, AgentStats)) for agent in self._settings["agents"]}
-
-    def _checks(self) -> dict[str, CheckTarget]:
-        worker = self._read_agent_stats().get("worker")
-        services = worker.services if isinstance(worker, WorkerStats) else {}
-        return {name: instance.check for name, instance in services.items() if instance.check and instance.up}
 
 
 def _render_or_empty(part: Callable[[], str]) -> str:
@@ -164,7 +104,6 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     metrics = MetricsCollector(settings, consul)
     recorder = HistoryRecorder(consul, settings["host"], host_samples)
     Thread(target=LocalServer(settings["socket"], metrics.render).serve_forever, name="local", daemon=True).start()
-    metrics.check_times.start()
     scrape = settings.get("scrape")
     listener = ScrapeListener(scrape["address"], scrape, metrics.render) if scrape else None
     if listener:

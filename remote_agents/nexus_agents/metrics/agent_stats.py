@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from ..protocol.keys import service_of, slot_of
 from ..protocol.monitoring import AgentStats, BalancerStats, InstanceStats, OrchestratorStats, TrafficStats, WorkerStats
 from .openmetrics import Sample
 
@@ -22,13 +23,16 @@ def agent_samples(stats: Mapping[str, AgentStats | None]) -> Iterator[Sample]:
 
 def _service_samples(services: Mapping[str, InstanceStats]) -> Iterator[Sample]:
     for name, instance in sorted(services.items()):
-        labels = {"service": name}
+        # Prometheus reserves the label `instance`. Slot 1 has no label, so that its series continue after an upgrade.
+        labels = {"service": service_of(name)} | ({"slot": str(slot_of(name))} if slot_of(name) > 1 else {})
         yield Sample("nexus_service_up", instance.up, labels)
         yield Sample("nexus_service_restarts", instance.restarts, labels)
         if instance.cpu_seconds is not None:
             yield Sample("nexus_service_cpu_seconds", instance.cpu_seconds, labels)
         if instance.memory_bytes is not None:
             yield Sample("nexus_service_memory_bytes", instance.memory_bytes, labels)
+        if instance.check_seconds is not None:
+            yield Sample("nexus_service_check_duration_seconds", instance.check_seconds, labels)
 
 
 def _orchestrator_samples(stats: OrchestratorStats) -> Iterator[Sample]:

@@ -36,6 +36,7 @@ class Family(NamedTuple):
 
 
 _DEVICE, _MOUNT, _SERVICE = ("device",), ("mountpoint",), ("service",)
+_INSTANCE = ("service", "slot")
 
 FAMILIES: Mapping[str, Family] = {
     "nexus_host": Family("info", "Host name from hosts.yml and agent version.", "", ("host", "version")),
@@ -62,11 +63,11 @@ FAMILIES: Mapping[str, Family] = {
     "nexus_host_clock_synchronized": Family("gauge", "1 if the clock is synchronized with a time server."),
     "nexus_host_clock_offset_seconds": Family("gauge", "Clock offset as estimated by the kernel.", "seconds"),
     "nexus_agent_up": Family("gauge", "1 if the agent exported statistics within the last minute.", "", ("agent",)),
-    "nexus_service_up": Family("gauge", "1 if this host's instance is running and healthy.", "", _SERVICE),
-    "nexus_service_restarts": Family("counter", "Restarts of the instance by systemd.", "", _SERVICE),
-    "nexus_service_cpu_seconds": Family("counter", "CPU time used by the instance.", "seconds", _SERVICE),
-    "nexus_service_memory_bytes": Family("gauge", "Memory used by the instance, excluding cache.", "bytes", _SERVICE),
-    "nexus_service_check_duration_seconds": Family("gauge", "Latest health check response time.", "seconds", _SERVICE),
+    "nexus_service_up": Family("gauge", "1 if the instance is running and healthy.", "", _INSTANCE),
+    "nexus_service_restarts": Family("counter", "Restarts of the instance by systemd.", "", _INSTANCE),
+    "nexus_service_cpu_seconds": Family("counter", "CPU time used by the instance.", "seconds", _INSTANCE),
+    "nexus_service_memory_bytes": Family("gauge", "Memory used by the instance, excluding cache.", "bytes", _INSTANCE),
+    "nexus_service_check_duration_seconds": Family("gauge", "Latest health check response time.", "seconds", _INSTANCE),
     "nexus_orchestrator_primary": Family("gauge", "1 if this manager is the primary."),
     "nexus_orchestrator_epoch": Family("gauge", "Epoch of the primary, which increases with each failover."),
     "nexus_orchestrator_cycle_duration_seconds": Family("summary", "Duration of cycles run as the primary.", "seconds"),

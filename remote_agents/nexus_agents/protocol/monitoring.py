@@ -51,15 +51,6 @@ class AgentStats:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CheckTarget:
-    """Where the metrics agent can time an instance's health check."""
-
-    port: int
-    path: str | None = None  # None for a TCP check
-    host: str | None = None  # the Host header
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceStats:
     """One instance's state and resource usage."""
 
@@ -67,12 +58,12 @@ class InstanceStats:
     restarts: int
     cpu_seconds: float | None = field(default=None, metadata=wire("cpu"))
     memory_bytes: float | None = field(default=None, metadata=wire("memory"))
-    check: CheckTarget | None = None
+    check_seconds: float | None = None  # the duration of its last HTTP or TCP check, if that passed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerStats(AgentStats):
-    """The worker's statistics, by service."""
+    """The worker's statistics, by instance name."""
 
     services: Mapping[str, InstanceStats] = field(default_factory=dict, metadata=wire(skip_invalid=True))
 

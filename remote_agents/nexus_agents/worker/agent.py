@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -11,23 +11,36 @@ from typing import Any
 from ..common.atomic_files import write_atomically
 from ..common.consul import Consul, decode_entry
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Event, Thread, now, on_stop_signal, sleep, wall_time
+from ..common.runtime import Event, now, on_stop_signal, sleep, wall_time
 from ..common.stats import StatsExporter
 from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.assignments import Assignment
 from ..protocol.codec import LENIENT, ProtocolError, decode, try_from_data
+from ..protocol.network import InstanceHealth
 from ..protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import ServiceSpec
-from . import systemd
-from .discovery.hosts_files import HostsFiles
+from . import network, systemd
 from .files import staging
-from .health.failure_reason import FailureReasons
-from .health.registration import Registrar
+from .health.checks import HealthChecks
+from .health.failure_reason import MAX_REASON_LENGTH, FailureReasons
+from .health.publisher import HealthPublisher
 from .health.restarts import RestartTracker
 from .images.anonymous_volumes import AnonymousVolumeCache
+from .images.pulls import Pull
 from .jobs import JobRunner
-from .lifecycle import DRAIN_TIME, Evaluation, InstanceHistory, Step, Unit, Wait, evaluate, leave_unchanged
+from .lifecycle import (
+    DRAIN_TIME,
+    WITHDRAWAL_TIMEOUT,
+    Evaluation,
+    InstanceHistory,
+    Step,
+    Unit,
+    Verb,
+    Wait,
+    evaluate,
+    leave_unchanged,
+)
 from .release_commands import ReleaseRunner
 from .reports import Reporter, service_reports
 from .resource_usage import CpuMeter, CpuUsage, ServiceStats
@@ -36,8 +49,12 @@ from .units.service import RUNTIME_DIR
 from .volumes.guards import VolumeHandover, VolumeHistory
 
 POLL_INTERVAL = 1.0  # seconds between reconciliations while nothing changes
-FIRST_CHECKS_TIMEOUT = 1.0  # seconds to wait for check states; without them, every instance is reported as starting
-STOP_TIMEOUT = 3600.0  # seconds
+BUSY_POLL_INTERVAL = 0.2  # the same while instances start or stop
+BUSY_PERIOD = 10.0  # seconds after the last step or assignment for which that interval can apply
+FIRST_CHECKS_TIMEOUT = 5.0  # seconds to wait for the first results of instances that ran before the agent started
+RESTART_SUFFIX = ".restart"  # of the file with which restart.sh requests the restart of an instance
+_TRANSIENT_STATES = (InstanceState.PULLING, InstanceState.WAITING, InstanceState.STARTING, InstanceState.STOPPING)
+_NO_UNIT = Unit(None, "inactive")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +68,8 @@ class WorkerAgent:
     """The agent that runs this host's assigned instances, jobs and release commands.
 
     Args:
-        settings: The content of worker.json. `host` is this host's name, `address` is where checks connect, `advertise`
-            is where other hosts connect, and `state` is the state directory. The optional `told` is the directory to
+        settings: The content of worker.json. `host` is this host's name, `address` is its mesh address,
+            and `state` is the state directory. The optional `told` is the directory to
             which stats are exported for the metrics agent, and the optional `run` overrides the runtime directory.
     """
 
@@ -60,56 +77,72 @@ class WorkerAgent:
         self._host, self._consul = settings["host"], consul
         self._assignments_file = Path(settings["state"]) / "orders.json"
         self._changed = Event()
-        addresses = settings["address"], settings["advertise"]
-        self._registrar = Registrar(consul, *addresses, self._changed, lambda: self._hosts_files.catalog_state)
+        self._runtime_dir = Path(settings.get("run", RUNTIME_DIR))
+        self._checks = HealthChecks(self._runtime_dir / "checks.json", settings["address"], self._on_check_changed)
+        self._publisher = HealthPublisher(consul, self._host, self._checks.is_passing)
+        self._unchecked: set[str] | None = None  # instances that ran before the agent started and have no result yet
+        self._started_at = self._acted_at = now()
         self._assignments = self._load_assignments()
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
-        self._restarts = RestartTracker(Path(settings.get("run", RUNTIME_DIR)) / "restarts.json")
-        self._stop_threads: dict[str, Thread] = {}  # a slow stop must not block other services
+        self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
+        self._leaving: set[str] = set()  # instances whose units are removed once they have stopped
+        self._address_holders: dict[str, str] = {}  # address -> the instance that uses it
         self._unit_poll = UnitPoller()
         self._cpu_usage = CpuUsage()
         self._cpu_meter = CpuMeter()
         self._anonymous_volumes = AnonymousVolumeCache(RUNTIME_DIR)
         self._reporter = Reporter(consul, self._host)
-        self._hosts_files = HostsFiles(consul, settings)
         self._volumes = VolumeHistory(consul, self._host, self._changed)
         self._handover = VolumeHandover()
-        self._releases = ReleaseRunner(consul, self._host, self._changed, self._hosts_files.prepare, self._start_blocker)
-        self._job_runs = JobRunner(Path(settings["state"]) / "jobs.json", self._start, self._start_blocker)
+        self._releases = ReleaseRunner(consul, self._host, self._changed, self._start_blocker)
+        self._job_runs = JobRunner(Path(settings["state"]) / "jobs.json", self._start_job_run, self._start_blocker)
         self._assignments_confirmed = False  # whether Consul has sent assignments since the agent started
         self._stopping = False
-        service_stats = ServiceStats(self._reporter.last_report, lambda: self._assignments)
+        service_stats = ServiceStats(self._reporter.last_report, lambda: self._assignments, self._checks.duration)
         self._stats_exporter = StatsExporter(settings.get("told"), service_stats.stats)
 
     def run(self) -> None:
-        """Reconcile until stopped. Instances keep running afterwards, and stay registered unless the host shuts down."""
+        """Reconcile until stopped. Instances keep running afterwards, and get traffic unless the host shuts down."""
         on_stop_signal(self.stop)
-        self._registrar.start()
+        self._publisher.start()
         self._reporter.start()
         self._cpu_meter.start()
-        self._hosts_files.start()
         self._volumes.start()
         self._releases.start()
         self._stats_exporter.start()
         Watch(self._consul, f"/v1/kv/{keys.assignment_key(self._host)}", self._on_assignments).start()
         notify("READY=1")
-        self._registrar.checks_known.wait(FIRST_CHECKS_TIMEOUT)
-        idle = False
         while not self._stopping:
             ping_watchdog(self._consul.connection_status.status())
-            self._reconcile(idle)
-            idle = not self._changed.wait(POLL_INTERVAL)
             self._changed.clear()
+            began = now()
+            self._reconcile()
+            # On a busy host, changes accumulate, so that the agent does not query systemd for each of them.
+            sleep(min(now() - began, POLL_INTERVAL / 2))
+            self._changed.wait(self._poll_interval())
         if systemd.is_host_stopping():
-            log("the host is shutting down: deregistering its instances from Consul")
-            self._registrar.set_desired({}, frozenset())
+            log("the host is shutting down: draining its instances")
+            if report := self._reporter.last_report():
+                self._report(
+                    report.epoch, {n: r if r.run else replace(r, passing=False) for n, r in report.services.items()}
+                )
+            self._publisher.announce_shutdown(WITHDRAWAL_TIMEOUT)
             sleep(DRAIN_TIME)
         log("stopped; services keep running")
 
     def stop(self) -> None:
         """Make `run` return after the current reconciliation."""
         self._stopping = True
+        self._changed.set()
+
+    def _poll_interval(self) -> float:
+        report = self._reporter.last_report()
+        is_busy = report is None or any(instance.state in _TRANSIENT_STATES for instance in report.services.values())
+        return BUSY_POLL_INTERVAL if is_busy and now() - self._acted_at < BUSY_PERIOD else POLL_INTERVAL
+
+    def _on_check_changed(self) -> None:
+        self._publisher.wake()
         self._changed.set()
 
     def _on_assignments(self, entries: Any) -> None:
@@ -138,24 +171,20 @@ class WorkerAgent:
             log(f"assignments of epoch {assignments.epoch}: {', '.join(sorted(assignments.services)) or 'nothing to run'}")
             for rejected in assignments.rejected:
                 log(f"cannot read the spec of {rejected.key}, so its instance is left unchanged: {rejected.error}")
-            self._assignments = assignments
+            self._assignments, self._acted_at = assignments, now()
             self._changed.set()
 
-    def _reconcile(self, idle: bool = False) -> None:
-        """Take the next step for every instance, then update the registrations and the report.
-
-        Args:
-            idle: Whether nothing has happened since the last call, so that cached unit states may be used.
-        """
+    def _reconcile(self) -> None:
+        """Take the next step for every instance, then publish their health and the report."""
         assignments = self._assignments
         if assignments is None:
-            self._reconcile_unassigned(idle)
+            self._reconcile_unassigned()
             return  # no assignments on disk or from Consul yet, so leave running instances alone
-        specs, unreadable = assignments.services, {rejected.key: rejected.error for rejected in assignments.rejected}
+        specs, unreadable = assignments.services, {rejected.key for rejected in assignments.rejected}
         try:
-            units, cpu_times, read_at = self._unit_poll.read(now(), idle)
-            stopping = [name for name in self._stop_threads if self._is_stopping(name)]
-            self._handover.update(specs, {name: unit for name, unit in units.items() if name not in unreadable}, stopping)
+            units, cpu_times, read_at = self._unit_poll.read(now())
+            units = self._remove_stopped(units)
+            self._handover.update(specs, {n: unit for n, unit in units.items() if n not in unreadable}, self._leaving)
             pulls = self._releases.reconcile(systemd.list_pulls())
         except systemd.SystemdError as error:
             log(f"systemd is not responding; nothing was changed: {error}")
@@ -163,56 +192,106 @@ class WorkerAgent:
         self._cpu_meter.set_targets(specs, cpu_times)
         from_systemd = {n: ns for n, ns in cpu_times.items() if n in specs and specs[n].image is None}
         cpu_percents = {**self._cpu_usage.percents(from_systemd, read_at), **self._cpu_meter.percents}
-        evaluations = {}
+        self._checks.sync(specs, units)
+        is_health_known = self._is_health_known()
+        restart_requests = {path.stem for path in self._runtime_dir.glob(f"*{RESTART_SUFFIX}")}
+        evaluations = self._evaluate(assignments, units, pulls, restart_requests)
+        if is_health_known:  # before the steps, which can take seconds
+            self._publish_health(units, evaluations)
+        self._execute([evaluation.step for evaluation in evaluations.values() if evaluation.step], specs)
+        systemd.remove_pulls([name for name in pulls if name not in evaluations or not evaluations[name].needs_pull])
+        for name in staging.expired_old_copies(RUNTIME_DIR, wall_time()):
+            if units.get(name, _NO_UNIT).active != "deactivating":
+                staging.remove_old_copy(name, RUNTIME_DIR)
+        self._volumes.record_in_use(
+            [specs[n] for n, unit in units.items() if n in specs and unit.is_running and unit.matches(specs[n])]
+        )
+        if is_health_known:
+            reports = service_reports(evaluations, units, cpu_percents)
+            detailed = {n: self._with_details(n, specs.get(n), report, evaluations[n]) for n, report in reports.items()}
+            self._report(assignments.epoch, detailed)
+
+    def _remove_stopped(self, units: Mapping[str, Unit]) -> dict[str, Unit]:
+        """Remove the units of unassigned instances that have stopped, and return the others."""
+        stopped = {name for name in self._leaving if units.get(name, _NO_UNIT).is_stopped}
+        systemd.remove(sorted(stopped))
+        # If systemd did not receive a stop request, the instance is evaluated again.
+        self._leaving = {n for n in self._leaving - stopped if units[n].queued or units[n].active == "deactivating"}
+        return {name: unit for name, unit in units.items() if name not in stopped}
+
+    def _evaluate(
+        self,
+        assignments: Assignment,
+        units: Mapping[str, Unit],
+        pulls: Mapping[str, Pull],
+        restart_requests: Collection[str],
+    ) -> dict[str, Evaluation]:
+        """Evaluate every instance that is assigned or has a unit. Only job runs are started here."""
+        specs, unreadable = assignments.services, {rejected.key: rejected.error for rejected in assignments.rejected}
+        self._address_holders = {unit.address: name for name, unit in units.items() if unit.address and not unit.is_stopped}
         self._reasons.reset_budget()
         self._restarts.update(specs, units, now())
+        unreachable = self._checks.behind_network_fault(now())
+        evaluations = {}
         for name in sorted(units.keys() | specs.keys() | unreadable.keys()):
-            unit, spec = units.get(name, Unit(None, "inactive")), specs.get(name)
-            if self._is_stopping(name):
-                evaluations[name] = Evaluation(
-                    self._histories.get(name, InstanceHistory()), None, False, InstanceState.STOPPING
-                )
-                continue
-            if name in unreadable:
-                evaluations[name] = leave_unchanged(self._histories.get(name, InstanceHistory()), str(unreadable[name]))
-                continue
-            if spec and spec.is_job_run:
-                evaluations[name] = evaluation = self._job_runs.reconcile(
-                    spec, unit, pulls.get(name), self._assignments_confirmed
-                )
-                if evaluation.step:
-                    self._execute(evaluation.step, spec)
-                continue
+            unit, spec = units.get(name, _NO_UNIT), specs.get(name)
             # Restarts from before the agent started do not count as crashes.
             history = self._histories.get(name) or InstanceHistory(now(), unit.active == "active", unit.restarts)
-            blocker = self._start_blocker(spec) if spec and _needs_start(spec, unit) else None
-            evaluation = evaluate(name, spec, unit, self._is_passing(name), history, now(), pulls.get(name), blocker)
-            self._histories[name] = evaluation.history
-            self._restarts.observe(name, evaluation)
-            if evaluation.step:
-                self._execute(evaluation.step, spec)
-            check_output = self._registrar.outputs.get(name, "")
-            evaluations[name] = self._reasons.annotate(evaluation, name, history.failures, check_output, now())
+            if name in self._leaving:
+                evaluations[name] = Evaluation(history, None, False, InstanceState.STOPPING)
+            elif name in unreadable:
+                evaluations[name] = leave_unchanged(history, str(unreadable[name]))
+            elif spec and spec.is_job_run:
+                evaluations[name] = self._job_runs.reconcile(spec, unit, pulls.get(name), self._assignments_confirmed)
+            else:
+                evaluation = evaluate(
+                    name,
+                    spec,
+                    unit,
+                    passing=None if name in unreachable else self._checks.is_passing(name, unit.revision),
+                    history=history,
+                    now=now(),
+                    pull=pulls.get(name),
+                    blocker=self._start_blocker(spec) if spec and (unit.is_stopped or not unit.matches(spec)) else None,
+                    withdrawn_at=self._publisher.withdrawn_at(name),
+                    restart=name in restart_requests,
+                )
+                self._restarts.observe(name, evaluation)
+                evaluations[name] = self._reasons.annotate(
+                    evaluation, name, history.failures, self._checks.output(name), now()
+                )
+        self._histories = {name: evaluation.history for name, evaluation in evaluations.items()}
         self._restarts.save()
-        for name in staging.expired_old_copies(RUNTIME_DIR, wall_time()):
-            if units.get(name, Unit(None, "inactive")).active != "deactivating":
-                staging.remove_old_copy(name, RUNTIME_DIR)
-        for name in pulls:
-            if name not in evaluations or not evaluations[name].needs_pull:
-                systemd.remove_pull(name)
-        self._hosts_files.tick(evaluations.keys() | self._releases.one_off_names)
-        running = frozenset(n for n, u in units.items() if u.active == "active")
-        self._volumes.record_in_use([specs[n] for n in running if n in specs and units[n].revision == specs[n].revision])
-        desired = {n: specs[n] for n, e in evaluations.items() if e.registered and n in specs}
-        self._registrar.set_desired({**desired, **{n: None for n, e in evaluations.items() if e.keep_registration}}, running)
-        reports = service_reports(evaluations, units, cpu_percents)
-        self._report(assignments.epoch, {name: self._with_details(name, specs.get(name), r) for name, r in reports.items()})
+        return evaluations
 
-    def _with_details(self, name: str, spec: ServiceSpec | None, report: InstanceReport) -> InstanceReport:
-        """Add the job run, the anonymous volumes and the recent restarts to an instance's report."""
+    def _is_health_known(self) -> bool:
+        """Return False while publishing would withdraw a running instance only because this agent has not checked it yet."""
+        pending = self._checks.pending()
+        self._unchecked = pending if self._unchecked is None else self._unchecked & pending
+        return not self._unchecked or now() - self._started_at >= FIRST_CHECKS_TIMEOUT
+
+    def _publish_health(self, units: Mapping[str, Unit], evaluations: Mapping[str, Evaluation]) -> None:
+        """List the units that may get traffic. That includes a unit without an evaluation."""
+        withdrawn = frozenset(name for name, evaluation in evaluations.items() if not _keeps_serving(evaluation))
+        listed = {
+            name: InstanceHealth(
+                revision=unit.revision, address=unit.address, passing=self._checks.is_passing(name, unit.revision)
+            )
+            for name, unit in units.items()
+            if unit.revision is not None and name not in withdrawn
+        }
+        self._publisher.update(listed, withdrawn)
+
+    def _with_details(
+        self, name: str, spec: ServiceSpec | None, report: InstanceReport, evaluation: Evaluation
+    ) -> InstanceReport:
+        """Add the check result, the job run, the anonymous volumes and the recent restarts to an instance's report."""
         is_running = report.state is InstanceState.RUNNING
+        passing = _keeps_serving(evaluation) and self._checks.is_passing(name, report.revision)
         return replace(
             report,
+            passing=None if spec and spec.is_job_run else passing,
+            check_output=self._checks.output(name)[:MAX_REASON_LENGTH],
             run=self._job_runs.report(name) if spec and spec.is_job_run else None,
             anonymous_volumes=tuple(self._anonymous_volumes.get(spec)) if spec and is_running else (),
             recent_restarts=self._restarts.report(name, spec.memory_mb if spec else None, now()),
@@ -223,19 +302,22 @@ class WorkerAgent:
             WorkerReport(epoch=epoch, services=services, supports_jobs=True, releases=self._releases.report)
         )
 
-    def _reconcile_unassigned(self, idle: bool) -> None:
+    def _reconcile_unassigned(self) -> None:
         """Reconcile a host that has no assignments yet.
 
         Its first work may be a release command. It may also be a job, which is placed only after the host has reported
         that it supports jobs.
         """
         try:
-            has_no_units = not self._unit_poll.read(now(), idle).units
+            units = self._unit_poll.read(now()).units
             self._releases.reconcile(systemd.list_pulls())
         except systemd.SystemdError as error:
             log(f"systemd is not responding: {error}")
             return
-        if self._releases.report or has_no_units:
+        self._checks.sync({}, units)
+        if self._is_health_known():
+            self._publish_health(units, {})
+        if self._releases.report or not units:
             self._report(self._releases.epoch, {})
 
     def _start_blocker(self, spec: ServiceSpec) -> Wait | None:
@@ -244,43 +326,48 @@ class WorkerAgent:
             return Wait(WaitReason.MISSING_INPUT, note)
         if note := self._handover.start_blocker(spec):
             return Wait(WaitReason.VOLUME_IN_USE, note)
+        if spec.address and (holder := self._address_holders.setdefault(spec.address, spec.instance)) != spec.instance:
+            return Wait(WaitReason.NETWORK_NOT_READY, f"waiting for {holder} to release the address {spec.address}")
+        if not network.is_ready(spec):
+            return Wait(WaitReason.NETWORK_NOT_READY, "waiting for nexus-router.service to set up its network")
         return None
 
-    def _is_passing(self, name: str) -> bool | None:
-        """Return None while the Consul agent is unreachable, so that a stale check state never kills a process."""
-        return self._registrar.passing.get(name) if self._registrar.is_fresh() else None
+    def _execute(self, steps: Collection[Step], specs: Mapping[str, ServiceSpec]) -> None:
+        """Take the steps, with one request to systemd for each kind."""
+        if not steps:
+            return
+        for step in steps:
+            log(f"{step.verb} {step.instance}: {step.reason}")
 
-    def _is_stopping(self, name: str) -> bool:
-        thread = self._stop_threads.get(name)
-        return thread is not None and thread.is_alive()
+        def names(*verbs: Verb) -> list[str]:
+            return [step.instance for step in steps if step.verb in verbs]
 
-    def _execute(self, step: Step, spec: ServiceSpec | None) -> None:
-        log(f"{step.verb} {step.service}: {step.reason}")
-        if step.verb == "pull" and spec:
-            systemd.start_pull(spec)
-        elif step.verb == "start" and spec:
-            if not self._histories[step.service].failures:
-                self._reasons.forget(step.service)  # the reason belongs to an earlier revision
-            try:
-                self._start(spec)
-            except OSError as error:  # a full disk, for example; retried later, and other services are unaffected
-                log(f"{step.service} failed to start: {error}")
-                self._reasons.set_start_error(step.service, str(error))
-        elif step.verb == "pause":
-            systemd.pause(step.service)
-        elif step.verb == "kill":
-            systemd.kill(step.service)
-        elif step.verb == "stop":
-            thread = Thread(target=systemd.stop, args=(step.service, STOP_TIMEOUT), daemon=True)
-            self._stop_threads[step.service] = thread
-            thread.start()
+        systemd.kill(names("kill"))
+        systemd.stop(names("stop", "pause"))
+        self._leaving.update(names("stop"))
+        systemd.restart(names("restart"))
+        for name in names("restart"):
+            (self._runtime_dir / f"{name}{RESTART_SUFFIX}").unlink(missing_ok=True)
+        if pulling := names("pull"):
+            systemd.start_pulls([specs[name] for name in pulling])
+        for name in names("start"):
+            if not self._histories[name].failures:
+                self._reasons.forget(name)  # the reason belongs to an earlier revision
+        for name, error in systemd.start([specs[name] for name in names("start")], self._host).items():
+            log(f"{name} failed to start: {error}")  # a full disk, for example; retried later
+            self._reasons.set_start_error(name, error)
+        self._expect_changes([step.instance for step in steps if step.verb != "pull"])
+
+    def _start_job_run(self, spec: ServiceSpec) -> None:
+        """Start a run directly after it was recorded, because it is lost if the agent exits in between. Raises OSError."""
+        self._expect_changes([spec.instance])
+        if errors := systemd.start([spec], self._host):
+            raise OSError(errors[spec.instance])
+
+    def _expect_changes(self, names: Collection[str]) -> None:
+        self._unit_poll.invalidate(names)
+        self._acted_at = now()
         self._changed.set()
-
-    def _start(self, spec: ServiceSpec) -> None:
-        """Write the instance's hosts file and start its unit. Raises OSError."""
-        self._changed.set()  # a job starts without a step, and the next reconciliation must query systemd
-        self._hosts_files.prepare(spec)
-        systemd.start(spec, self._host)
 
     def _load_assignments(self) -> StoredAssignment | None:
         """Return the stored assignments, or None if the file is missing or corrupt."""
@@ -299,8 +386,9 @@ class WorkerAgent:
         write_atomically(self._assignments_file, json.dumps(data), 0o600)
 
 
-def _needs_start(spec: ServiceSpec, unit: Unit) -> bool:
-    return unit.revision != spec.revision or unit.active in ("inactive", "failed")
+def _keeps_serving(evaluation: Evaluation) -> bool:
+    """Return whether the evaluated unit may get traffic. A start replaces it, and the new one is listed once it exists."""
+    return evaluation.listed and not (evaluation.step and evaluation.step.verb == "start")
 
 
 def main(settings: Mapping[str, Any], token: str) -> int:

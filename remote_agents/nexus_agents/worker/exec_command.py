@@ -1,8 +1,9 @@
 """The `exec` and `run` subcommands: run an operator's command in an instance or in a one-off copy.
 
-Usage, as root: `nexus-agents.pyz exec|run SERVICE ROWSxCOLUMNS|- TERM PROGRAM [ARGUMENT...]`
+Usage, as root: `nexus-agents.pyz exec|run INSTANCE ROWSxCOLUMNS|- TERM PROGRAM [ARGUMENT...]`
 
-`exec` enters the service's instance on this host. `run` starts a temporary instance and removes it afterwards.
+`exec` enters an instance on this host. `run` starts a temporary copy of it and removes that afterwards. The name of a
+service selects its instance with the lowest slot.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
@@ -20,11 +20,12 @@ from ..protocol.assignments import Assignment
 from ..protocol.codec import decode
 from ..protocol.keys import instance_id, unit_name
 from ..protocol.spec import ServiceSpec
+from . import network
 from .attached import EXIT_CANNOT_RUN, AttachedProcess
 from .namespaces import instance_environment, make_enter_hook
 from .systemd import systemctl
-from .units.one_off import clean_up_one_off, parse_exec_start, prepare_one_off, render_one_off_unit
-from .units.service import UNIT_DIR, hosts_path, secret_owner_argv
+from .units.one_off import clean_up_one_off, one_off_spec, parse_exec_start, prepare_one_off, render_one_off_unit
+from .units.service import UNIT_DIR, secret_owner_argv
 from .volumes import host_paths
 from .volumes.mounts import host_sources
 from .volumes.setup_unit import render_volumes_unit
@@ -37,8 +38,11 @@ def main(argv: Sequence[str]) -> int:
     verb, service, size, term, *command = argv
     settings = json.loads(Path(SETTINGS_FILE).read_text(encoding="utf-8"))
     try:
-        spec = decode(Assignment, Path(settings["state"], "orders.json").read_bytes()).services[service]
-    except (FileNotFoundError, KeyError):
+        specs = decode(Assignment, Path(settings["state"], "orders.json").read_bytes()).services
+    except FileNotFoundError:
+        specs = {}
+    spec = min((s for s in specs.values() if service in (s.name, s.instance)), key=lambda s: s.slot, default=None)
+    if spec is None:
         return _fail(f"{service} has no instance on {settings['host']}")
     rows, _, columns = size.partition("x")
     runner = CommandRunner(spec, settings["host"], (int(rows), int(columns)) if columns else None, term)
@@ -62,10 +66,10 @@ class CommandRunner:
 
     def execute(self, command: Sequence[str]) -> int:
         """Run `command` in the running instance and return its exit code."""
-        service = self._spec.name
+        name = self._spec.instance
         if self._spec.image is not None:
-            return self._attached.run(["/usr/bin/docker", "exec", *self._docker_flags, instance_id(service), *command])
-        return self._enter(unit_name(service), service, command)
+            return self._attached.run(["/usr/bin/docker", "exec", *self._docker_flags, instance_id(name), *command])
+        return self._enter(unit_name(name), name, command)
 
     def run(self, command: Sequence[str]) -> int:
         """Run `command` in a temporary instance and return its exit code."""
@@ -77,18 +81,18 @@ class CommandRunner:
         unit_text = render_one_off_unit(
             self._spec, name, command if is_container else placeholder, self._host, ["Type=exec"]
         )
-        # The agent updates only the instance's file.
-        unit_text = unit_text.replace(hosts_path(name), hosts_path(self._spec.name))
+        one_off = one_off_spec(self._spec, name, command)
         if is_container:
             _check_volumes(self._spec)
         try:
             prepare_one_off(self._spec, name, self._host)
             if is_container:
                 systemctl("start", "docker.service")  # Docker may not have been started since boot
-                if owner_argv := secret_owner_argv(replace(self._spec, name=name)):
+                if owner_argv := secret_owner_argv(one_off):
                     subprocess.run(owner_argv, stdin=subprocess.DEVNULL, check=False)
-                docker, verb, *options = parse_exec_start(unit_text)
-                return self._attached.run([docker, verb, *self._docker_flags, *options])
+                docker_run = network.docker_run(one_off)
+                options = parse_exec_start(unit_text)[len(docker_run) :]
+                return self._attached.run([*docker_run, *self._docker_flags, *options])
             write_atomically(f"{UNIT_DIR}/{unit}", unit_text, 0o644)
             systemctl("daemon-reload")
             systemctl("start", unit)
@@ -97,6 +101,8 @@ class CommandRunner:
             if is_container:
                 remove = ["/usr/bin/docker", "rm", "--force", instance_id(name)]
                 subprocess.run(remove, capture_output=True, check=False)
+                if release := network.release_argv(one_off):
+                    subprocess.run(release, capture_output=True, check=False)
             else:
                 systemctl("stop", unit)
             clean_up_one_off(name, f"{UNIT_DIR}/{unit}")

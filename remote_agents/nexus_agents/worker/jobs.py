@@ -75,13 +75,13 @@ class JobRunner:
             confirmed: Whether Consul has sent assignments since the agent started. An assignment from disk may be
                 obsolete, so it starts no run.
         """
-        name = spec.name
+        name = spec.instance
         run = self._runs.get(name)
         if run is None or run.id != spec.run_id:
             blocker = self._start_blocker(spec)
             evaluation = evaluate(name, spec, Unit(None, "inactive"), None, InstanceHistory(), now(), pull, blocker)
             if evaluation.step is None or evaluation.step.verb != "start":
-                return replace(evaluation, registered=False)
+                return replace(evaluation, listed=False)
             if not confirmed:
                 return _evaluation(
                     InstanceState.WAITING,
@@ -93,12 +93,12 @@ class JobRunner:
             run = self._poll_run(name, spec, unit, run)
         return _evaluation(InstanceState.ENDED if run.ended else InstanceState.RUNNING, run.reason)
 
-    def report(self, service: str) -> JobRunReport | None:
+    def report(self, instance: str) -> JobRunReport | None:
         """Return the job's latest run on this host, or None if none has begun."""
-        return self._runs.get(service)
+        return self._runs.get(instance)
 
     def _start_run(self, spec: ServiceSpec, run_id: str) -> Evaluation:
-        name, run = spec.name, JobRunReport(id=run_id, started_at=round(wall_time(), 1))
+        name, run = spec.instance, JobRunReport(id=run_id, started_at=round(wall_time(), 1))
         try:
             self._save(name, run)
         except OSError as error:  # an unrecorded run could start twice
@@ -162,5 +162,5 @@ class JobRunner:
 
 
 def _evaluation(state: InstanceState, note: str = "", wait_reason: WaitReason | None = None) -> Evaluation:
-    """Return the evaluation of a job run, which has no step to take and is never registered with Consul."""
+    """Return the evaluation of a job run, which has no step to take and is never listed in `HostHealth`."""
     return Evaluation(InstanceHistory(), None, False, state, note, wait_reason=wait_reason)

@@ -13,9 +13,10 @@ CRASH_LIMIT = 5  # consecutive restarts without a passing check that make a cras
 INITIAL_BACKOFF, MAX_BACKOFF = 5.0, 300.0  # seconds; the back-off doubles with each crash loop
 START_GRACE = 60.0  # seconds allowed until the check first passes, unless start_period is longer
 MIN_UPTIME = 5.0  # seconds that an instance without a check must stay up before it counts as running
-DRAIN_TIME = 1.5  # seconds from deregistration to the stop; the load balancer updates its upstreams within one second
+DRAIN_TIME = 1.5  # seconds from the withdrawal to the stop; the load balancer updates its upstreams within one second
+WITHDRAWAL_TIMEOUT = 5.0  # seconds to wait for Consul to store a withdrawal; a Raft election takes 3 to 5 s
 NOT_STARTED_NOTE = "failed to start; see systemctl status"
-Verb = Literal["pull", "start", "stop", "kill", "pause"]
+Verb = Literal["pull", "start", "restart", "stop", "kill", "pause"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +28,30 @@ class Unit:
         active: systemd's ActiveState.
         restarts: systemd's NRestarts.
         pid: systemd's MainPID, or 0.
+        address: The instance's own address in the unit file, if it has one.
+        queued: Whether systemd has an unfinished job that starts or stops the unit.
     """
 
     revision: str | None
     active: str  # active | activating | deactivating | inactive | failed
     restarts: int = 0
     pid: int = 0
+    address: str | None = None
+    queued: bool = False
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is active and stays so. While a restart is queued, the process is not that of the unit file."""
+        return self.active == "active" and not self.queued
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether it has no process and is not about to start one."""
+        return self.active in ("inactive", "failed") and not self.queued
+
+    def matches(self, spec: ServiceSpec) -> bool:
+        """Return whether the unit file has the spec's revision and address."""
+        return (self.revision, self.address) == (spec.revision, spec.address)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,13 +78,14 @@ class Step:
 
     - pull: pull the image.
     - start: write the unit, and start or restart it.
+    - restart: restart the unit unchanged.
     - stop: stop the instance and remove its unit.
     - kill: kill a hung process, which systemd then restarts.
-    - pause: stop the instance for a crash loop back-off.
+    - pause: stop the instance and keep its unit, for a crash loop back-off or a change of address.
     """
 
     verb: Verb
-    service: str
+    instance: str
     reason: str
 
 
@@ -75,19 +95,17 @@ class Evaluation:
 
     Attributes:
         history: The history to pass to the next evaluation.
-        registered: Whether the instance should be registered with Consul according to its spec.
+        listed: Whether the instance belongs in `HostHealth`.
         note: Details of the state, for display.
-        keep_registration: Whether to leave the registration unchanged, because an older revision is still running.
         needs_pull: Whether the pull unit is still needed.
         not_started: Whether the unit was just started but is not running.
     """
 
     history: InstanceHistory
     step: Step | None
-    registered: bool
+    listed: bool
     state: InstanceState
     note: str = ""
-    keep_registration: bool = False
     needs_pull: bool = False
     not_started: bool = False
     wait_reason: WaitReason | None = None
@@ -112,6 +130,9 @@ def evaluate(
     now: float,
     pull: Pull | None = None,
     blocker: Wait | None = None,
+    *,
+    withdrawn_at: float | None = 0.0,
+    restart: bool = False,
 ) -> Evaluation:
     """Decide an instance's state and next step.
 
@@ -121,25 +142,40 @@ def evaluate(
         now: The time, in seconds of the monotonic clock.
         pull: The state of its image pull, if there is one.
         blocker: What prevents it from starting, if anything.
+        withdrawn_at: Since when Consul has not listed it, or None if it still may.
+        restart: Whether an operator has requested a restart.
     """
     history = _track_uptime(unit, history, now)
     if passing and spec is not None and spec.check.kind is CheckKind.TTL:
         passing = _has_stayed_up(unit, history, now) or None  # not False: its check is not critical
     history = _update_history(unit, passing, history, now)
     if spec is None:
-        return _drain_then(name, unit, history, now, "stop", "not assigned to this host")
-    if unit.revision is not None and unit.revision != spec.revision and unit.active == "active":
+        return _drain_then(Step("stop", name, "not assigned to this host"), unit, history, now, withdrawn_at)
+    is_current = unit.matches(spec)  # a new revision does not wait for the old one's back-off
+    if restart and unit.is_running:
+        evaluation = _drain_then(Step("restart", name, "requested by an operator"), unit, history, now, withdrawn_at)
+        return replace(evaluation, needs_pull=not is_current)
+    # The unit file is the only record of the old address, so it is replaced only after the process has stopped.
+    leaves_address = unit.address not in (None, spec.address) and not unit.is_stopped
+    if leaves_address and unit.active == "deactivating":
+        return Evaluation(history, None, False, InstanceState.STOPPING, needs_pull=True)
+    if leaves_address or (unit.revision is not None and not is_current and unit.active == "active"):
         if not _has_image(spec, pull):
             return _wait_for_image(name, spec, unit, history, pull)
-        if blocker:
+        # Two instances that exchange their addresses must not wait for each other.
+        if blocker and not (leaves_address and blocker.reason is WaitReason.NETWORK_NOT_READY):
             return _wait(spec, unit, history, blocker)
-        return _drain_then(name, unit, history, now, "start", "updating to a new version")
+        step = (
+            Step("pause", name, "its address has changed")
+            if leaves_address
+            else Step("start", name, "updating to a new version")
+        )
+        return _drain_then(step, unit, history, now, withdrawn_at)
     history = replace(history, draining_since=None)
-    is_current = unit.revision == spec.revision  # a new revision does not wait for the old one's back-off
     if is_current and history.paused_until is not None and now < history.paused_until:
         note = f"crashed {CRASH_LIMIT} times before becoming healthy; retrying in {history.paused_until - now:.0f} s"
         return Evaluation(history, None, False, InstanceState.CRASH_LOOP, note)
-    if not is_current or unit.active in ("inactive", "failed"):
+    if not is_current or unit.is_stopped:
         if is_current and history.paused_until is None and now - history.started_at < INITIAL_BACKOFF:
             return Evaluation(history, None, True, InstanceState.STARTING, NOT_STARTED_NOTE, not_started=True)
         if not _has_image(spec, pull):
@@ -154,11 +190,9 @@ def evaluate(
 
 
 def leave_unchanged(history: InstanceHistory, error: str) -> Evaluation:
-    """Evaluate a service whose spec cannot be read. It is still assigned, so its unit and registration stay."""
+    """Evaluate a service whose spec cannot be read. It is still assigned, so it keeps running and stays listed."""
     note = f"cannot read its spec: {error}"
-    return Evaluation(
-        history, None, False, InstanceState.WAITING, note, keep_registration=True, wait_reason=WaitReason.UNREADABLE_SPEC
-    )
+    return Evaluation(history, None, True, InstanceState.WAITING, note, wait_reason=WaitReason.UNREADABLE_SPEC)
 
 
 def _has_image(spec: ServiceSpec, pull: Pull | None) -> bool:
@@ -167,40 +201,36 @@ def _has_image(spec: ServiceSpec, pull: Pull | None) -> bool:
 
 
 def _wait(spec: ServiceSpec, unit: Unit, history: InstanceHistory, blocker: Wait) -> Evaluation:
-    """Wait for `blocker`. An older revision keeps running and stays registered until the new one can start."""
-    history, keep_registration = replace(history, draining_since=None), unit.revision not in (None, spec.revision)
+    """Wait for `blocker`. An older revision keeps running and stays listed until the new one can start."""
+    history, listed = replace(history, draining_since=None), unit.revision is not None and not unit.matches(spec)
     return Evaluation(
         history,
         None,
-        False,
+        listed,
         InstanceState.WAITING,
         blocker.note,
-        keep_registration,
         needs_pull=spec.image is not None,
         wait_reason=blocker.reason,
     )
 
 
 def _wait_for_image(name: str, spec: ServiceSpec, unit: Unit, history: InstanceHistory, pull: Pull | None) -> Evaluation:
-    """Wait for the image. An older revision keeps running and stays registered until the image is present."""
-    history, keep_registration = replace(history, draining_since=None), unit.revision not in (None, spec.revision)
+    """Wait for the image. An older revision keeps running and stays listed until the image is present."""
+    history, listed = replace(history, draining_since=None), unit.revision is not None and not unit.matches(spec)
     if pull is None or pull.image != pull_target(spec):
         step = Step("pull", name, f"{spec.image} is required")
-        return Evaluation(
-            history, step, False, InstanceState.PULLING, f"pulling {spec.image}", keep_registration, needs_pull=True
-        )
+        return Evaluation(history, step, listed, InstanceState.PULLING, f"pulling {spec.image}", needs_pull=True)
     if pull.state == "failed":
         note = f"cannot pull {spec.image}, retrying every {RETRY_DELAY} s: {pull.reason}"
-        return Evaluation(history, None, False, InstanceState.PULL_FAILED, note, keep_registration, needs_pull=True)
+        return Evaluation(history, None, listed, InstanceState.PULL_FAILED, note, needs_pull=True)
     pulled, total = pull.pulled_layers, pull.total_layers
     note = f"pulling {spec.image}" + (f": {pulled} of {total} layers" if total else "")
     return Evaluation(
         history,
         None,
-        False,
+        listed,
         InstanceState.PULLING,
         note,
-        keep_registration,
         needs_pull=True,
         pulled_layers=pulled,
         total_layers=total,
@@ -241,27 +271,23 @@ def _update_history(unit: Unit, passing: bool | None, history: InstanceHistory, 
         )
     elif passing and unit.active == "active":
         history = replace(history, passed=True, crashes=0, failures=0, pauses=0)
-    if passing or passing is None or unit.active != "active":
+    if passing or passing is None or not unit.is_running:
         return replace(history, critical_since=None)
     return history if history.critical_since is not None else replace(history, critical_since=now)
 
 
-def _drain_then(name: str, unit: Unit, history: InstanceHistory, now: float, verb: Verb, reason: str) -> Evaluation:
-    """Deregister the instance, and take the step DRAIN_TIME later, when no more requests are routed to it."""
-    if unit.revision is None and unit.active in ("inactive", "failed"):
+def _drain_then(step: Step, unit: Unit, history: InstanceHistory, now: float, withdrawn_at: float | None) -> Evaluation:
+    """Withdraw the instance, and take the step DRAIN_TIME after Consul has stored that, when it gets no more requests."""
+    if unit.revision is None and unit.is_stopped:
         return Evaluation(InstanceHistory(), None, False, InstanceState.STOPPED)
     since = history.draining_since if history.draining_since is not None else now
-    if unit.active == "active" and history.passed and now - since < DRAIN_TIME:
-        return Evaluation(
-            replace(history, draining_since=since), None, False, InstanceState.STOPPING, reason, needs_pull=verb == "start"
-        )
+    drain_start = since + WITHDRAWAL_TIMEOUT if withdrawn_at is None else max(since, withdrawn_at)
+    if unit.active == "active" and history.passed and now - drain_start < DRAIN_TIME:
+        draining = replace(history, draining_since=since)
+        return Evaluation(draining, None, False, InstanceState.STOPPING, step.reason, needs_pull=step.verb != "stop")
+    state = InstanceState.STARTING if step.verb in ("start", "restart") else InstanceState.STOPPING
     started = InstanceHistory(started_at=now, restarts=unit.restarts)
-    return Evaluation(
-        started,
-        Step(verb, name, reason),
-        verb == "start",
-        InstanceState.STOPPING if verb == "stop" else InstanceState.STARTING,
-    )
+    return Evaluation(started, step, step.verb == "start", state, needs_pull=step.verb == "pause")
 
 
 def _supervise(name: str, spec: ServiceSpec, history: InstanceHistory, passing: bool | None, now: float) -> Evaluation:
@@ -271,7 +297,6 @@ def _supervise(name: str, spec: ServiceSpec, history: InstanceHistory, passing: 
         paused = replace(history, crashes=0, pauses=history.pauses + 1, paused_until=now + pause)
         reason = f"crashed {history.crashes} times before becoming healthy; retrying in {pause:.0f} s"
         return Evaluation(paused, Step("pause", name, reason), False, InstanceState.CRASH_LOOP, reason)
-    # The worker updates TTL checks itself, so a late update says nothing about the instance.
     if history.critical_since is not None and spec.check.kind is not CheckKind.TTL:
         critical_for = now - history.critical_since
         if critical_for >= _critical_timeout(spec, history, history.critical_since):
@@ -285,9 +310,9 @@ def _supervise(name: str, spec: ServiceSpec, history: InstanceHistory, passing: 
 def _critical_timeout(spec: ServiceSpec, history: InstanceHistory, critical_since: float) -> float:
     """Return how many seconds the check may stay critical, allowing extra time after a start."""
     timeout, start_period = hang_timeout(spec), spec.check.start_period or 0.0
-    if not history.passed:  # Consul runs a new check for the first time at a random moment within its interval
+    if not history.passed:
         return max(START_GRACE, start_period, timeout)
-    # After a restart, the previous process's last result may have counted as this one's first pass.
+    # A restarted agent assumes that a running instance has passed, although it may still be starting.
     return max(start_period, timeout) if critical_since - history.started_at < timeout else timeout
 
 

@@ -26,7 +26,7 @@ _CGROUP_ROOT = "/sys/fs/cgroup"
 _MAX_ATTEMPTS = 50
 
 
-def instance_environment(service: str, pid: int) -> dict[str, str]:
+def instance_environment(instance: str, pid: int) -> dict[str, str]:
     """Return the environment that the instance was started with.
 
     Its environment file takes precedence, because a program can overwrite what /proc shows.
@@ -37,7 +37,7 @@ def instance_environment(service: str, pid: int) -> dict[str, str]:
                 break
         sleep(0.01)
     from_proc = dict(re.findall(r"(?:^|\0)([A-Za-z_]\w*)=([^\0]*)", text))
-    with open(env_path(service), encoding="utf-8") as file:
+    with open(env_path(instance), encoding="utf-8") as file:
         from_file = {
             name: re.sub(r"\\(.)", r"\1", value) for name, value in re.findall(r'^(\w+)="(.*)"$', file.read(), re.M)
         }

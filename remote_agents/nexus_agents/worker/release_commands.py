@@ -39,7 +39,6 @@ class ReleaseRunner:
 
     Args:
         changed: Set when the assignments change.
-        prepare: Writes the hosts file of a run that is about to start.
         start_blocker: Returns what a spec is waiting for, or None if it can start.
     """
 
@@ -48,10 +47,9 @@ class ReleaseRunner:
         consul: Consul,
         host: str,
         changed: Event,
-        prepare: Callable[[ServiceSpec], None],
         start_blocker: Callable[[ServiceSpec], Wait | None],
     ) -> None:
-        self._consul, self._host, self._changed, self._prepare = consul, host, changed, prepare
+        self._consul, self._host, self._changed = consul, host, changed
         self._start_blocker = start_blocker
         self._assignments: Mapping[str, AssignedRelease | _UnreadableRelease] | None = None  # None until Consul responds
         self._finished: dict[str, str] = {}  # service -> last unassigned run ID, which a stale read must not restart
@@ -77,11 +75,6 @@ class ReleaseRunner:
         if releases != self._assignments:
             self.epoch, self._assignments = assignment.epoch, releases
             self._changed.set()
-
-    @property
-    def one_off_names(self) -> set[str]:
-        """The names under which the assigned runs have hosts files."""
-        return {one_off_name(service) for service in self._assignments or ()}
 
     def reconcile(self, pulls: Mapping[str, Pull]) -> dict[str, Pull]:
         """Start assigned runs, remove unassigned ones, and update `report`.
@@ -111,17 +104,17 @@ class ReleaseRunner:
             self._finished[service] = runs[service].id
             release_units.remove_release(service)
         release_pulls = {name for name in pulls if name.endswith(one_off_name(""))}
-        for name in release_pulls - pulling if self._assignments is not None else ():
-            systemd.remove_pull(name)
+        if self._assignments is not None:
+            systemd.remove_pulls(sorted(release_pulls - pulling))
         self.report = report
         return {name: pull for name, pull in pulls.items() if name not in release_pulls}
 
     def _start_run(self, release: AssignedRelease, pull: Pull | None) -> tuple[ReleaseState, str]:
         """Start the run if its image and inputs are ready. Return its state and, if it cannot start, the reason."""
-        spec = _with_release_image(release.spec)
+        spec = _with_release_image(replace(release.spec, slot=1, address=None))
         image, name = spec.image, spec.name
         if image is not None and (pull is None or pull.image != pull_target(spec)):
-            systemd.start_pull(replace(spec, name=one_off_name(name)))
+            systemd.start_pulls([replace(spec, name=one_off_name(name))])
             return ReleaseState.PULLING, ""
         if pull is not None and pull.state == "pulling":
             return ReleaseState.PULLING, ""
@@ -131,7 +124,6 @@ class ReleaseRunner:
             return ReleaseState.WAITING, blocker.note
         log(f"starting the release command of {name} for revision {spec.revision}")
         try:
-            self._prepare(replace(spec, name=one_off_name(name)))
             release_units.start_release(spec, release.run_id, self._host)
         except OSError as error:  # a full disk, for example; the next reconciliation retries
             return ReleaseState.WAITING, str(error)

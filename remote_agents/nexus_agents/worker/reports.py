@@ -27,6 +27,7 @@ def service_reports(
             continue
         services[name] = InstanceReport(
             revision=unit.revision if unit else None,
+            address=unit.address if unit else None,
             state=evaluation.state,
             cpu=cpu_percents.get(name),
             restarts=unit.restarts if unit else 0,
@@ -56,7 +57,7 @@ class Reporter(Thread):
     def update(self, report: WorkerReport) -> None:
         """Set the report to write next. Does not block."""
         self._report = report
-        services = {n: (s.state, s.revision, s.recent_restarts) for n, s in report.services.items()}
+        services = {n: (s.state, s.revision, s.address, s.passing, s.recent_restarts) for n, s in report.services.items()}
         states = (report.epoch, services, report.releases)
         if states != self._states:
             self._states = states

@@ -24,9 +24,9 @@ from ..common.runtime import Thread, now, sleep
 from ..common.unix_http import UnixConnection
 from ..protocol.assignments import Assignment
 from ..protocol.keys import instance_id, unit_name
-from ..protocol.monitoring import CheckTarget, InstanceStats, WorkerStats
+from ..protocol.monitoring import InstanceStats, WorkerStats
 from ..protocol.reports import InstanceState, WorkerReport
-from ..protocol.spec import CheckKind, ServiceSpec
+from ..protocol.spec import ServiceSpec
 
 MIN_SAMPLE_WINDOW = 5.0  # minimum seconds that a CPU percentage is averaged over
 MEASURE_INTERVAL = 1.0  # seconds
@@ -208,10 +208,16 @@ class ServiceStats:
     Args:
         report: Returns the worker's latest report.
         assignments: Returns the worker's latest assignments.
+        check_duration: Returns the seconds that an instance's last check took, if that is known.
     """
 
-    def __init__(self, report: Callable[[], WorkerReport | None], assignments: Callable[[], Assignment | None]) -> None:
-        self._report, self._assignments = report, assignments
+    def __init__(
+        self,
+        report: Callable[[], WorkerReport | None],
+        assignments: Callable[[], Assignment | None],
+        check_duration: Callable[[str], float | None],
+    ) -> None:
+        self._report, self._assignments, self._check_duration = report, assignments, check_duration
         self._totals = CpuTotals()
 
     def stats(self) -> WorkerStats:
@@ -236,7 +242,7 @@ class ServiceStats:
                 restarts=instance.restarts,
                 cpu_seconds=cpu,
                 memory_bytes=memory,
-                check=_check_target(specs.get(name)),
+                check_seconds=self._check_duration(name),
             )
         return WorkerStats(services=instances)
 
@@ -276,11 +282,3 @@ def _container_service_usage(name: str) -> Usage:
     """Query Docker, because the unit contains only the Docker client."""
     cpu_time, memory = container_usage(instance_id(name))
     return (None if cpu_time < 0 else cpu_time / 1e9), (None if memory < 0 else memory)
-
-
-def _check_target(spec: ServiceSpec | None) -> CheckTarget | None:
-    """Return the endpoint whose latency the metrics agent probes, or None if there is no HTTP or TCP check."""
-    if not spec or spec.port is None or spec.check.kind not in (CheckKind.HTTP, CheckKind.TCP):
-        return None
-    path = spec.check.path if spec.check.kind is CheckKind.HTTP else None
-    return CheckTarget(port=spec.port, path=path, host=spec.check_host)

@@ -1,10 +1,15 @@
-"""Call systemctl, and write and remove the managed unit files."""
+"""Call systemctl, and write and remove the managed unit files.
+
+Functions take all instances of a reconciliation at once, because each `daemon-reload` parses every unit of the host.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import subprocess
+from collections.abc import Collection
+from dataclasses import replace
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
@@ -23,12 +28,12 @@ from .images.pulls import (
     render_pull_unit,
 )
 from .lifecycle import Unit
-from .units.service import RUNTIME_DIR, UNIT_DIR, env_path, parse_revision, render_env, render_unit
+from .units.service import RUNTIME_DIR, UNIT_DIR, env_path, parse_address, parse_revision, render_env, render_unit
 from .volumes.mounts import VOLUMES_DIR, create_marker_path, pinned_volumes, volumes_unit
 from .volumes.setup_unit import render_volumes_unit
 
 _GLOB = unit_name("*")
-_PROPERTIES = "Id,ActiveState,NRestarts,MainPID,CPUUsageNSec"
+_PROPERTIES = "Id,ActiveState,NRestarts,MainPID,Job,CPUUsageNSec"
 _RUN_PROPERTIES = "Result,ExecMainCode,ExecMainStatus,ExecMainStartTimestampMonotonic,ExecMainExitTimestampMonotonic"
 _NOT_MEASURED = (1 << 64) - 1  # systemd's CPUUsageNSec when it has no value
 UNFINISHED = "unfinished"  # the revision of a unit whose last start was interrupted; it matches no spec
@@ -55,32 +60,37 @@ def systemctl(*args: str, timeout: float = 60.0) -> str:
     return result.stdout
 
 
-def list_units() -> tuple[dict[str, Unit], dict[str, int]]:
-    """List the instance units that are loaded or have a managed unit file.
+def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], dict[str, int]]:
+    """List the instance units that are loaded or have a managed unit file. `names` limits the query to these instances.
 
     Returns:
-        The units by service, and the CPU time in ns by service (-1 if it is not measured).
+        The units by instance, and the CPU time in ns by instance (-1 if it is not measured).
 
     Raises:
         SystemdError: systemd is not responding.
     """
     units: dict[str, Unit] = {}
     cpu_times: dict[str, int] = {}
-    for path in Path(UNIT_DIR).glob(_GLOB):
-        name = _service_name(path.name)
-        with contextlib.suppress(FileNotFoundError):  # a stop in another thread has just removed it
-            revision = parse_revision(path.read_text(encoding="utf-8", errors="replace"))
-            units[name] = Unit(UNFINISHED if os.path.exists(_start_marker(name)) else revision, "inactive")
-    for block in systemctl("show", "--property", _PROPERTIES, _GLOB).split("\n\n"):
+    patterns = [_GLOB] if names is None else [unit_name(name) for name in names]
+    for path in Path(UNIT_DIR).glob(_GLOB) if names is None else (Path(UNIT_DIR, unit) for unit in patterns):
+        name = _instance_name(path.name)
+        with contextlib.suppress(FileNotFoundError):
+            text = path.read_text(encoding="utf-8", errors="replace")
+            revision = UNFINISHED if os.path.exists(_start_marker(name)) else parse_revision(text)
+            units[name] = Unit(revision, "inactive", address=parse_address(text))
+    for block in systemctl("show", "--property", _PROPERTIES, *patterns).split("\n\n"):
         properties = dict(line.partition("=")[::2] for line in block.splitlines())
         if "Id" not in properties:
             continue
-        name = _service_name(properties["Id"])
-        units[name] = Unit(
-            units[name].revision if name in units else None,
-            properties["ActiveState"],
-            int(properties["NRestarts"]),
-            int(properties["MainPID"]),
+        name = _instance_name(properties["Id"])
+        if name not in units and properties["ActiveState"] == "inactive":  # systemd also shows a unit that does not exist
+            continue
+        units[name] = replace(
+            units.get(name, Unit(None, "inactive")),
+            active=properties["ActiveState"],
+            restarts=int(properties["NRestarts"]),
+            pid=int(properties["MainPID"]),
+            queued=properties.get("Job", "") not in ("", "0"),
         )
         cpu_time = properties.get("CPUUsageNSec", "")
         cpu_times[name] = int(cpu_time) if cpu_time.isdecimal() and int(cpu_time) != _NOT_MEASURED else -1
@@ -92,14 +102,14 @@ def has_process(pid: int) -> bool:
     return os.path.exists(f"/proc/{pid}")
 
 
-def run_properties(service: str) -> dict[str, str]:
+def run_properties(instance: str) -> dict[str, str]:
     """Return the systemd properties that describe how a job run ended. Raises SystemdError."""
-    output = systemctl("show", "--property", _RUN_PROPERTIES, unit_name(service))
+    output = systemctl("show", "--property", _RUN_PROPERTIES, unit_name(instance))
     return dict(line.partition("=")[::2] for line in output.splitlines())
 
 
 def list_pulls() -> dict[str, Pull]:
-    """Return the running, failed and finished image pulls by service. Raises SystemdError."""
+    """Return the running, failed and finished image pulls by instance. Raises SystemdError."""
     images: dict[str, str] = {}
     for path in Path(UNIT_DIR).glob(pull_unit("*")):
         with contextlib.suppress(FileNotFoundError):
@@ -110,10 +120,10 @@ def list_pulls() -> dict[str, Pull]:
     for block in systemctl("show", "--property", "Id,ActiveState,SubState,Result,Job", *images).split("\n\n"):
         properties = dict(line.partition("=")[::2] for line in block.splitlines())
         unit = properties.get("Id", "")
-        service = unit.removeprefix(UNIT_PREFIX).removesuffix(".service")
-        outputs = _read_or_empty(pull_output_path(service)), _read_or_empty(pull_layers_path(service))
+        instance = unit.removeprefix(UNIT_PREFIX).removesuffix(".service")
+        outputs = _read_or_empty(pull_output_path(instance)), _read_or_empty(pull_layers_path(instance))
         if unit in images and (pull := parse_pull(images[unit], properties, *outputs)):
-            pulls[service] = pull
+            pulls[instance] = pull
     return pulls
 
 
@@ -124,28 +134,37 @@ def _read_or_empty(path: str) -> str:
         return ""
 
 
-def start_pull(spec: ServiceSpec) -> None:
-    """Start the unit that pulls the spec's image, replacing any other pull for the service."""
-    name = spec.name
-    os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
-    for path in (pull_output_path(name), pull_layers_path(name)):
+def start_pulls(specs: Collection[ServiceSpec]) -> None:
+    """Start the units that pull the specs' images, replacing any other pull for the same instances."""
+    for spec in specs:
+        os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
+        _unlink(pull_output_path(spec.instance), pull_layers_path(spec.instance))
+        write_atomically(f"{UNIT_DIR}/{pull_unit(spec.instance)}", render_pull_unit(spec), 0o644)
+    _reload_and_restart([pull_unit(spec.instance) for spec in specs])
+
+
+def remove_pulls(names: Collection[str]) -> None:
+    """Remove the pull units. This cancels a running pull, because Docker stops when its client exits."""
+    if names:
+        systemctl("stop", "--no-block", *map(pull_unit, names))
+    for name in names:
+        _unlink(f"{UNIT_DIR}/{pull_unit(name)}", pull_output_path(name), pull_layers_path(name))
+
+
+def _reload_and_restart(units: Collection[str]) -> None:
+    if units:
+        systemctl("daemon-reload")
+        systemctl("reset-failed", *units)
+        systemctl("restart", "--no-block", *units)
+
+
+def _unlink(*paths: str) -> None:
+    for path in paths:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
-    write_atomically(f"{UNIT_DIR}/{pull_unit(name)}", render_pull_unit(spec), 0o644)
-    systemctl("daemon-reload")
-    systemctl("reset-failed", pull_unit(name))
-    systemctl("restart", "--no-block", pull_unit(name))
 
 
-def remove_pull(service: str) -> None:
-    """Remove the pull unit. This cancels a running pull, because Docker stops when its client exits."""
-    systemctl("stop", "--no-block", pull_unit(service))
-    for path in (f"{UNIT_DIR}/{pull_unit(service)}", pull_output_path(service), pull_layers_path(service)):
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
-
-
-def _service_name(unit: str) -> str:
+def _instance_name(unit: str) -> str:
     return unit.removeprefix(unit_name("*").partition("*")[0]).removesuffix(".service")
 
 
@@ -166,16 +185,29 @@ def allow_new_volumes(spec: ServiceSpec) -> None:
         write_atomically(create_marker_path(volume, RUNTIME_DIR), "", 0o600)
 
 
-def start(spec: ServiceSpec, host: str) -> None:
-    """Write the spec's unit, and start or restart it. Missing volumes are treated as new and are created.
+def start(specs: Collection[ServiceSpec], host: str) -> dict[str, str]:
+    """Write the specs' units, and start or restart them. Missing volumes are treated as new and are created.
 
     An interruption can leave the new revision in the unit file while the old process still runs. A marker file records
     that, and `list_units` then reports the revision as UNFINISHED.
 
-    Raises:
-        MissingFilesError: Its secrets or files are not on this host. Nothing was changed.
+    Returns:
+        The error of each instance whose files are missing or cannot be written. The others are started.
     """
-    name = spec.name
+    errors = {}
+    for spec in specs:
+        try:
+            _write_instance(spec, host)
+        except OSError as error:
+            errors[spec.instance] = str(error)
+    written = [spec.instance for spec in specs if spec.instance not in errors]
+    _reload_and_restart([unit_name(name) for name in written])
+    _unlink(*map(_start_marker, written))
+    return errors
+
+
+def _write_instance(spec: ServiceSpec, host: str) -> None:
+    name = spec.instance
     os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
     files = staging.collect(spec, RUNTIME_DIR)
     write_atomically(_start_marker(name), "", 0o600)
@@ -185,37 +217,40 @@ def start(spec: ServiceSpec, host: str) -> None:
         write_atomically(f"{UNIT_DIR}/{volumes_unit(name)}", volumes, 0o644)
         allow_new_volumes(spec)
     write_atomically(f"{UNIT_DIR}/{unit_name(name)}", render_unit(spec, host), 0o644)
-    systemctl("daemon-reload")
-    systemctl("reset-failed", unit_name(name))
-    systemctl("restart", "--no-block", unit_name(name))
-    os.unlink(_start_marker(name))
 
 
-def _start_marker(service: str) -> str:
-    return f"{RUNTIME_DIR}/{service}.starting"
+def _start_marker(instance: str) -> str:
+    return f"{RUNTIME_DIR}/{instance}.starting"
 
 
-def stop(service: str, timeout: float) -> None:
-    """Stop the instance, waiting up to `timeout` seconds, and remove its unit and files."""
-    unit = unit_name(service)
-    systemctl("stop", unit, timeout=timeout)
-    runtime_files = env_path(service), _start_marker(service), anonymous_volumes.inspect_path(service, RUNTIME_DIR)
-    for path in (f"{UNIT_DIR}/{unit}", f"{UNIT_DIR}/{volumes_unit(service)}", *runtime_files):
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
-    staging.remove(service, RUNTIME_DIR)
-    systemctl("daemon-reload")
-    systemctl("reset-failed", unit)
+def stop(names: Collection[str]) -> None:
+    """Stop the instances without waiting, and keep their units."""
+    if names:
+        systemctl("stop", "--no-block", *map(unit_name, names))
 
 
-def pause(service: str) -> None:
-    """Stop the instance without waiting, and keep its unit."""
-    systemctl("stop", "--no-block", unit_name(service))
+def restart(names: Collection[str]) -> None:
+    """Restart the instances without waiting."""
+    if names:
+        systemctl("restart", "--no-block", *map(unit_name, names))
 
 
-def kill(service: str) -> None:
-    """Send SIGKILL, because a hung process may ignore other signals. systemd restarts it immediately."""
-    systemctl("kill", "--signal=KILL", unit_name(service))
+def remove(names: Collection[str]) -> None:
+    """Remove the units and files of stopped instances."""
+    for name in names:
+        staging.remove(name, RUNTIME_DIR)
+        _unlink(env_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
+        _unlink(f"{RUNTIME_DIR}/{name}.hosts")  # from release 0.2.0
+        _unlink(f"{UNIT_DIR}/{volumes_unit(name)}", f"{UNIT_DIR}/{unit_name(name)}")  # last, so an interruption is repaired
+    if names:
+        systemctl("daemon-reload")
+        systemctl("reset-failed", *map(unit_name, names))
+
+
+def kill(names: Collection[str]) -> None:
+    """Send SIGKILL, because a hung process may ignore other signals. systemd restarts the instances immediately."""
+    if names:
+        systemctl("kill", "--signal=KILL", *map(unit_name, names))
 
 
 def is_host_stopping() -> bool:

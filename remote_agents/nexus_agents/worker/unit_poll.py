@@ -1,17 +1,19 @@
-"""Poll unit states, less often while nothing changes."""
+"""Poll the states of the units that may have changed."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from . import systemd
 from .lifecycle import Unit
 
-MAX_AGE = 5.0  # seconds for which a snapshot may be reused
+# Seconds between queries of all units. systemd needs several milliseconds for each, so the time grows with their number.
+MIN_REFRESH, REFRESH_PER_UNIT, MAX_REFRESH = 5.0, 0.25, 15.0
 
 
 class UnitSnapshot(NamedTuple):
-    """The result of `systemd.list_units` and the time at which it was read."""
+    """The result of `systemd.list_units`, and the time at which the CPU times were read."""
 
     units: dict[str, Unit]
     cpu_times: dict[str, int]
@@ -19,31 +21,25 @@ class UnitSnapshot(NamedTuple):
 
 
 class UnitPoller:
-    """A cache of unit states.
-
-    A snapshot is reused only while every unit is active and its main process exists, so the next read detects an exit.
-    """
+    """A cache of unit states. A state is reused only while the unit's main process exists, so each read detects an exit."""
 
     def __init__(self) -> None:
         self._last: UnitSnapshot | None = None
+        self._invalid: set[str] = set()
 
-    def read(self, now: float, idle: bool) -> UnitSnapshot:
-        """Return the unit states.
+    def invalidate(self, names: Iterable[str]) -> None:
+        """Query these instances at the next read, because the agent has changed their units."""
+        self._invalid.update(names)
 
-        Args:
-            idle: Whether the agent has taken no action and received no update since the last call.
-
-        Raises:
-            SystemdError: systemd is not responding.
-        """
-        last, self._last = self._last, None
-        if not idle:  # not cached, because systemd may not have acted on the last command yet
-            return UnitSnapshot(*systemd.list_units(), now)
-        self._last = last if last and _is_current(last, now) else UnitSnapshot(*systemd.list_units(), now)
-        return self._last
-
-
-def _is_current(snapshot: UnitSnapshot, now: float) -> bool:
-    return now - snapshot.at < MAX_AGE and all(
-        unit.active == "active" and systemd.has_process(unit.pid) for unit in snapshot.units.values()
-    )
+    def read(self, now: float) -> UnitSnapshot:
+        """Return the unit states. Raises SystemdError."""
+        last = self._last
+        if last is None or now - last.at >= min(MAX_REFRESH, max(MIN_REFRESH, REFRESH_PER_UNIT * len(last.units))):
+            last = UnitSnapshot(*systemd.list_units(), now)
+        elif names := self._invalid | {
+            n for n, u in last.units.items() if not (u.is_running and systemd.has_process(u.pid))
+        }:
+            unchanged = {name: unit for name, unit in last.units.items() if name not in names}
+            last = last._replace(units=unchanged | systemd.list_units(sorted(names))[0])
+        self._last, self._invalid = last, set()
+        return last

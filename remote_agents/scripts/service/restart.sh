@@ -1,26 +1,30 @@
 #!/bin/sh
-# Restart one instance without dropping requests. It is removed from the load balancer first, and always added back.
+# Restart one instance without dropping requests. The worker agent withdraws it, waits for the drain, restarts it and
+# deletes the request.
 #
-# usage: restart.sh ROOT SERVICE
+# usage: restart.sh ROOT INSTANCE
 set -eu
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 
-@consul_address.sh@
-
 main() {
   unit=nexus-svc-$2.service
-  CONSUL_HTTP_TOKEN_FILE=$1/etc/nexus/secret-worker-token
-  CONSUL_HTTP_ADDR=$(consul_address "$1")
-  export CONSUL_HTTP_TOKEN_FILE CONSUL_HTTP_ADDR
+  request=$1/run/nexus-worker/$2.restart
   systemctl is-active --quiet "$unit" || { printf 'absent\n'; exit 0; }
-  trap 'consul maint -disable -service="nexus-svc-$service" >/dev/null' EXIT
+  trap 'rm -f "$request"' EXIT
   trap 'exit 129' HUP INT TERM PIPE
-  service=$2
-  consul maint -enable -service="nexus-svc-$service" -reason='restart requested by an operator' >/dev/null
-  sleep 1.5                                  # the load balancer updates its upstreams within 1 s
-  systemctl restart "$unit"
+  : >"$request"
+  tries=150
+  while [ -e "$request" ]; do
+    tries=$((tries - 1))
+    if [ "$tries" = 0 ]; then
+      echo "the worker agent did not restart $2 within 30 s; see systemctl status nexus-worker" >&2
+      exit 1
+    fi
+    sleep 0.2
+  done
+  systemctl start "$unit"   # waits for the restart to finish
   printf 'restarted\n'
 }
 

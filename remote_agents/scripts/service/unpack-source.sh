@@ -54,7 +54,7 @@ unpack() {
 
 # Succeed if a local instance uses this version, or the load balancer agent has a symlink to it.
 is_used() {
-  if grep -qsF "$1" "$root/run/systemd/system/nexus-svc-$service.service"; then return 0; fi
+  if grep -qsF "$1" "$root/run/systemd/system/nexus-svc-$service".*service; then return 0; fi
   [ "$label" = files ] && [ -n "$(find "$root/var/lib/nexus-balancer/static/$service" -lname "*/$1" 2>/dev/null)" ]
 }
 

@@ -8,6 +8,7 @@ publishes a new version, so that the old instances can already serve the new fil
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import subprocess
@@ -41,10 +42,11 @@ def import_assets(service: str, image: str, directory: str) -> None:
     service_dir.mkdir(parents=True, exist_ok=True)
 
     def is_used(key: str) -> bool:
-        try:
-            return key in Path(UNIT_DIR, unit_name(service)).read_text(encoding="utf-8", errors="replace")
-        except FileNotFoundError:
-            return False
+        for unit in (Path(UNIT_DIR, unit_name(service)), *Path(UNIT_DIR).glob(unit_name(f"{service}.*"))):
+            with contextlib.suppress(FileNotFoundError):
+                if key in unit.read_text(encoding="utf-8", errors="replace"):
+                    return True
+        return False
 
     with open(service_dir / ".lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

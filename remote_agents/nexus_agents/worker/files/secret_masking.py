@@ -12,9 +12,9 @@ MASK = "***"
 MIN_SECRET_LENGTH = 4  # characters; a shorter value occurs in ordinary text, where masking would reveal it
 
 
-def make_masker(service: str) -> Callable[[str], str]:
+def make_masker(instance: str) -> Callable[[str], str]:
     """Return a function that masks every secret value that this host has for the service."""
-    values = secret_values(service, RUNTIME_DIR)
+    values = secret_values(instance, RUNTIME_DIR)
     return lambda text: mask_secrets(text, values)
 
 

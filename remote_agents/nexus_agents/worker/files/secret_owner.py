@@ -1,6 +1,6 @@
 """The `secret-owner` subcommand: give a container's secret files to its user.
 
-Usage: `nexus-agents.pyz secret-owner SERVICE IMAGE USER`
+Usage: `nexus-agents.pyz secret-owner INSTANCE IMAGE USER`
 
 Programs such as ssh refuse a key that other users can read. The worker agent cannot change owners, so the container's unit
 runs this as root before each start. Only root can write to the directory, and no program of the image runs.
@@ -20,11 +20,11 @@ from .staging import instance_dir
 
 def main(argv: Sequence[str]) -> int:
     """Return 0, or 1 after printing the error. USER is empty for the image's default user."""
-    service, image, user = argv
+    instance, image, user = argv
     try:
         user = user or default_user(image)
         uid = resolve_id(image, "passwd", user.partition(":")[0])
-        restrict(Path(instance_dir(service, RUNTIME_DIR), "secrets"), uid, may_switch_user=not user)
+        restrict(Path(instance_dir(instance, RUNTIME_DIR), "secrets"), uid, may_switch_user=not user)
     except OSError as error:
         print(f"cannot set the owner of the secret files: {error}", file=sys.stderr)
         return 1

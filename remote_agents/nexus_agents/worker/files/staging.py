@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
+from ...protocol.keys import service_of
 from ...protocol.spec import FileMount, ServiceSpec
 from . import asset_versions, source
 
@@ -62,19 +63,19 @@ class InstanceFiles:
         return {**self.variables, **self.composed}
 
 
-def instance_dir(service: str, runtime_dir: str) -> str:
+def instance_dir(instance: str, runtime_dir: str) -> str:
     """Return the directory that holds an instance's copies. Only root can enter it."""
-    return f"{runtime_dir}/{service}.files"
+    return f"{runtime_dir}/{instance}.files"
 
 
 def mounts(spec: ServiceSpec, runtime_dir: str) -> list[tuple[str, str]]:
     """Return (host path, instance path) for the instance's source, secrets, files and assets. All are read-only."""
-    directory = instance_dir(spec.name, runtime_dir)
+    directory = instance_dir(spec.instance, runtime_dir)
     secrets = [(f"{directory}/secrets", SECRETS_MOUNT)] if spec.secrets_digest else []
     secrets += [
         (f"{directory}/secrets/{name}", path) for path, name in sorted(spec.secret_paths.items()) if path.startswith("/")
     ]
-    executables = instance_dir(spec.name, EXECUTABLES_DIR)
+    executables = instance_dir(spec.instance, EXECUTABLES_DIR)
     files = [(f"{executables if file.executable else directory}/{file.sha256}", file.target) for file in spec.files]
     return source.mounts(spec) + secrets + files + asset_versions.mounts(spec)
 
@@ -94,7 +95,7 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
     Raises:
         MissingFilesError: The required version is in none of them, or the source is missing.
     """
-    digest, copies_dir = spec.secrets_digest, instance_dir(spec.name, runtime_dir)
+    digest, copies_dir = spec.secrets_digest, instance_dir(spec.instance, runtime_dir)
     if reason := source.start_blocker(spec):
         raise MissingFilesError(reason)
     contents = {file.sha256: _read_content(spec.name, file, copies_dir) for file in spec.files}
@@ -112,11 +113,11 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
     raise MissingFilesError("secrets for this version not found on this host; inv deploy uploads only the latest")
 
 
-def secret_values(service: str, runtime_dir: str) -> set[str]:
+def secret_values(instance: str, runtime_dir: str) -> set[str]:
     """Return the service's secret values of every version on this host, because its log spans several versions."""
     values: set[str] = set()
-    for path in _value_files(instance_dir(service, runtime_dir)):
-        entry = _read_values(path, service)
+    for path in _value_files(instance_dir(instance, runtime_dir)):
+        entry = _read_values(path, service_of(instance))
         with contextlib.suppress(KeyError, AttributeError):
             values.update(map(str, (*entry["variables"].values(), *entry["files"].values())))
     return values
@@ -139,7 +140,7 @@ def _interpolate_secrets(variables: Mapping[str, Sequence[str]], values: Mapping
     }
 
 
-def install(files: InstanceFiles, service: str, runtime_dir: str) -> None:
+def install(files: InstanceFiles, instance: str, runtime_dir: str) -> None:
     """Write the instance's copies.
 
     The previous copies are renamed, not deleted, because the old version has them mounted until it stops. Other users
@@ -148,11 +149,11 @@ def install(files: InstanceFiles, service: str, runtime_dir: str) -> None:
     Raises:
         OSError: Writing failed. The previous copies are still in place.
     """
-    directories = copies_dir, executables_dir = instance_dir(service, runtime_dir), instance_dir(service, EXECUTABLES_DIR)
+    directories = copies_dir, executables_dir = instance_dir(instance, runtime_dir), instance_dir(instance, EXECUTABLES_DIR)
     for directory in directories:
         shutil.rmtree(f"{directory}.new", ignore_errors=True)
     if files.digest or files.contents:
-        _write_files(f"{copies_dir}.new", files, service)
+        _write_files(f"{copies_dir}.new", files, instance)
     for digest in files.executables:
         os.makedirs(f"{executables_dir}.new", 0o700, exist_ok=True)
         _write(f"{executables_dir}.new/{digest}", files.contents[digest], 0o555)
@@ -164,11 +165,11 @@ def install(files: InstanceFiles, service: str, runtime_dir: str) -> None:
             os.rename(f"{directory}.new", directory)
 
 
-def _write_files(directory: str, files: InstanceFiles, service: str) -> None:
+def _write_files(directory: str, files: InstanceFiles, instance: str) -> None:
     os.mkdir(directory, 0o700)
     if files.digest:
         entry = {"digest": files.digest, "variables": files.variables, "files": files.secrets}
-        _write(f"{directory}/{_VALUES_FILE}", json.dumps({"services": {service: entry}}).encode(), 0o400)
+        _write(f"{directory}/{_VALUES_FILE}", json.dumps({"services": {service_of(instance): entry}}).encode(), 0o400)
         os.mkdir(f"{directory}/secrets")
         os.chmod(f"{directory}/secrets", 0o755)  # noqa: S103  the parent directory is private
         aliased = {alias: files.secrets[name] for alias, name in files.aliases.items()}
@@ -178,27 +179,27 @@ def _write_files(directory: str, files: InstanceFiles, service: str) -> None:
         _write(f"{directory}/{digest}", content, 0o444)
 
 
-def remove(service: str, runtime_dir: str) -> None:
+def remove(instance: str, runtime_dir: str) -> None:
     """Delete all of the instance's copies."""
     for suffix in ("", OLD_SUFFIX, ".new"):
         for parent in (runtime_dir, EXECUTABLES_DIR):
-            shutil.rmtree(instance_dir(service, parent) + suffix, ignore_errors=True)
+            shutil.rmtree(instance_dir(instance, parent) + suffix, ignore_errors=True)
 
 
 def expired_old_copies(runtime_dir: str, at: float) -> list[str]:
-    """Return the services whose previous copies are more than OLD_COPY_GRACE seconds old at the Unix time `at`."""
-    services = []
+    """Return the instances whose previous copies are more than OLD_COPY_GRACE seconds old at the Unix time `at`."""
+    instances = []
     with contextlib.suppress(OSError), os.scandir(runtime_dir) as entries:
         for entry in entries:
             if entry.name.endswith(f".files{OLD_SUFFIX}") and at - entry.stat().st_ctime > OLD_COPY_GRACE:
-                services.append(entry.name.removesuffix(f".files{OLD_SUFFIX}"))
-    return services
+                instances.append(entry.name.removesuffix(f".files{OLD_SUFFIX}"))
+    return instances
 
 
-def remove_old_copy(service: str, runtime_dir: str) -> None:
+def remove_old_copy(instance: str, runtime_dir: str) -> None:
     """Delete the copies of the instance's previous version."""
     for parent in (runtime_dir, EXECUTABLES_DIR):
-        shutil.rmtree(instance_dir(service, parent) + OLD_SUFFIX, ignore_errors=True)
+        shutil.rmtree(instance_dir(instance, parent) + OLD_SUFFIX, ignore_errors=True)
 
 
 def _uploaded_paths(name: str) -> Iterator[str]:

@@ -1,1 +1,1 @@
-"""Register health checks, run check commands, and explain failures and restarts."""
+"""Run health checks, publish their results, and explain failures and restarts."""

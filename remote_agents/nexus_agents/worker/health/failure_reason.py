@@ -43,19 +43,19 @@ class Reason:
     exited: bool = False
 
 
-def read_log(service: str) -> list[Mapping[str, Any]]:
+def read_log(instance: str) -> list[Mapping[str, Any]]:
     """Return the last journal entries of the service's unit and its volumes unit, oldest first.
 
     The service's secrets are masked in each MESSAGE. The list is empty if the journal cannot be read.
     """
-    units = [f"--unit={unit}" for unit in (unit_name(service), volumes_unit(service))]
+    units = [f"--unit={unit}" for unit in (unit_name(instance), volumes_unit(instance))]
     argv = ["journalctl", "--quiet", "--no-pager", "--output=json", f"--lines={JOURNAL_LINES}", *units]
     try:
         result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=JOURNAL_TIMEOUT, errors="replace")
         entries = [json.loads(line) for line in result.stdout.splitlines()]
     except (subprocess.TimeoutExpired, OSError, ValueError):
         return []
-    mask = make_masker(service)
+    mask = make_masker(instance)
     return [{**e, "MESSAGE": mask(e["MESSAGE"])} if isinstance(e.get("MESSAGE"), str) else e for e in entries]
 
 
@@ -99,15 +99,15 @@ class FailureReasons:
         """Allow MAX_LOOKUPS_PER_TICK more journal queries. Call it at the start of each reconciliation."""
         self._lookups_left = MAX_LOOKUPS_PER_TICK
 
-    def forget(self, service: str) -> None:
-        self._reasons.pop(service, None)
+    def forget(self, instance: str) -> None:
+        self._reasons.pop(instance, None)
 
-    def set_start_error(self, service: str, error: str) -> None:
+    def set_start_error(self, instance: str, error: str) -> None:
         """Record an error that prevented the unit from being started."""
-        self._reasons[service] = Reason(error, exited=True)
+        self._reasons[instance] = Reason(error, exited=True)
 
     def annotate(
-        self, evaluation: Evaluation, service: str, failures_before: int, check_output: str, now: float
+        self, evaluation: Evaluation, instance: str, failures_before: int, check_output: str, now: float
     ) -> Evaluation:
         """Add the failure reason to the note of an instance that is not ready.
 
@@ -116,26 +116,26 @@ class FailureReasons:
             check_output: The latest output of its check, or an empty string if the check passes.
         """
         if evaluation.state not in (InstanceState.STARTING, InstanceState.CRASH_LOOP, InstanceState.FAILED):
-            self._reasons.pop(service, None)
-            self._due.discard(service)
+            self._reasons.pop(instance, None)
+            self._due.discard(instance)
             return evaluation
         history, step = evaluation.history, evaluation.step
         critical_for = now - history.critical_since if history.critical_since is not None else 0.0
         killed = step is not None and step.verb == "kill"
         is_hung = killed or critical_for >= CRITICAL_LOOKUP_DELAY
-        reason = self._reasons.get(service)
+        reason = self._reasons.get(instance)
         if (
             history.failures > failures_before
             or (step is not None and step.verb in ("pause", "kill"))
             or (is_hung and (reason is None or reason.exited))
             or (evaluation.not_started and reason is None)
         ):
-            self._due.add(service)
-        if service in self._due and self._lookups_left > 0:
+            self._due.add(instance)
+        if instance in self._due and self._lookups_left > 0:
             self._lookups_left -= 1
-            self._due.discard(service)
-            self._reasons[service] = explain(read_log(service), running=is_hung)
-        reason = self._reasons.get(service, Reason())
+            self._due.discard(instance)
+            self._reasons[instance] = explain(read_log(instance), running=is_hung)
+        reason = self._reasons.get(instance, Reason())
         note = ": ".join(filter(None, (evaluation.note, reason.text)))
         if check_output and not reason.exited and (killed or history.critical_since is not None):
             note = "; ".join(filter(None, (note, f"check output: {_sanitize(check_output)}")))

@@ -38,12 +38,12 @@ def check_argv(spec: ServiceSpec) -> list[str]:
     if check.kind is not CheckKind.EXEC or spec.image is not None:
         return []
     times = [f"{check.timeout:g}", f"{check.interval:g}"]
-    return ["/bin/sh", "-c", _SCRIPT, "check", result_path(spec), *times, *check.command]
+    return ["/bin/sh", "-c", _SCRIPT, "check", result_path(spec.instance, spec.revision), *times, *check.command]
 
 
-def result_path(spec: ServiceSpec) -> str:
+def result_path(instance: str, revision: str) -> str:
     """Return the path of the result file. It includes the revision, so an old revision's result is never used."""
-    return f"{RUNTIME_ROOT}/{instance_id(spec.name)}/check-{spec.revision}"
+    return f"{RUNTIME_ROOT}/{instance_id(instance)}/check-{revision}"
 
 
 def read_result(path: str) -> tuple[int, str] | None:

@@ -140,9 +140,9 @@ class RestartTracker:
         )
 
 
-def _take_drill_marker(directory: Path, service: str, pid: int) -> bool:
+def _take_drill_marker(directory: Path, instance: str, pid: int) -> bool:
     """Whether a drill injected a fault into this process. Deletes the marker, which fault/process.sh writes."""
-    marker = directory / f"{unit_name(service)}.fault"
+    marker = directory / f"{unit_name(instance)}.fault"
     try:
         if int(marker.read_bytes()) != pid:
             return False

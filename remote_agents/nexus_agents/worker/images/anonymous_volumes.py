@@ -12,9 +12,9 @@ MAX_DIRECTORIES = 5  # reported per service
 MAX_PATH_LENGTH = 200  # characters
 
 
-def inspect_path(service: str, runtime_dir: str) -> str:
+def inspect_path(instance: str, runtime_dir: str) -> str:
     """Return the path of the `docker image inspect` output, which the pull unit writes before each start."""
-    return f"{runtime_dir}/{service}.image"
+    return f"{runtime_dir}/{instance}.image"
 
 
 def find_anonymous_volumes(spec: ServiceSpec, inspect_output: str) -> list[str]:
@@ -48,7 +48,7 @@ class AnonymousVolumeCache:
 
     def get(self, spec: ServiceSpec) -> list[str]:
         """Return the anonymous volumes of an instance that is running the revision of `spec`."""
-        name, revision = spec.name, spec.revision
+        name, revision = spec.instance, spec.revision
         if self._known.get(name, ("",))[0] != revision:
             try:
                 inspect_output = Path(inspect_path(name, self._runtime_dir)).read_text(encoding="utf-8", errors="replace")

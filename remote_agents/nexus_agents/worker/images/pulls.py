@@ -50,7 +50,7 @@ TimeoutStartSec={limit}min
 TimeoutStopSec=10s
 Restart=on-failure
 RestartSec={pause}s
-SyslogIdentifier={name}
+SyslogIdentifier={service}
 ExecStart=:{command}
 """
 _LAYER_DONE = ("Already exists", "Download complete", "Pull complete")  # Docker's statuses of a downloaded layer
@@ -97,24 +97,24 @@ def pull_target(spec: ServiceSpec) -> str:
     return " ".join(filter(None, (spec.image, spec.assets)))
 
 
-def pull_unit(service: str) -> str:
+def pull_unit(instance: str) -> str:
     """Return the name of the unit that pulls a service's image."""
-    return f"{UNIT_PREFIX}{service}.service"
+    return f"{UNIT_PREFIX}{instance}.service"
 
 
-def pull_output_path(service: str) -> str:
+def pull_output_path(instance: str) -> str:
     """Return the path of the file that holds the error output of the last attempt."""
-    return f"{RUNTIME_DIR}/{service}.pull"
+    return f"{RUNTIME_DIR}/{instance}.pull"
 
 
-def pull_layers_path(service: str) -> str:
+def pull_layers_path(instance: str) -> str:
     """Return the path of the file that holds Docker's layer progress."""
-    return f"{RUNTIME_DIR}/{service}.layers"
+    return f"{RUNTIME_DIR}/{instance}.layers"
 
 
 def render_pull_unit(spec: ServiceSpec) -> str:
     """Render the unit that pulls the spec's image if it is missing, and retries until the unit is removed."""
-    name, image = spec.name, spec.image or ""
+    name, image = spec.instance, spec.image or ""
     script = _LOCAL_IMAGE_SCRIPT if image.startswith(LOCAL_IMAGE_PREFIX) else _PULL_SCRIPT
     marker = f"{MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
     arguments = (
@@ -127,7 +127,13 @@ def render_pull_unit(spec: ServiceSpec) -> str:
     )
     command = quote_argv(["/bin/sh", "-c", script, "pull", image, *arguments])
     text = _UNIT_TEMPLATE.format(
-        name=name, key=IMAGE_KEY, image=pull_target(spec), limit=PULL_TIMEOUT_MINUTES, pause=RETRY_DELAY, command=command
+        name=name,
+        service=spec.name,
+        key=IMAGE_KEY,
+        image=pull_target(spec),
+        limit=PULL_TIMEOUT_MINUTES,
+        pause=RETRY_DELAY,
+        command=command,
     )
     if not (assets_dir := spec.assets):
         return text

@@ -1,26 +1,24 @@
-"""Translate container options and ports to `docker run` flags."""
+"""Translate container options to `docker run` flags."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...protocol.spec import ContainerOptions, PortProtocol, ServiceSpec
+from ...protocol.spec import ContainerOptions
 
 
 def option_flags(options: ContainerOptions) -> list[str]:
     """Return the flags that precede the image. The default options yield only `--init`.
 
-    `extra_hosts` has no flag, because `hosts_files` writes the container's /etc/hosts.
+    The flags for `dns` and `extra_hosts` come from `network.docker_flags`.
     """
     return [
         *(["--init"] if options.init else []),
         *_repeated_flag("--cap-add", options.cap_add),
         *_repeated_flag("--cap-drop", options.cap_drop),
         *_repeated_flag("--device", options.devices),
-        *_repeated_flag("--dns", options.dns),
         *_repeated_flag("--entrypoint", options.entrypoint[:1]),
         *_repeated_flag("--group-add", options.group_add),
-        *_single_flag("--network", options.network),
         *(["--read-only"] if options.read_only else []),
         *_single_flag("--shm-size", options.shm_size, "m"),
         *_single_flag("--stop-signal", options.stop_signal),
@@ -41,23 +39,3 @@ def _single_flag(flag: str, value: str | int | None, unit: str = "") -> list[str
 
 def _repeated_flag(flag: str, values: Iterable[str]) -> list[str]:
     return [argument for value in values for argument in (flag, value)]
-
-
-def publish_flags(spec: ServiceSpec) -> list[str]:
-    """Return the `--publish` flags for `port` and `ports`. A port that appears in both is published once."""
-    return [
-        argument
-        for (host, protocol), container_port in _port_mappings(spec).items()
-        for argument in ("--publish", f"{host}:{container_port}" + "/udp" * (protocol is PortProtocol.UDP))
-    ]
-
-
-def has_privileged_port(spec: ServiceSpec) -> bool:
-    """Return whether a host port is below 1024, which requires a capability to listen on."""
-    return any(host < 1024 for host, _ in _port_mappings(spec))
-
-
-def _port_mappings(spec: ServiceSpec) -> dict[tuple[int, PortProtocol], int]:
-    """Map (host port, protocol) to the container port."""
-    main_port = {(spec.port, PortProtocol.TCP): spec.target_port or spec.port} if spec.port else {}
-    return main_port | {(port.host, port.protocol): port.container for port in spec.ports}

@@ -2,7 +2,7 @@
 
 A one-off run is a release command or an operator's command. It is rendered by the same code as an instance, so it has the
 same image or user, environment, secrets, files, volumes and limits. Its name contains a dot (`web.release`), which no
-service name does. It publishes no ports, because the instance holds them.
+service name does. It joins the service's networks with an address of its own, and receives no traffic.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from dataclasses import replace
 
 from ...common.atomic_files import write_atomically
 from ...protocol.keys import instance_id
-from ...protocol.spec import CheckKind, ServiceSpec
+from ...protocol.spec import CheckKind, NetworkMode, ServiceSpec
+from .. import network
 from ..files import staging
 from ..images import anonymous_volumes
 from ..volumes.mounts import persistent_user, volumes_unit
@@ -34,6 +35,8 @@ def one_off_spec(spec: ServiceSpec, name: str, argv: Sequence[str]) -> ServiceSp
     return replace(
         spec,
         name=name,
+        slot=1,
+        address=None,
         command=tuple(argv),
         options=options,
         user=persistent_user(spec) or spec.user,
@@ -65,7 +68,7 @@ def parse_exec_start(text: str) -> list[str]:
 
 
 def prepare_one_off(spec: ServiceSpec, name: str, host: str) -> None:
-    """Write the files that the run's unit needs, except for the hosts file.
+    """Write the files that the run's unit needs.
 
     Raises:
         MissingFilesError: Its secrets or files are not on this host. Nothing was written.
@@ -74,7 +77,9 @@ def prepare_one_off(spec: ServiceSpec, name: str, host: str) -> None:
     os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
     files = staging.collect(spec, RUNTIME_DIR)
     staging.install(files, name, RUNTIME_DIR)
-    write_atomically(env_path(name), render_env(spec, host, files.environment), 0o600)
+    write_atomically(env_path(name), render_env(spec, host, files.environment, name), 0o600)
+    if spec.network is NetworkMode.CLUSTER:
+        write_atomically(network.lease_request_path(name), network.render_lease_request(spec), 0o600)
     if (volumes := render_volumes_unit(spec)) is not None:
         write_atomically(f"{UNIT_DIR}/{volumes_unit(name)}", volumes, 0o644)
 
@@ -83,6 +88,7 @@ def clean_up_one_off(name: str, *extra_paths: str) -> None:
     """Remove the files of a one-off run, and `extra_paths`."""
     for path in (
         env_path(name),
+        network.lease_request_path(name),
         f"{UNIT_DIR}/{volumes_unit(name)}",
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),
         *extra_paths,

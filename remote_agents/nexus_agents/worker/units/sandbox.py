@@ -10,14 +10,9 @@ from collections.abc import Collection
 from pathlib import PurePosixPath
 
 # /run is replaced as a whole. InaccessiblePaths= would miss a socket that is created, or created again, after the service
-# has started: those of systemd, D-Bus, Docker, containerd, Consul and Caddy. It also hides nscd, which would answer from the
-# host's /etc/hosts.
+# has started: those of systemd, D-Bus, Docker, containerd, Consul and Caddy. It also hides nscd and systemd-resolved,
+# which would bypass the cluster's DNS server.
 _VISIBLE_IN_RUN = (
-    # Targets of an /etc/resolv.conf symlink
-    "/run/systemd/resolve",
-    "/run/resolvconf",
-    "/run/NetworkManager",
-    "/run/connman",
     # Name lookup for dynamic users
     "/run/systemd/userdb",
     # Logging

@@ -7,18 +7,18 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
 from ...protocol.keys import instance_id
-from ...protocol.spec import DEFAULT_JOB_TIMEOUT, ServiceSpec
-from ..discovery.hosts_format import container_hostname
+from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
+from .. import network
 from ..files.staging import SECRETS_MOUNT, mounts
 from ..health.process_check import check_argv
 from ..volumes.mounts import bind_settings, docker_mount_flags, unit_dependencies
 from . import docker_flags
-from .docker_flags import has_privileged_port, publish_flags
 from .sandbox import sandbox_lines
 
 UNIT_DIR = "/run/systemd/system"  # empty after a reboot; the agent rewrites the units from its stored assignments
 RUNTIME_DIR = "/run/nexus-worker"
 REVISION_KEY = "X-Nexus-Revision="
+ADDRESS_KEY = "X-Nexus-Address="
 AGENTS_COMMAND = ("/usr/bin/python3", "-I", "/usr/local/lib/nexus/nexus-agents.pyz")
 _STAGED_SECRETS = "/run/.secrets"
 _ARGUMENT_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", "\n": "\\n", "\t": "\\t"})
@@ -34,12 +34,12 @@ StartLimitIntervalSec=0
 Before=nexus-worker.service
 {engine}
 [Service]
-{revision}{value}
+{revision}{value}{address}
 Restart=always
 RestartSec=200ms
 TimeoutStopSec={stop}
 KillMode=mixed
-SyslogIdentifier={name}
+SyslogIdentifier={service}
 CPUAccounting=yes
 """
 _HARDENING = """\
@@ -73,14 +73,15 @@ TimeoutStartSec={timeout:.3f}
 def render_unit(spec: ServiceSpec, host: str = "") -> str:
     """Render the unit of an instance on `host`.
 
-    The environment may contain secrets, so it is in a separate file (`env_path`). The addresses of other services are in
-    `hosts_path`.
+    The environment may contain secrets, so it is in a separate file (`env_path`).
     """
     is_container = spec.image is not None
     docker_dependency = "Wants=docker.service\nAfter=docker.service\n" if is_container else ""
     header = _UNIT_HEADER.format(
-        name=spec.name,
-        engine=docker_dependency + unit_dependencies(spec),
+        name=spec.instance,
+        service=spec.name,
+        address=f"\n{ADDRESS_KEY}{spec.address}" if spec.address else "",
+        engine=docker_dependency + unit_dependencies(spec) + "".join(f"{line}\n" for line in network.unit_lines(spec)),
         revision=REVISION_KEY,
         value=spec.revision,
         stop=f"{spec.stop_timeout + is_container * 5:g}",
@@ -96,9 +97,9 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
 
 
 def _process_settings(spec: ServiceSpec) -> list[str]:
-    privileged_port = has_privileged_port(spec)
+    privileged_port = _needs_bind_capability(spec)
     capability = "CAP_NET_BIND_SERVICE" if privileged_port else ""
-    instance = instance_id(spec.name)
+    instance = instance_id(spec.instance)
     user, _, group = (spec.user or "").partition(":")
     volume_targets = {volume.target for volume in spec.volumes}
     # A volume already shows the paths in it. Mounting one again would make it read-only, and follow the service's symlinks.
@@ -109,14 +110,14 @@ def _process_settings(spec: ServiceSpec) -> list[str]:
         f"ExecStart=:{quote_argv(spec.command or ())}",
         f"User={user}" if user else "DynamicUser=yes",
         *([f"Group={group}"] if group else []),
-        f"EnvironmentFile={env_path(spec.name)}",
+        f"EnvironmentFile={env_path(spec.instance)}",
         f"StateDirectory={instance}",
         "StateDirectoryMode=0700",
         f"WorkingDirectory={spec.working_dir or f'/var/lib/{instance}'}",
         *_home_settings(home_paths),
         f"CapabilityBoundingSet={capability}",
-        *sandbox_lines(user, volume_targets | {target for _, target in mounts(spec, RUNTIME_DIR)}),
-        f"BindReadOnlyPaths={hosts_path(spec.name)}:/etc/hosts",
+        *sandbox_lines(user, _mount_targets(spec)),
+        *network.service_lines(spec, _mount_targets(spec)),
         *(f"BindReadOnlyPaths={source}:{_staged_target(target)}" for source, target in mounts(spec, RUNTIME_DIR)),
         *_secret_copy_settings(spec),
     ]
@@ -133,6 +134,16 @@ def _process_settings(spec: ServiceSpec) -> list[str]:
     return lines + _ulimit_settings(spec)
 
 
+def _needs_bind_capability(spec: ServiceSpec) -> bool:
+    """In a namespace of the cluster network, any user may listen on a port below 1024."""
+    ports = (spec.port, *(mapping.container for mapping in spec.ports))
+    return spec.network is not NetworkMode.CLUSTER and any(port and port < 1024 for port in ports)
+
+
+def _mount_targets(spec: ServiceSpec) -> set[str]:
+    return {volume.target for volume in spec.volumes} | {target for _, target in mounts(spec, RUNTIME_DIR)}
+
+
 def _staged_target(target: str) -> str:
     return _STAGED_SECRETS if target == SECRETS_MOUNT else target
 
@@ -144,7 +155,7 @@ def _secret_copy_settings(spec: ServiceSpec) -> list[str]:
     """
     if not spec.secrets_digest:
         return []
-    name = f"{instance_id(spec.name)}.secrets"
+    name = f"{instance_id(spec.instance)}.secrets"
     install = ["/usr/bin/install", "-m", "0400", "-t", f"/run/{name}"]
     copy = ["/usr/bin/find", _STAGED_SECRETS, "-type", "f", "-exec", *install, "{}", "+"]
     return [
@@ -157,7 +168,7 @@ def _secret_copy_settings(spec: ServiceSpec) -> list[str]:
 def secret_owner_argv(spec: ServiceSpec) -> list[str]:
     """Return the command that gives a container's secret files to its user. Empty if it has no secrets."""
     return (
-        [*AGENTS_COMMAND, "secret-owner", spec.name, spec.image, spec.user or ""]
+        [*AGENTS_COMMAND, "secret-owner", spec.instance, spec.image, spec.user or ""]
         if spec.image and spec.secrets_digest
         else []
     )
@@ -184,13 +195,11 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
 
     The unit never pulls. The pull unit has already done that, and a slow pull here would look like a hung start.
     """
-    container, options = instance_id(spec.name), spec.options
-    run = ["/usr/bin/docker", "run", "--rm", "--name", container, "--env-file", env_path(spec.name), "--log-driver", "none"]
+    container, options = instance_id(spec.instance), spec.options
+    run = [*network.docker_run(spec), "--rm", "--name", container]
+    run += ["--env-file", env_path(spec.instance), "--log-driver", "none"]
     run += ["--security-opt", "no-new-privileges", "--pull", "never", *docker_flags.option_flags(options)]
-    if not options.uses_host_network:
-        run += publish_flags(spec)
-    run += ["--mount", f"type=bind,source={hosts_path(spec.name)},target=/etc/hosts,readonly"]
-    run += ["--hostname", container_hostname(spec.name, host)]
+    run += network.docker_flags(spec, host, _mount_targets(spec))
     if spec.user:
         run += ["--user", spec.user]
     if working_dir := spec.working_dir:
@@ -212,6 +221,7 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
         f"ExecStart=:{quote_argv(run)}",
         f"ExecStop=-/usr/bin/docker stop -t {math.ceil(spec.stop_timeout)} {container}",
         f"ExecStopPost=-/usr/bin/docker rm --force {container}",
+        *network.service_lines(spec),
         "",
     ]
 
@@ -221,20 +231,19 @@ def quote_argv(argv: Sequence[str]) -> str:
     return " ".join(f'"{word.translate(_ARGUMENT_ESCAPES)}"' for word in argv)
 
 
-def env_path(service: str) -> str:
+def env_path(instance: str) -> str:
     """Return the path of an instance's environment file."""
-    return f"{RUNTIME_DIR}/{service}.env"
+    return f"{RUNTIME_DIR}/{instance}.env"
 
 
-def hosts_path(service: str) -> str:
-    """Return the path of the file that an instance sees as /etc/hosts."""
-    return f"{RUNTIME_DIR}/{service}.hosts"
+def render_env(spec: ServiceSpec, host: str, secrets: Mapping[str, str] = MappingProxyType({}), one_off: str = "") -> str:
+    """Render the environment file: quoted for systemd, or unquoted for Docker, which reads values literally.
 
-
-def render_env(spec: ServiceSpec, host: str, secrets: Mapping[str, str] = MappingProxyType({})) -> str:
-    """Render the environment file: quoted for systemd, or unquoted for Docker, which reads values literally."""
+    `one_off` is the name of a one-off run, which replaces that of the instance.
+    """
     port = spec.target_port or spec.port  # the port that the program should listen on
-    defaults = {"NEXUS_SERVICE": spec.name, "NEXUS_HOST": host} | ({"PORT": str(port)} if port else {})
+    defaults = {"NEXUS_SERVICE": spec.name, "NEXUS_INSTANCE": one_off or spec.instance, "NEXUS_HOST": host}
+    defaults |= {"PORT": str(port)} if port else {}
     values = {**defaults, **spec.env, **secrets}
     if spec.image is not None:
         return "".join(f"{k}={v}\n" for k, v in sorted(values.items()))
@@ -249,4 +258,13 @@ def _escape_env_value(value: str) -> str:
 
 def parse_revision(text: str) -> str | None:
     """Return the revision recorded in a unit's text, or None."""
-    return next((line[len(REVISION_KEY) :] for line in text.splitlines() if line.startswith(REVISION_KEY)), None)
+    return _parse_setting(text, REVISION_KEY)
+
+
+def parse_address(text: str) -> str | None:
+    """Return the instance's own address recorded in a unit's text, or None."""
+    return _parse_setting(text, ADDRESS_KEY)
+
+
+def _parse_setting(text: str, key: str) -> str | None:
+    return next((line[len(key) :] for line in text.splitlines() if line.startswith(key)), None)

@@ -37,7 +37,7 @@ class VolumeHandover:
 
     def update(self, specs: Mapping[str, ServiceSpec], units: Mapping[str, Unit], stopping: Collection[str]) -> None:
         """Record which services use which volumes. `stopping` holds the services whose stop has not finished."""
-        running = {name for name, unit in units.items() if unit.active not in ("inactive", "failed")} | set(stopping)
+        running = {name for name, unit in units.items() if not unit.is_stopped} | set(stopping)
         current = [n for n, spec in specs.items() if n in units and units[n].revision == spec.revision]
         self._leaving = sorted(running - specs.keys())
         self._volumes = {name: volumes for name, volumes in self._volumes.items() if name in self._leaving}

@@ -45,8 +45,8 @@ def pinned_volumes(spec: ServiceSpec) -> list[str]:
 def persistent_user(spec: ServiceSpec) -> str | None:
     """Return the persistent user of a command service with managed volumes, whose data would outlive a dynamic user.
 
-    The name is the instance ID, shortened with a hash if it is too long. The result is None for all other services, and
-    if services.yml specifies a user.
+    All instances share it. The name is the first one's ID, shortened with a hash if it is too long. The result is
+    None for all other services, and if services.yml specifies a user.
     """
     if spec.image is not None or spec.user or not managed_volume_dirs(spec):
         return None
@@ -61,16 +61,16 @@ def create_marker_path(volume: str, runtime_dir: str) -> str:
     return f"{runtime_dir}/{volume}.new-volume"
 
 
-def volumes_unit(service: str) -> str:
+def volumes_unit(instance: str) -> str:
     """Return the name of the unit that prepares the service's volumes."""
-    return f"nexus-volumes-{service}.service"
+    return f"nexus-volumes-{instance}.service"
 
 
 def unit_dependencies(spec: ServiceSpec) -> str:
     """Return the [Unit] lines that order the instance after the host's mounts and the volumes unit, if it has volumes."""
     if not spec.volumes:
         return ""
-    setup_unit = volumes_unit(spec.name)
+    setup_unit = volumes_unit(spec.instance)
     return f"RequiresMountsFor={' '.join(paths_on_host(spec))}\nRequires={setup_unit}\nAfter={setup_unit}\n"
 
 

@@ -1,1 +1,0 @@
-"""Service discovery through each instance's /etc/hosts."""

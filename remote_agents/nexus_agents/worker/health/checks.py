@@ -1,0 +1,219 @@
+"""Run the health checks of this host's instances.
+
+Each check has its own thread, so a hung instance delays no other. A result belongs to one process: a restarted instance is
+not passing until it has been checked again. Checks and results are stored under /run, so that a restarted agent continues
+with them, even for a revision that is no longer in its assignments.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from ...common.atomic_files import write_atomically
+from ...common.notify import log
+from ...common.runtime import Event, Thread, now
+from ...protocol.codec import ProtocolError, decode, to_data
+from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
+from ..lifecycle import Unit
+from . import probes
+from .exec_checks import ProcessCheck, check_container
+from .probes import CheckResult, Reach, Target
+from .process_check import RETRY_INTERVAL
+
+FIRST_RETRY_DELAY = 0.1  # seconds between the first probes of a new process; it grows with the process's age
+RESULT_FILE_INTERVAL = 0.5  # seconds between reads of the result of a command's `exec` check
+NETWORK_FAULT_GRACE = 60.0  # seconds without a reply from any instance, after which one of them may be restarted
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Check:
+    """How one revision of an instance is checked. Without `target` and `command`, it passes while its process runs."""
+
+    revision: str
+    settings: HealthCheck
+    target: Target | None = None
+    in_container: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _SavedCheck:
+    check: Check
+    pid: int
+    passed: bool
+
+
+def build_check(spec: ServiceSpec, host_address: str) -> Check:
+    """Return the check of an instance. `host_address` is the host's mesh address, for instances without their own."""
+    settings = spec.check
+    check = Check(revision=spec.revision, settings=settings, in_container=spec.image is not None)
+    if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or spec.port is None or spec.network is NetworkMode.NONE:
+        return check
+    if spec.network is None and spec.image is not None:
+        host_address = "127.0.0.1"  # Docker translates any other address to one that the agent's unit may not allow
+    target = Target(
+        address=spec.address or host_address,
+        port=(spec.target_port or spec.port) if spec.address else spec.port,
+        timeout=settings.timeout,
+        path=settings.path if settings.kind is CheckKind.HTTP else None,
+        https=spec.port in spec.https_ports,
+        host=spec.check_host,
+    )
+    return replace(check, target=target)
+
+
+def next_delay(check: Check, passed: bool, starting_for: float | None) -> float:
+    """Return the seconds until the next run. `starting_for` is the process's age, or None once its check has passed."""
+    interval = check.settings.interval
+    if check.target is not None:
+        return interval if starting_for is None else min(interval, max(FIRST_RETRY_DELAY, starting_for / 10))
+    if not check.in_container:
+        return RESULT_FILE_INTERVAL
+    return interval if passed else RETRY_INTERVAL
+
+
+class _Runner:
+    """The check of one process, whose `pid` is 0 if the instance is not running. `result` is None until it is known."""
+
+    def __init__(self, name: str, check: Check, pid: int, result: CheckResult | None, on_change: Callable[[], None]) -> None:
+        self.check, self.pid, self.result = check, pid, result
+        self.seconds: float | None = None  # the duration of the last probe, if it passed
+        self._name, self._on_change, self._stopped = name, on_change, Event()
+        self._result_file = ProcessCheck(name, check.revision, check.settings)
+        self._is_periodic = bool(pid and (check.target or check.settings.kind is CheckKind.EXEC))
+        if not self._is_periodic:
+            self.result = CheckResult(bool(pid))
+
+    @property
+    def passed(self) -> bool:
+        return self.result is not None and self.result.passed
+
+    def start(self) -> None:
+        if self._is_periodic:
+            Thread(target=self._run, name=f"check {self._name}", daemon=True).start()
+
+    def stop(self) -> None:
+        self._stopped.set()
+
+    def _run(self) -> None:
+        started, has_passed = now(), self.passed
+        while not self._stopped.is_set():
+            passed_before, began = self.passed, now()
+            self.result = self._check_once() or self.result
+            self.seconds = now() - began if self.passed and self.check.target else None
+            has_passed |= self.passed
+            if self.passed != passed_before:
+                self._on_change()
+            self._stopped.wait(next_delay(self.check, self.passed, None if has_passed else now() - started))
+
+    def _check_once(self) -> CheckResult | None:
+        if self.check.target:
+            return probes.probe(self.check.target)
+        if self.check.in_container:
+            return check_container(self._name, self.check.settings)
+        return self._result_file.last_result()
+
+
+class HealthChecks:
+    """The checks of all instances, by instance name. Any thread may read the results.
+
+    Args:
+        file: Where the checks are stored. It must outlive the agent but not a reboot.
+        host_address: See `build_check`.
+        on_change: Called from another thread when a check starts or stops passing.
+    """
+
+    def __init__(self, file: Path, host_address: str, on_change: Callable[[], None]) -> None:
+        self._file, self._host_address, self._on_change = file, host_address, on_change
+        self._runners: Mapping[str, _Runner] = {}  # replaced, never modified, because other threads read it
+        self._saved = _load(file)
+        self._no_reply_since: float | None = None
+
+    def sync(self, specs: Mapping[str, ServiceSpec], units: Mapping[str, Unit]) -> None:
+        """Check the process that each unit runs now, and store the results."""
+        before, runners = self._runners, {}
+        for name, unit in units.items():
+            check, pid = self._check_of(name, specs.get(name), unit), unit.pid if unit.is_running else 0
+            last = before.get(name) or self._saved.get(name)
+            if isinstance(last, _Runner) and (last.check, last.pid) == (check, pid):
+                runners[name] = last
+            else:
+                is_same_process = last is not None and (last.check.revision, last.pid) == (check.revision, pid)
+                result = CheckResult(last.passed) if last and is_same_process else None
+                runners[name] = _Runner(name, check, pid, result, self._on_change)
+        self._runners = runners
+        for name, runner in before.items():
+            if runners.get(name) is not runner:
+                runner.stop()
+        for name, runner in runners.items():
+            if before.get(name) is not runner:
+                runner.start()
+        self._save()
+
+    def _check_of(self, name: str, spec: ServiceSpec | None, unit: Unit) -> Check:
+        if spec is not None and unit.matches(spec):
+            return build_check(spec, self._host_address)
+        if name in self._saved and self._saved[name].check.revision == unit.revision:
+            return self._saved[name].check
+        # Release 0.2.0 started it and did not store its check.
+        return Check(revision=unit.revision or "", settings=HealthCheck(kind=CheckKind.TTL))
+
+    def is_passing(self, name: str, revision: str | None) -> bool:
+        """Return whether the instance runs this revision and passes its check."""
+        runner = self._runners.get(name)
+        return runner is not None and runner.check.revision == revision and runner.passed
+
+    def output(self, name: str) -> str:
+        """Return why the instance's check fails, or an empty string."""
+        runner = self._runners.get(name)
+        return runner.result.output if runner and runner.result else ""
+
+    def duration(self, name: str) -> float | None:
+        """Return the seconds that the instance's last HTTP or TCP check took, or None unless it passed."""
+        runner = self._runners.get(name)
+        return runner.seconds if runner else None
+
+    def pending(self) -> set[str]:
+        """Return the running instances that have no result yet."""
+        return {name for name, runner in self._runners.items() if runner.result is None}
+
+    def behind_network_fault(self, at: float) -> set[str]:
+        """Return the instances whose failing check is no reason to kill them. `at` is the monotonic time.
+
+        Their probes could not be sent, or none of several instances on the bridge replies. If that lasts, one instance is
+        omitted. If a restart repairs that one, the others are restarted too.
+        """
+        results = {n: (r.check.target, r.result.reach) for n, r in self._runners.items() if r.check.target and r.result}
+        not_sent = {name for name, (_, reach) in results.items() if reach is Reach.NOT_SENT}
+        bridged = {
+            name: reach
+            for name, (target, reach) in results.items()
+            if target.address not in (self._host_address, "127.0.0.1") and self._runners[name].pid
+        }
+        if len(bridged) < 2 or Reach.INSTANCE in bridged.values():
+            self._no_reply_since = None
+            return not_sent
+        if self._no_reply_since is None:
+            self._no_reply_since = at
+        return not_sent | (bridged.keys() - ({min(bridged)} if at - self._no_reply_since >= NETWORK_FAULT_GRACE else set()))
+
+    def _save(self) -> None:
+        saved = {name: _SavedCheck(check=r.check, pid=r.pid, passed=r.passed) for name, r in self._runners.items()}
+        if saved != self._saved:
+            self._saved = saved
+            try:
+                write_atomically(self._file, json.dumps(to_data(saved)), 0o600)
+            except OSError as error:
+                log(f"cannot save the check results: {error}")
+
+
+def _load(file: Path) -> dict[str, _SavedCheck]:
+    try:
+        return decode(dict[str, _SavedCheck], file.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except (OSError, ProtocolError) as error:
+        log(f"ignoring the check results in {file}: {error!r}")
+        return {}

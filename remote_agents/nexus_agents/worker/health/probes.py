@@ -1,0 +1,174 @@
+"""Probe an instance over TCP, HTTP or HTTPS.
+
+An instance is not trusted, so one deadline covers the whole probe, and the size of a response is limited. `http.client`
+applies its timeout to each read, which a slow response can extend indefinitely.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import re
+import socket
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+from urllib.parse import quote, urljoin, urlsplit
+
+from ...common.runtime import now
+from ...protocol.codec import StrEnum
+
+if TYPE_CHECKING:
+    import ssl
+
+MAX_REQUESTS = 10  # per probe, including redirects; Consul has the same limit
+MAX_HEADER_SIZE = 1 << 16  # bytes
+MAX_BODY_SIZE = 1 << 20  # bytes that are read and discarded
+_CHUNK_SIZE = 1 << 14
+_REDIRECTS = (301, 302, 303, 307, 308)
+# Consul ran the checks in release 0.2.0, and services may filter their logs by its headers.
+_HEADERS = "User-Agent: Consul Health Check\r\nAccept: text/plain, text/*, */*\r\nConnection: close\r\n"
+_STATUS_LINE = re.compile(r"HTTP/\d\.\d +(\d{3})\b *([ -~]{0,60})")
+_END_OF_HEADER = re.compile(rb"\n\r?\n")
+_LOCAL_ERRORS = frozenset(
+    (errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOBUFS)
+)
+
+
+class Reach(StrEnum):
+    """How far a probe got."""
+
+    INSTANCE = "instance"  # the connection was accepted or refused
+    NO_REPLY = "no-reply"
+    NOT_SENT = "not-sent"  # because of an error on this host
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The result of one check run. `output` is one line that explains a failure."""
+
+    passed: bool
+    output: str = ""
+    reach: Reach = Reach.INSTANCE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """What a probe connects to."""
+
+    address: str  # IPv4
+    port: int
+    timeout: float  # seconds for the whole probe
+    path: str | None = None  # None for a TCP check
+    https: bool = False
+    host: str | None = None  # the Host header and the TLS server name
+
+    @property
+    def url(self) -> str:
+        return f"{'https' if self.https else 'http'}://{self.address}:{self.port}{self.path}"
+
+
+def probe(target: Target) -> CheckResult:
+    """Run one check. A TCP check passes if it connects, and an HTTP check if the status is 2xx.
+
+    Redirects within the instance are followed. A redirect to another site passes without being followed, as in Kubernetes.
+    """
+    deadline = now() + target.timeout
+    label = f"TCP connect {target.address}:{target.port}" if target.path is None else f"HTTP GET {target.url}"
+    connected = False
+    try:
+        for _ in range(MAX_REQUESTS):
+            with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
+                _until(sock, deadline).connect((target.address, target.port))
+                connected = True
+                if target.path is None:
+                    return CheckResult(True)
+                status, reason, location = _get(sock, target, deadline)
+            if 200 <= status < 300:
+                return CheckResult(True)
+            if status not in _REDIRECTS or not location:
+                return CheckResult(False, f"{label}: {status} {reason}".rstrip())
+            if (redirected := _redirect_target(target, location)) is None:
+                return CheckResult(True)
+            target = redirected
+    except OSError as error:
+        text = f"timed out after {target.timeout:g} s" if isinstance(error, TimeoutError) else error.strerror or str(error)
+        return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error))
+    except ValueError:  # its message may quote the response, which may contain a secret
+        return CheckResult(False, f"{label}: invalid HTTP response")
+    return CheckResult(False, f"{label}: stopped after {MAX_REQUESTS} redirects")
+
+
+def _reach(connect_error: OSError) -> Reach:
+    if isinstance(connect_error, ConnectionError):
+        return Reach.INSTANCE
+    return Reach.NOT_SENT if connect_error.errno in _LOCAL_ERRORS else Reach.NO_REPLY
+
+
+def _redirect_target(target: Target, location: str) -> Target | None:
+    """Return where a redirect leads, or None if that is not the instance. Raises ValueError."""
+    url = urlsplit(urljoin(target.url, location))
+    path = (url.path or "/") + (f"?{url.query}" if url.query else "")
+    if url.hostname == target.address:
+        https = url.scheme == "https"
+        return replace(target, path=path, https=https, port=url.port or (443 if https else 80))
+    return replace(target, path=path) if target.host and url.hostname == target.host.lower() else None
+
+
+def _get(sock: socket.socket, target: Target, deadline: float) -> tuple[int, str, str]:
+    """Send a request, and return the status code, its reason and the Location header. Raises OSError or ValueError."""
+    # Many programs reject an unknown Host or redirect plain HTTP, so these are the headers of the load balancer.
+    host = f"{target.host}\r\nX-Forwarded-Proto: https" if target.host else f"{target.address}:{target.port}"
+    path = quote((target.path or "/").partition("#")[0], safe="/%?&=:;@+,$!*'()[]")
+    if target.https:
+        sock = _tls_context().wrap_socket(_until(sock, deadline), server_hostname=target.host)
+    with sock:
+        _until(sock, deadline).sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n{_HEADERS}\r\n".encode())
+        status, reason, headers, body = _read_header(sock, deadline)
+        with contextlib.suppress(OSError, ValueError):  # only the status decides
+            _discard_body(sock, body, 0 if status == 204 else int(headers.get("content-length", MAX_BODY_SIZE)), deadline)
+    return status, reason, headers.get("location", "")
+
+
+def _read_header(sock: socket.socket, deadline: float) -> tuple[int, str, dict[str, str], bytes]:
+    """Return the final status code, its reason, the headers by lower-case name, and the start of the body."""
+    data, start = b"", 0
+    while True:
+        while not (end := _END_OF_HEADER.search(data, start)):
+            if len(data) > MAX_HEADER_SIZE:
+                raise OSError("the response header is too large")
+            if not (chunk := _until(sock, deadline).recv(_CHUNK_SIZE)):
+                raise OSError("connection closed without a complete response")
+            data += chunk
+        first, *lines = data[start : end.start()].decode(errors="replace").split("\n")
+        if not (status := _STATUS_LINE.match(first)):
+            raise ValueError("no status line")
+        start = end.end()
+        if int(status[1]) >= 200:
+            headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
+            return int(status[1]), status[2], headers, data[start:]
+
+
+def _discard_body(sock: socket.socket, chunk: bytes, length: int, deadline: float) -> None:
+    """Read the rest of the body after `chunk`. Closing earlier would reset the connection, which many servers log."""
+    remaining = min(length, MAX_BODY_SIZE) - len(chunk)
+    while remaining > 0 and not chunk.endswith(b"0\r\n\r\n") and (chunk := _until(sock, deadline).recv(_CHUNK_SIZE)):
+        remaining -= len(chunk)
+
+
+def _until(sock: socket.socket, deadline: float) -> socket.socket:
+    """Limit the socket's next operation to the deadline. Raises TimeoutError if that has passed."""
+    if (remaining := deadline - now()) <= 0:
+        raise TimeoutError
+    sock.settimeout(remaining)
+    return sock
+
+
+@functools.cache
+def _tls_context() -> ssl.SSLContext:
+    """Return a context that accepts any certificate, because an instance's is usually self-signed."""
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
