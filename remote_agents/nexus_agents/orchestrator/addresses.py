@@ -119,4 +119,5 @@ def _service_candidates(network_range: str, service: str) -> Iterator[str]:
     rarely gets that of a removed one.
     """
     numbers, start = _service_numbers(network_range), zlib.crc32(service.encode(errors="replace"))
-    return (str(IPv4Address(numbers[(start + offset) % len(numbers)])) for offset in range(len(numbers)))
+    for offset in range(len(numbers)):
+        yield str(IPv4Address(numbers[(start + offset) % len(numbers)]))

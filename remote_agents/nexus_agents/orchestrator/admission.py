@@ -21,7 +21,17 @@ MAX_INSTANCES = 300  # per host, including those without an address; limits the 
 # Both in bytes of JSON, which grows by a third in a transaction.
 MAX_ASSIGNMENT_BYTES = MAX_TRANSACTION_BYTES * 3 // 4 - 10_000  # leaves space for settings that change without a restart
 MAX_TABLE_BYTES = 260_000  # with the ledger; leaves space for draining endpoints and updates in place
-Refusals = dict[tuple[str, str], str]  # (service, host) -> reason
+
+
+class _NoCapacityError(Exception):
+    """An instance does not fit. The message has the reason and a hint."""
+
+
+class _PortInUseError(_NoCapacityError):
+    """A port is being handed over. That needs no operator, so a deploy must keep waiting."""
+
+
+Refusals = dict[tuple[str, str], _NoCapacityError]  # by service and host
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +57,8 @@ class Admission:
                 try:
                     admitted.append(usage.add(action))
                 except _NoCapacityError as error:
-                    refusals[action.service, action.host] = str(error)
+                    refusals[action.service, action.host] = error
         return admitted, refusals
-
-
-class _NoCapacityError(Exception):
-    """An instance does not fit. The message has the reason and a hint."""
 
 
 class _Usage:
@@ -72,7 +78,7 @@ class _Usage:
             raise _NoCapacityError(self._network.pool.shortage(None))
         # A holder that needs a taken port itself is not awaited, or two services could never swap their ports.
         if holders := [name for name in self._port_holders(action.service, host) if not self._port_holders(name, host)]:
-            raise _NoCapacityError(f"{holders[0]} still uses its port on {host}")
+            raise _PortInUseError(f"{holders[0]} still uses its port on {host}")
         address = self._address(action) if has_network(spec) and not spec.uses_host_ports else None
         sizes, size = self._sizes_on(host), len(encode({instance: replace(spec, slot=action.slot, address=address)}))
         growth = size - sizes.get(instance, 0)
@@ -128,7 +134,7 @@ def plan_within_limits(
     observed: ObservedState, desired: Mapping[str, DesiredService], admission: Admission
 ) -> PlacementPlan:
     """Return a plan whose actions all fit. `waiting` includes the services that lack an instance because of a limit."""
-    reasons: dict[str, str] = {}
+    reasons: dict[str, _NoCapacityError] = {}
     while True:  # ends because capacities only decrease
         plan = plan_placement(observed, desired)
         actions, refusals = admission.admit(plan.actions)
@@ -141,6 +147,7 @@ def plan_within_limits(
     blocked = plan.incomplete | {service for service, _ in refusals}
     waiting = {name: f"is waiting: {reason}" for name, reason in reasons.items() if name in blocked}
     notes = (*plan.notes, *(f"{name} {reason}" for name, reason in waiting.items()))
+    waiting = {name: text for name, text in waiting.items() if not isinstance(reasons[name], _PortInUseError)}
     return replace(plan, actions=tuple(actions), notes=notes, waiting={**plan.waiting, **waiting})
 
 
@@ -152,5 +159,5 @@ def next_admitted_job_step(
         actions, refusals = Admission(network, inputs.assignments, {step.name: step.spec}).admit([step.action])
         if actions:
             return replace(step, action=actions[0])
-        inputs = replace(inputs, refusals={**inputs.refusals, **refusals})
+        inputs = replace(inputs, refusals={**inputs.refusals, **{key: str(error) for key, error in refusals.items()}})
     return step

@@ -19,7 +19,7 @@ from nexus_agents.common.consul import Consul
 from nexus_agents.common.runtime import wall_time
 from nexus_agents.orchestrator.addresses import AddressPool
 from nexus_agents.orchestrator.admission import MAX_INSTANCES
-from nexus_agents.orchestrator.catalog import CatalogEntry, sync_catalog
+from nexus_agents.orchestrator.catalog import CatalogEntry, CatalogMirror, sync_catalog
 from nexus_agents.orchestrator.election.lock import FencedLock
 from nexus_agents.orchestrator.primary import PrimaryLoop
 from nexus_agents.protocol import keys
@@ -55,6 +55,9 @@ FIRST, SECOND = "198.19.1.2", "198.19.1.3"
 def service(name: str, count: int = 1, **fields: Any) -> ServiceSpec:
     defaults = {"network": NetworkMode.CLUSTER, "networks": ("default",), "port": 80}
     return make_spec(name, replicas=Replicas(min=count, max=count), **defaults | fields)
+
+
+JOB = service("job", schedule=Schedule(text="0 0 29 2 *", minutes=(0,), hours=(0,), days=(29,), months=(2,)))
 
 
 class Primary:
@@ -181,7 +184,7 @@ def test_an_address_is_reused_only_after_it_has_drained_and_all_agents_have_conf
 
 
 def test_job_runs_take_back_their_address_without_confirmations(primary: Primary) -> None:
-    primary.deploy(service("job", schedule=Schedule(text="0 0 29 2 *", minutes=(0,), hours=(0,), days=(29,), months=(2,))))
+    primary.deploy(JOB)
     primary.report()
     for _ in range(2):
         primary.put(keys.job_run_request_key("job"), True)
@@ -190,6 +193,18 @@ def test_job_runs_take_back_their_address_without_confirmations(primary: Primary
         primary.put(keys.job_stop_request_key("job"), primary.get(keys.job_key("job"))["run"]["due"])
         primary.run()
         assert primary.endpoints("job") == []
+
+
+def test_a_job_run_without_an_address_is_skipped_with_the_reason(primary: Primary) -> None:
+    primary.deploy(JOB)
+    primary.report()
+    primary.put(keys.ADDRESS_LEDGER, "lost")
+    primary.put(keys.job_run_request_key("job"), True)
+    primary.fail_over()
+    primary.run()
+    event = primary.get(max(primary.consul.get(f"/v1/kv/{keys.EVENTS}?keys")[1]))
+    assert "confirmed by lb, m1" in event["text"]
+    assert primary.assigned() == {}
 
 
 def test_exhaustion_names_the_host_that_has_not_confirmed(primary: Primary) -> None:
@@ -266,7 +281,7 @@ def test_a_host_port_is_handed_over_after_its_user_has_stopped_and_can_be_swappe
     primary.deploy(on_host("old", 1), on_host("b", 2))
     primary.report()
     primary.deploy(on_host("a", 1), on_host("b", 2))
-    assert (primary.assigned().keys(), primary.get(keys.BLOCKED_SERVICES).keys()) == ({"b"}, {"a"})
+    assert (primary.assigned().keys(), primary.get(keys.BLOCKED_SERVICES)) == ({"b"}, None)
     primary.report()
     assert primary.assigned().keys() == {"a", "b"}
     primary.deploy(on_host("a", 2), on_host("b", 1))
@@ -402,3 +417,15 @@ def test_the_orchestrators_token_mirrors_instances_into_the_catalog(tmp_path: Pa
         sync_catalog(consul, {})
         assert root.get("/v1/catalog/services")[1].keys() == {"consul"}
         assert root.get(f"/v1/health/node/{keys.CATALOG_NODE}")[1] == []
+
+
+@pytest.mark.slow
+def test_the_mirror_continues_after_an_error_and_leaves_the_catalog_alone_on_a_standby(
+    primary: Primary, capsys: pytest.CaptureFixture[str]
+) -> None:
+    valid = CatalogEntry("web", FIRST, 80, True)
+    states = iter([{"web@m1": valid._replace(address="x" * 600_000)}, {"web@m1": valid}, None])
+    with pytest.raises(StopIteration):
+        CatalogMirror(primary.consul, lambda: next(states)).run()
+    assert "413" in capsys.readouterr().out
+    assert [s["ServiceAddress"] for s in primary.consul.get("/v1/catalog/service/web")[1]] == [FIRST]

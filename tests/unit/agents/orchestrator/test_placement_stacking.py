@@ -130,7 +130,7 @@ def test_replicas_stay_available_and_end_evenly_spread(changes: list[tuple[str, 
         usable = [name for name, worker in state.workers.items() if worker.alive and not worker.drained]
         expected = min(count, len(usable)) if revision == "host" else count
         is_update = any(i.revision != revision for i in state.instances.values())
-        service = DesiredService("web", revision, count, stackable=revision != "host")
+        service = DesiredService("web", revision, expected, stackable=revision != "host")
         state = converge(state, service, min_up=min(count_up(state), expected) - is_update)
         counts = [len(state.assignments[host]) for host in usable]
         assert sum(counts) == count_up(state) == expected
