@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from nexus_agents.protocol.monitoring import ConsulAccess
 
-from ...common.errors import ApplyError, HostError, MultipleErrors, parsing_host_data
+from ...common.errors import ApplyError, HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import pluralize
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
@@ -127,7 +127,11 @@ def roll_out(
             _publish_only_hosts(servers, plan, progress)
         else:
             workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
-            require_no_orphaned_workers(servers, workers)
+            try:
+                require_no_orphaned_workers(servers, workers)
+            except RefusedError:
+                _publish_only_hosts(servers, plan, progress)  # the restore that must follow keeps the published hosts
+                raise
             before_publishing(servers)
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             progress.step("services", ", ".join(plan.service_changes))
