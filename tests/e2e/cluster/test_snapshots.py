@@ -14,7 +14,7 @@ from fabfile.chaos.runner.load import LoadTarget
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import processes
-from tests.e2e.support.lab import MANAGERS, Lab, wipe
+from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 STAT_PERMISSIONS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapshots/*"
@@ -22,6 +22,11 @@ STAT_PERMISSIONS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapsho
 
 def epoch(lab: Lab) -> int:
     return int(lab.status()["epoch"])
+
+
+def service_addresses(lab: Lab) -> dict[str, str]:
+    table = json.loads(lab.consul("m1", f"kv get {keys.NETWORK_TABLE}", check=False) or "{}")
+    return {name: entry["address"] for name, entry in table.get("services", {}).items()}
 
 
 def test_deploy_and_timer_snapshots_are_stored_and_downloadable(services_lab: Lab, tmp_path: Path) -> None:
@@ -95,16 +100,18 @@ def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path:
     lab.inv_ok("secrets.export", str(secrets), "--passphrase-file", str(tmp_path / "pass"))
     lab.consul("m1", "kv put mine/setting kept")
     lab.inv_ok("snapshot.save", str(file))
-    running, before = processes(lab), epoch(lab)
+    running, before, addresses = processes(lab), epoch(lab), service_addresses(lab)
     wipe(lab, MANAGERS)
     shutil.move(lab.state, tmp_path / "state")
     lab.inv_ok("secrets.import", str(secrets), "--passphrase-file", str(tmp_path / "pass"))
     first_deploy = lab.inv("deploy", "--hosts", "all", "--yes", timeout=300)
     assert first_deploy.returncode == 1, first_deploy.stderr
     assert "have no record of the services on" in first_deploy.stderr
+    assert service_addresses(lab) == {}
     assert running <= processes(lab)
     lab.inv_ok("snapshot.restore", str(file) if has_snapshot else "none", "--yes", timeout=300)
     assert running <= processes(lab)
+    eventually(lambda: service_addresses(lab) == addresses)
     assert epoch(lab) > before + 99
     assert lab.consul("m1", "kv get mine/setting", check=False) == ("kept\n" if has_snapshot else "")
     lab.deploy()

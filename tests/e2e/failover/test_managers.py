@@ -10,6 +10,7 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.lab import demo_services
+from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import voters
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import Lab, eventually, plain_services, services, wipe
@@ -30,11 +31,13 @@ def test_dead_manager_does_not_block_a_deploy(without_m3: Lab, tmp_path: Path) -
     """A change to another manager's settings is applied, and the output names the unhealthy manager."""
     lab = without_m3
     labelled = lab.variant(tmp_path, "roles: [manager, worker]", "roles: [manager, worker], labels: {disk: fast}")
+    lab.run("m1", "rm /usr/local/lib/nexus/snapshot.sh")  # a label alone changes no file on the host
     output = labelled.inv_ok("deploy", "--hosts", "m1", "--yes")
     assert "m3 its Consul is not running; already unhealthy" in " ".join(output.split())
-    assert "label_disk" in lab.run("m1", "cat /etc/consul.d/consul.hcl")
+    lab.run("m1", "test -f /usr/local/lib/nexus/snapshot.sh")
+    assert '"disk"' in lab.consul("m1", f"kv get {keys.DESIRED_HOSTS}")
     lab.inv_ok("deploy", "--hosts", "m1", "--yes")
-    assert "label_disk" not in lab.run("m1", "cat /etc/consul.d/consul.hcl")
+    assert '"disk"' not in lab.consul("m1", f"kv get {keys.DESIRED_HOSTS}")
 
 
 def test_services_are_published_through_a_healthy_manager(services_lab: Lab) -> None:

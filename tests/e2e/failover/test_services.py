@@ -58,11 +58,12 @@ def _shell(command: str) -> str:
     return subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False, timeout=30).stdout
 
 
-# Succeeds once a new process responds and its Consul check is passing.
+# Succeeds once a new process responds and the worker has published that its check passes.
 _RECOVERED = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {before} &&
-  curl -sf -m 1 localhost:8080 >/dev/null && curl -sf -m 1 -o /dev/null -H "X-Consul-Token: \
-  $(cat /etc/nexus/secret-worker-token)" \
-  --unix-socket /run/consul/http.sock localhost/v1/agent/health/service/id/nexus-svc-hello"""
+  nsenter -n -t $p curl -sf -m 1 127.0.0.1:8080 >/dev/null &&
+  curl -sf -m 1 -H "X-Consul-Token: $(cat /etc/nexus/secret-worker-token)" \
+  --unix-socket /run/consul/http.sock 'localhost/v1/kv/{key}?raw' | grep -E '"hello": *[{{][^}}]*"passing": *true'
+"""
 
 
 def test_instance_recovers_from_50_consecutive_kills(services_lab: Lab) -> None:
@@ -84,7 +85,7 @@ def kill_repeatedly(lab: Lab, host: str, times: int) -> None:
     unit = "nexus-svc-hello.service"
     for _ in range(times):
         before = lab.run(host, f"systemctl show -P MainPID {unit}; systemctl kill -s KILL {unit}").split()[0]
-        lab.eventually(host, _RECOVERED.format(unit=unit, before=before))
+        lab.eventually(host, _RECOVERED.format(unit=unit, before=before, key=keys.health_key(host)))
         time.sleep(0.5)  # the worker polls twice a second, and five exits with no pass in between count as a crash loop
 
 
@@ -118,7 +119,7 @@ def test_interrupted_token_rotation_resumes_and_revokes_old_tokens(services_lab:
     assert consul_pids(services_lab) == pids
     assert running_pids(services_lab, "nexus-svc-hello.service") == service_pids
     services_lab.wait_healthy()
-    assert_hung_process_is_restarted(services_lab)  # its check was registered with a token that is now revoked
+    assert_hung_process_is_restarted(services_lab)  # the worker and the catalog mirror must use their new tokens
 
 
 def passing_instances(lab: Lab, service: str) -> str:
@@ -131,9 +132,9 @@ def assert_hung_process_is_restarted(services_lab: Lab) -> None:
     """Freeze an instance. The servers must see its check fail, and the worker agent must restart it."""
     host = service_hosts(services_lab, "hello")[0]
     before = running_pids(services_lab, "nexus-svc-hello.service")[host]
-    eventually(lambda: f'"Node":"{host}"' in passing_instances(services_lab, "hello"))
+    eventually(lambda: f'"hello@{host}"' in passing_instances(services_lab, "hello"))
     services_lab.run(host, "systemctl kill -s STOP nexus-svc-hello.service")
-    eventually(lambda: f'"Node":"{host}"' not in passing_instances(services_lab, "hello"))
+    eventually(lambda: f'"hello@{host}"' not in passing_instances(services_lab, "hello"))
     eventually(lambda: running_pids(services_lab, "nexus-svc-hello.service").get(host) not in (None, before))
     eventually(lambda: is_settled(services_lab))
     for host in HOSTS:
@@ -288,7 +289,7 @@ def test_services_keep_running_without_managers(services_lab: Lab) -> None:
 
 
 def test_killed_consul_agent_does_not_restart_services(services_lab: Lab) -> None:
-    """The instances keep their PIDs and are registered again."""
+    """The instances keep their PIDs and are reported as ready again."""
     host = next(h for h in service_hosts(services_lab, "hello") if h != "m1")
     pid = running_pids(services_lab, "nexus-svc-hello.service")[host]
     agent = consul_pids(services_lab)[host]

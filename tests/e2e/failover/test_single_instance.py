@@ -9,7 +9,7 @@ from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 
 def test_consul_restart_fails_no_request_to_a_single_instance(services_lab: Lab) -> None:
-    """After a restart, Consul marks each check critical, with no output, until it runs. The balancer must ignore that."""
+    """The worker's check results stay in the KV store while its Consul agent restarts."""
     lab = services_lab
     eventually(lambda: len(service_hosts(lab, "boxed")) == 1)
     host = service_hosts(lab, "boxed")[0]
@@ -23,7 +23,7 @@ def test_consul_restart_fails_no_request_to_a_single_instance(services_lab: Lab)
 
 
 def test_lost_check_update_is_resent_promptly(services_lab: Lab) -> None:
-    """Consul's agent sends a status change once. If the servers are unreachable, it retries only after up to two minutes."""
+    """The worker retries a status change that it could not write because the servers were unreachable."""
     lab = services_lab
     host = next(h for h in service_hosts(lab, "hello") if h != "m1")  # m1's Consul agent is itself a server
     pid = lab.run(host, "systemctl show -P MainPID nexus-svc-hello").strip()
@@ -36,5 +36,4 @@ def test_lost_check_update_is_resent_promptly(services_lab: Lab) -> None:
         assert host not in service_hosts(lab, "hello")
     finally:
         lab.run(host, "nft delete table inet cut")
-    # Well below the two minutes after which Consul synchronizes the check without the agent.
     eventually(lambda: host in service_hosts(lab, "hello"), 25)

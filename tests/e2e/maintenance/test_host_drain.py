@@ -20,6 +20,7 @@ def drain_lab(services_lab: Lab) -> Iterator[Lab]:
     yield services_lab
     for host in sorted(WORKERS):
         services_lab.inv("host.undrain", host)
+    eventually(lambda: len(hosts := ready_instances(services_lab)) == len(set(hosts)) == 2)
     services_lab.wait_healthy()
 
 
@@ -27,6 +28,23 @@ def service_units(lab: Lab, host: str) -> list[str]:
     """Return the active service units on the host."""
     listing = lab.run(host, "systemctl list-units --plain --no-legend --state=active 'nexus-svc-*'")
     return [line.split()[0] for line in listing.splitlines()]
+
+
+def ready_instances(lab: Lab) -> list[str]:
+    """Return the host of each passing instance of hello."""
+    return sorted(instance["host"] for instance in services(lab)["hello"]["instances"] if instance["passing"])
+
+
+def test_replicas_spread_again_after_a_drain_and_lose_no_request(drain_lab: Lab) -> None:
+    lab = drain_lab
+    with LoadGenerator(HELLO, rate=10) as load:
+        lab.inv_ok("host.drain", "m1", "--yes")
+        lab.inv_ok("host.drain", "w1", "--yes")
+        assert {"nexus-svc-hello.service", "nexus-svc-hello.2.service"} <= set(service_units(lab, "w2"))
+        lab.inv_ok("host.undrain", "w1")
+        eventually(lambda: ready_instances(lab) == ["w1", "w2"])
+        eventually(lambda: "nexus-svc-hello.2.service" not in service_units(lab, "w2"))
+    assert not load.failed(), load.failed()[:5]
 
 
 def test_drain_empties_worker_and_loses_no_request(drain_lab: Lab) -> None:
@@ -51,12 +69,12 @@ def test_drain_empties_worker_and_loses_no_request(drain_lab: Lab) -> None:
 
 
 def test_drain_keeps_last_instance_unless_downtime_is_allowed(drain_lab: Lab) -> None:
-    """With no spare worker, services run with fewer replicas. The command reports those that cannot move."""
+    """With no spare worker, replicas share a host. The command reports the services that cannot move."""
     lab = drain_lab
     with LoadGenerator(HELLO, rate=10) as load:
         lab.inv_ok("host.drain", "m1", "--yes")
         lab.inv_ok("host.drain", "w1", "--yes")
-        assert service_hosts(lab, "hello") == ["w2"]
+        assert ready_instances(lab) == ["w2", "w2"]
         assert lab.status()["healthy"]
         result = lab.inv("host.drain", "w2", "--yes", "--json")
         assert result.returncode == 1, result.stderr
