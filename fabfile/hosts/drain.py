@@ -71,7 +71,7 @@ def drain_host(
 
 
 def undrain_host(fleet: Fleet, host: str) -> None:
-    """End the drain. The host gets missing instances and `replicas: all` services; moved instances do not move back."""
+    """End the drain. The host gets missing instances, and replicas that share a host spread to it."""
     query_first_server(manager_remotes(fleet), lambda consul: consul.request("DELETE", f"/v1/kv/{keys.drain_key(host)}"))
 
 

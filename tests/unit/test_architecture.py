@@ -33,11 +33,11 @@ PURE_PATTERNS = (
 )
 OTHER_PURE_MODULES = {
     "artifacts": "dockerignore source_entries vulnerabilities",
-    "cluster": "restore_plan",
+    "cluster": "restore_network restore_plan",
     "common": "deadline errors formatting resources secret_detection strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
-    "deploy/plan": "compatibility diff mesh_migration network saved service_requirements waves",
+    "deploy/plan": "compatibility diff hosts mesh_migration network saved waves",
     "doctor": "diagnose outdated",
     "health": "drift guarantees history log_errors maintenance problems reachability services",
     "importers": "builds convert mounts ports secrets values writer",

@@ -110,7 +110,7 @@ def _warn_about_dns(cluster: Cluster, host: Host) -> None:
 
 @command(positional=["name"], help={"name": _NAME_HELP})
 def undrain(c: Context, name: str, inventory_: str = "", debug: bool = False) -> None:
-    """Return a drained host to service. It receives missing instances; those that were moved do not move back."""
+    """Return a drained host to service. It receives missing instances; those that share a host spread to it."""
     from ...health.queries import fetch_services_health, manager_remotes
     from ...ssh.fleet import Fleet
     from .. import drain as hosts_drain
