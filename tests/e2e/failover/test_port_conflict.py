@@ -23,7 +23,7 @@ def forget_failed_placements(lab: Lab) -> None:
 @pytest.fixture
 def _direct_service(services_lab: Lab) -> Iterator[None]:
     direct = {"command": ["python3", "-m", "http.server", "8093"], "port": 8093, "network": "host", "replicas": 2}
-    direct["check"] = "/"  # the other process would pass a TCP check
+    direct["check"] = {"http": "/"}  # the other process would pass a TCP check
     with extra_services(services_lab, service_lines({"direct": direct})):
         yield
 
