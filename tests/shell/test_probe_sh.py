@@ -423,7 +423,8 @@ def test_missing_network_programs_are_reported(shell: str, root: Path, tmp_path:
         result = subprocess.run([shell, "-s", "--", root, "consul.service"], input=script, capture_output=True, check=True)
         return parse_probe_output("h1", result.stdout).lacks
 
-    assert lacks() == {"ip", "wg"} | (set() if Path("/sys/module/wireguard").is_dir() else {"wireguard"})
-    for name in ("ip", "wg", "wireguard-go"):
+    required = {"ip", "wg", "nft", "dnsmasq", "conntrack"}
+    assert lacks() == required | (set() if Path("/sys/module/wireguard").is_dir() else {"wireguard"})
+    for name in (*required, "wireguard-go"):
         put(programs, name, b"#!/bin/sh\n", 0o755)
     assert lacks() == set()

@@ -122,12 +122,12 @@ def test_script_part_starts_with_comment(path: Path) -> None:
 
 @pytest.mark.parametrize("path", path_params(PARTS))
 def test_script_part_runs_no_top_level_commands(path: Path) -> None:
-    """Allowed outside functions: constant assignments, the settings in head.sh, and the last line of main.sh."""
+    """Allowed outside functions: constant assignments, includes, the settings in head.sh, and the last line of main.sh."""
     allowed = f"{ASSIGNMENT}|{SETTINGS}" if path.name == FIRST_PART else ASSIGNMENT
     lines = top_level_commands(path.read_text())
     if path.name == LAST_PART:
         assert lines.pop() == MAIN_CALL
-    assert [line for line in lines if not re.fullmatch(allowed, line)] == []
+    assert [line for line in lines if not re.fullmatch(rf"{allowed}|@\w+\.sh@", line)] == []
 
 
 @pytest.mark.parametrize("line", ["x=1 rm y", 'x="$(rm y)"', "x=`rm y`", "x=1; rm y", "rm y", "x=$(rm y)", "main"])
@@ -152,6 +152,7 @@ def test_assembled_script_is_independent_of_listing_order(directory: Path, monke
     expected = "\n".join(paths[name].read_text() for name in (FIRST_PART, *middle, LAST_PART))
     for program in ("bad_release", "expire_certificate"):
         expected = expected.replace(f"@{program}.py@\n", load_python_script(program))
+    expected = expected.replace("@remove_routing.sh@\n", (LIBRARY / "remove_routing.sh").read_text())
     assert all(name.endswith(".sh") and not name.startswith(".") for name in names)
     for order in (sorted, lambda paths: sorted(paths, reverse=True)):
         with monkeypatch.context() as patch:

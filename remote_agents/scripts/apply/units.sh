@@ -11,7 +11,7 @@ unit_failed() {
 stop_units() {
   rows unit "$generation/actions" | sed -n "s/${tab}stop\$//p" | while read -r unit; do
     if ctl disable --quiet --now "$unit" 2>/dev/null; then rm -f "$state/stamps/$unit"; fi
-    if [ "$unit" = nexus-router.service ] && [ -z "$root" ]; then remove_routing </dev/null; fi
+    if [ "$unit" = nexus-router.service ] && [ -z "$root" ]; then remove_routing </dev/null 2>/dev/null; fi
     say "step stop $unit"
   done
 }

@@ -4,7 +4,7 @@
 
 remove_network() {
   if exists /run/nexus-router; then
-    [ -n "$root" ] || remove_routing
+    [ -n "$root" ] || remove_routing </dev/null 2>/dev/null
     say "step remove the router's rules"
   fi
   remove /var/lib/nexus-router

@@ -14,4 +14,4 @@ remove_routing() {
   fi
   for routing_item in inet bridge; do nft delete table "$routing_item" nexus-router || :; done
   rm -rf /run/nexus-router /var/lib/nexus-router
-} 2>/dev/null
+}
