@@ -193,7 +193,7 @@ def router_units(host: Host) -> tuple[str, ...]:
 
 def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
-    firewall_unit = (FIREWALL_UNIT,) if firewall else ()
+    firewall_unit = (FIREWALL_UNIT,) if firewall or mesh else ()  # the mesh is always filtered
     caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
     agent_units = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
     return (

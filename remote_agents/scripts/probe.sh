@@ -177,7 +177,7 @@ other_firewalls() {
     { nft -s -t list ruleset 2>/dev/null && say complete; } | awk '
       function keep() { buffer = buffer "nft " substr($0, 1, 300) "\n" }
       $0 == "complete" { print "firewalls known" }
-      /^table / { skipped = $2 !~ /^(ip|ip6|inet)$/ || $3 == "nexus"; hooked = chain = chains = 0; buffer = ""; keep(); next }
+      /^table / { skipped = $2 !~ /^(ip|ip6|inet)$/ || $3 ~ /^nexus(-router)?$/; hooked = chain = chains = 0; buffer = ""; keep(); next }
       skipped { next }
       /^}/ { if (hooked) printf "%s", buffer; next }
       /^\tchain / { rules = 0; last = ""; chain = chains++ < 300; if (chain) keep(); next }

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.deploy.desired.firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
+from fabfile.deploy.desired.firewall import cluster_addresses, firewall_manifest, firewall_view
 from fabfile.facts.model import Facts, UnmanagedChain
 from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_SCRIPT, FIREWALL_UFW_FILE
 from fabfile.facts.probe import parse_probe_output
@@ -29,10 +29,12 @@ PROGRAM -A INPUT -m state --state RELATED,ESTABLISHED -j ACCEPT
 PROGRAM -A INPUT -i lo -j ACCEPT
 PROGRAM -A INPUT -p tcp --dport 22 -j ACCEPT
 PROGRAM -A INPUT -j REJECT
+PROGRAM -A FORWARD -j REJECT
 """
 TABLE = """
 nft add table inet mine
 nft add chain inet mine in '{ type filter hook input priority 5; policy drop; }'
+nft add chain inet mine through '{ type filter hook forward priority 5; policy drop; }'
 nft add rule inet mine in ct state established,related accept
 nft add rule inet mine in tcp dport 22 counter accept comment '"jump nexus-ops here"'
 """
@@ -67,9 +69,7 @@ FLUSHES = {
 
 
 def rule_files(*chains: UnmanagedChain, host: str = "all1", ufw: bool = False) -> dict[str, bytes]:
-    view = firewall_view(
-        CLUSTER, CLUSTER.host(host), cluster_addresses(ADDRESSES.values()), (22,), ufw, (OpenPort(8080),), chains
-    )
+    view = firewall_view(CLUSTER, CLUSTER.host(host), cluster_addresses(ADDRESSES.values()), (22,), ufw, chains)
     return {
         f.path: f.content or b""
         for f in firewall_manifest(view).files
@@ -169,6 +169,15 @@ def test_flush_or_preceding_drop_rule_is_detected_and_repaired(host: Host, chain
     assert [f.has_managed_rules for f in host.facts("flushed").unmanaged_firewalls or ()] == [False]
 
 
+@pytest.mark.parametrize("chain", UNMANAGED, ids=str)
+def test_flushed_forward_chain_is_detected_and_repaired(host: Host, chain: UnmanagedChain) -> None:
+    host.write_rules(chain)
+    flush = "nft flush chain inet mine through" if chain.backend == "nft" else f"{UNMANAGED[chain].split()[0]} -F FORWARD"
+    host.run(f"{UNMANAGED[chain]}\nload; probe one; {flush}; probe flushed; load; load; probe good")
+    assert [host.is_active(name) for name in ("one", "flushed", "good")] == [True, False, True]
+    assert host.facts("one").coexist_rules == host.facts("good").coexist_rules
+
+
 def test_missing_unmanaged_chain_is_skipped(host: Host) -> None:
     """The other firewall may start later during boot. Its table must not be created."""
     host.write_rules(*(c for c in UNMANAGED if c.backend != "iptables-legacy"))
@@ -206,7 +215,6 @@ def test_ipv6_tables_accept_only_load_balancer_ports(host: Host) -> None:
     assert {"tcp dport 80 counter accept", "tcp dport 443 counter accept", "tcp dport { 80, 443 } accept"} <= lines
     assert "8301" not in text
     assert host.is_active("now")
-    assert FIREWALL_COEXIST_FILE not in rule_files(*V6, host="w1")
 
 
 def test_iptables_failure_fails_load_but_loads_managed_table(host: Host) -> None:
@@ -235,7 +243,8 @@ def firewalled_worker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterato
             sys.executable,
             "-c",
             test_firewall_traffic.SERVER,
-            str(test_firewall_traffic.SERVICE),
+            "8301",
+            str(test_firewall_traffic.PUBLISHED),
             str(test_firewall_traffic.OTHER),
         ]
         process = stack.enter_context(
@@ -245,18 +254,25 @@ def firewalled_worker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterato
         assert process.stdout is not None
         assert process.stdout.readline() == "ready\n"
         test_firewall_traffic.enter(inside, "sh", "-euc", f"PATH={PATH}\n{UNMANAGED[request.param]}")
+        test_firewall_traffic.serve(stack, clients["container"], test_firewall_traffic.SERVER, 22)
+        rules = test_firewall_traffic.DOCKER_NAT + test_firewall_traffic.PERMITS
+        test_firewall_traffic.enter(inside, "sh", "-ec", "echo 1 >/proc/sys/net/ipv4/ip_forward; nft -f -", stdin=rules)
         yield test_firewall_traffic.Host(inside, clients), f"sh {files.loader} load {files.root}"
 
 
 def test_unmanaged_firewall_admits_same_traffic_as_managed_rules(
     firewalled_worker: tuple[test_firewall_traffic.Host, str],
 ) -> None:
-    """Cluster hosts and local containers reach the service port. All other traffic stays blocked."""
+    """The mesh reaches Consul, and marked packets pass the input and forward chains. Other traffic stays blocked."""
     host, load = firewalled_worker
-    assert all(host.blocks(client, test_firewall_traffic.SERVICE) for client in test_firewall_traffic.WAYS)
-    test_firewall_traffic.enter(host.inside, "sh", "-c", load)
-    assert all(
-        host.reaches(client, test_firewall_traffic.SERVICE) for client in test_firewall_traffic.WAYS.keys() - {"stranger"}
+    allowed = (
+        ("neighbour", 8301),
+        ("stranger", test_firewall_traffic.PUBLISHED),
+        ("stranger", test_firewall_traffic.FORWARDED),
     )
-    assert host.blocks("stranger", test_firewall_traffic.SERVICE)
+    assert all(host.blocks(*connection) for connection in allowed)
+    test_firewall_traffic.enter(host.inside, "sh", "-c", load)
+    assert all(host.reaches(*connection) for connection in allowed)
+    assert host.blocks("stranger", 8301)
+    assert host.blocks("neighbour", test_firewall_traffic.FORWARDED + 1)
     assert all(host.blocks(client, test_firewall_traffic.OTHER) for client in test_firewall_traffic.WAYS)

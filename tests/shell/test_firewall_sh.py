@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.deploy.desired.firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
+from fabfile.deploy.desired.firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
 from fabfile.facts.model import FirewallRulesFact
 from fabfile.facts.paths import FIREWALL_FORWARD_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_UNIT_FILE
 from fabfile.facts.probe import parse_probe_output
+from nexus_agents.protocol.spec import PortProtocol
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root, sha256_hex
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
@@ -22,10 +23,11 @@ RECORD = "run/nexus-firewall.loaded"
 
 
 def rule_files(port: int, ufw: bool = False) -> dict[str, bytes]:
-    """Return the rule files, by path, of a worker that has a service on `port`."""
+    """Return the rule files, by path, of a worker during an upgrade, with an old service on `port`."""
     addresses = cluster_addresses(ADDRESSES.values())
     cluster = replace(CLUSTER, admin_from=("198.51.100.0/24",))  # otherwise the rules have no sets
-    manifest = firewall_manifest(firewall_view(cluster, cluster.host("w1"), addresses, (22,), ufw, (OpenPort(port),)))
+    old = OldPorts(((PortProtocol.TCP, (str(port),)),))
+    manifest = firewall_manifest(firewall_view(cluster, cluster.host("w1"), addresses, (22,), ufw, old_ports=old))
     return {
         f.path: f.content or b""
         for f in manifest.files
@@ -223,6 +225,8 @@ def test_ufw_rules_are_added_once_and_detected_in_any_position(ufw: Firewall) ->
 def test_ufw_port_change_deletes_only_obsolete_rules(ufw: Firewall) -> None:
     """Deleting and re-adding all rules would briefly block gossip."""
     ufw.put(8080, ufw=True)
+    with (ufw.root / FIREWALL_UFW_FILE.lstrip("/")).open("a") as file:
+        file.write("in on docker0 proto tcp from any to any port 8080\n")
     ufw.run("load; load")
     assert not (ufw.directory / "deleted").exists()
     checksum = ufw.put(9090, ufw=True)
@@ -271,3 +275,11 @@ def test_probe_reports_no_rules_without_firewall_unit(shell: str, tmp_path: Path
     (host.root / FIREWALL_UNIT_FILE.lstrip("/")).unlink()
     host.run("probe now")
     assert parse_probe_output("w1", (tmp_path / "now").read_bytes()).rules is None
+
+
+@pytest.mark.parametrize("backend", ["legacy", "nf_tables"])
+def test_probe_reports_the_backend_of_ufw(ufw: Firewall, backend: str) -> None:
+    ufw.program("iptables", f"echo 'iptables v1.8.9 ({backend})'")
+    ufw.run("probe now")
+    facts = parse_probe_output("w1", (ufw.directory / "now").read_bytes())
+    assert (facts.ufw, facts.legacy_ufw) == (True, backend == "legacy")

@@ -11,6 +11,7 @@ from fabfile.lab import compose, demo_services, nodes
 from fabfile.lab.compose import ORACLE_NODE, ROUTER, SPARE
 from tests.e2e.support.baseline import Baseline, log
 from tests.e2e.support.cluster_state import fingerprint
+from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, plain_services
 from tests.e2e.support.packet_capture import capture_packets, source_address, udp_ports
 
@@ -36,13 +37,14 @@ def clouds(baseline: Baseline) -> Lab:
 
 @pytest.fixture(scope="module")
 def cluster(clouds: Lab) -> Lab:
-    """The deployed cluster, with an instance of hello on every worker."""
+    """The deployed cluster, with an instance of hello on every worker. The host with Oracle's rules is one too."""
     hosts, services = clouds.inventory.read_text(), plain_services()
     assert f"  {ORACLE_NODE}: {{" in hosts
     assert "replicas: 2" in services
+    hosts = hosts.replace("127.0.7.2, roles: [manager]", "127.0.7.2, roles: [manager, worker]")
     clouds.inventory.write_text(hosts.replace(f"  {ORACLE_NODE}: {{", f"  {ORACLE_NODE}: {{firewall_coexist: true, "))
-    clouds.inventory.with_name("services.yml").write_text(services.replace("replicas: 2", "replicas: 3"))
-    demo_services.ensure_demo_image((*demo_services.WORKERS, SPARE))
+    clouds.inventory.with_name("services.yml").write_text(services.replace("replicas: 2", "replicas: 4"))
+    demo_services.ensure_demo_image((*demo_services.WORKERS, ORACLE_NODE, SPARE))
     clouds.deploy()
     clouds.wait_healthy()
     return clouds
@@ -91,6 +93,17 @@ def test_router_sees_only_mesh_traffic_during_requests(cluster: Lab) -> None:
     assert {ADDRESSES["lb1"], ADDRESSES["w2"]} <= {source_address(packet) for packet in packets}
     assert [packet[:40].hex() for packet in packets if MESH_PORT not in udp_ports(packet)] == []
     assert not any(MARKER.encode() in packet or b"hello from" in packet for packet in packets)
+
+
+@pytest.mark.parametrize(("source", "target"), [(ORACLE_NODE, "w2"), ("w2", ORACLE_NODE)])
+def test_instances_connect_by_name_through_oracle_rules_and_nat(cluster: Lab, source: str, target: str) -> None:
+    client = instance(cluster, "hello", source)
+    eventually(lambda: f"hello from {target}" in run_in_network(cluster, client, "curl -fsS -m 5 http://hello:8080/"))
+
+
+def test_short_gameday_passes(cluster: Lab) -> None:
+    cluster.inv_ok("chaos.gameday", "--only", "kill-service,kill-primary,kill-mesh", "--yes", timeout=600)
+    cluster.wait_healthy()
 
 
 def test_stop_host_drill_passes_on_the_host_with_oracle_rules(cluster: Lab) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
+from tests.e2e.support.instances import instance
 from tests.e2e.support.lab import ROOT, Lab, eventually, service_hosts
 
 VISITS = LoadTarget("127.0.7.6", "visits.lab.test")
@@ -51,5 +52,5 @@ def test_visit_count_is_shared_and_survives_redis_crash(shipped_lab: Lab) -> Non
 
 
 def test_redis_requires_password(shipped_lab: Lab) -> None:
-    [redis_host] = service_hosts(shipped_lab, "redis")
-    assert "NOAUTH" in shipped_lab.run(redis_host, "redis-cli get visits 2>&1", check=False)
+    redis = instance(shipped_lab, "redis")
+    assert "NOAUTH" in shipped_lab.run(redis.host, f"redis-cli -h {redis.address} get visits 2>&1", check=False)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import time
+from pathlib import Path
 
 import pytest
 
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
+from nexus_agents.protocol import keys
+from tests.e2e.support.instances import network_table
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, consul_pids, eventually
 
 
 def test_consul_api_has_no_tcp_port(lab: Lab) -> None:
@@ -65,12 +68,26 @@ def test_hosts_option_limits_changes_but_not_rendered_config(restored_lab: Lab) 
     assert "# drift" in restored_lab.run("w2", "cat /etc/consul.d/consul.hcl")
 
 
-def test_rolling_manager_restart_keeps_quorum(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    changed = restored_lab.variant(
-        tmp_path_factory.mktemp("rolling"), "roles: [manager]}", "roles: [manager], labels: {zone: a}}"
-    )
+def test_label_is_published_without_changing_a_host(restored_lab: Lab, tmp_path: Path) -> None:
+    changed = restored_lab.variant(tmp_path, "roles: [worker]}", "roles: [worker], labels: {zone: a}}")
+    assert "0 of 6 hosts changed" in changed.deploy()
+    eventually(lambda: network_table(changed).hosts["w1"].labels.get("zone") == "a")
+
+
+def test_deleted_list_of_hosts_is_restored_by_a_partial_deploy(restored_lab: Lab) -> None:
+    lab = restored_lab
+    before = lab.consul("m1", f"kv get {keys.DESIRED_HOSTS}")
+    lab.consul("m1", f"kv delete {keys.DESIRED_HOSTS}")
+    lab.inv_ok("deploy", "--hosts", "w1", "--yes")
+    assert json.loads(lab.consul("m1", f"kv get {keys.DESIRED_HOSTS}")) == json.loads(before)
+
+
+def test_rolling_manager_restart_keeps_quorum(restored_lab: Lab) -> None:
+    before = consul_pids(restored_lab)
+    for manager in MANAGERS:  # a unit without a stamp is restarted
+        restored_lab.run(manager, "rm /var/lib/nexus/stamps/consul.service")
     minorities = []
-    process = changed.start_inv("deploy", "--yes")
+    process = restored_lab.start_inv("deploy", "--yes")
     while process.poll() is None:
         up = [m for m in MANAGERS if restored_lab.run(m, "systemctl is-active consul", check=False).strip() == "active"]
         if len(up) < 2:
@@ -78,7 +95,7 @@ def test_rolling_manager_restart_keeps_quorum(restored_lab: Lab, tmp_path_factor
         time.sleep(0.1)
     assert process.returncode == 0
     assert not minorities
-    assert "zone" in restored_lab.run("m3", "cat /etc/consul.d/consul.hcl")
+    assert {host for host, pid in consul_pids(restored_lab).items() if pid != before[host]} == set(MANAGERS)
 
 
 def test_removed_role_is_uninstalled_from_host(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -11,9 +11,10 @@ import pytest
 
 from tests.e2e.support.interruptions import APPLY_RUNS, apply_blocked, wait_until_idle
 from tests.e2e.support.lab import HOSTS, Lab
+from tests.e2e.support.security_checks import with_metrics_from
 from tests.e2e.support.timings import Timings
 
-FILES = "/etc/consul.d/consul.hcl /etc/nexus/host.json /usr/local/bin/consul /etc/systemd/system/consul.service"
+FILES = "/etc/nexus/firewall.nft /etc/nexus/metrics.json /etc/nexus/host.json /etc/systemd/system/nexus-metrics.service"
 
 
 def checksums(lab: Lab, host: str) -> str:
@@ -26,7 +27,7 @@ def test_killed_deploy_leaves_hosts_consistent_and_can_be_rerun(
 ) -> None:
     """After SIGKILL at any step, each host's files are either all old or all new."""
     directory = tmp_path_factory.mktemp("killed")
-    changed = restored_lab.variant(directory, "roles: [worker]", f"roles: [worker], labels: {{moment: t{directory.name}}}")
+    changed = with_metrics_from(restored_lab, directory)
     old = {h: checksums(restored_lab, h) for h in ("w1", "w2")}
     changed.kill_at(step, "deploy", "--yes")
     wait_until_idle(restored_lab)
@@ -36,7 +37,7 @@ def test_killed_deploy_leaves_hosts_consistent_and_can_be_rerun(
     assert all(after_kill[h] in (old[h], new[h]) for h in after_kill)
     assert all(old[h] != new[h] for h in after_kill)
     for host in HOSTS:
-        leftovers = "ls -d /var/lib/nexus/in.* /etc/consul.d/*.nexus-new-* 2>/dev/null"
+        leftovers = "ls -d /var/lib/nexus/in.* /etc/nexus/*.nexus-new-* 2>/dev/null"
         assert restored_lab.run(host, leftovers, check=False) == ""
     assert changed.inv("plan").returncode == 0
 
@@ -45,7 +46,7 @@ def test_ctrl_c_stops_deploy_and_releases_lock(
     restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, timings: Timings
 ) -> None:
     directory = tmp_path_factory.mktemp("ctrlc")
-    changed = restored_lab.variant(directory, "roles: [worker]", "roles: [worker], labels: {ctrl: c}")
+    changed = with_metrics_from(restored_lab, directory)
     with apply_blocked(restored_lab, "w1"):
         process = changed.start_inv("deploy", "--yes")
         restored_lab.eventually("w1", APPLY_RUNS)
@@ -72,9 +73,7 @@ def test_connection_lost_during_upload_changes_nothing(restored_lab: Lab) -> Non
 
 @pytest.mark.parametrize("free", [0, 32, 8])
 def test_full_disk_keeps_old_generation(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, free: int) -> None:
-    changed = restored_lab.variant(
-        tmp_path_factory.mktemp("full"), "roles: [worker]", f"roles: [worker], labels: {{big: disk{free}}}"
-    )
+    changed = with_metrics_from(restored_lab, tmp_path_factory.mktemp("full"))
     before = checksums(restored_lab, "w1")
     # Move /var/lib/nexus to its own file system with only `free` KiB left, which is too little for the payload.
     restored_lab.run(
@@ -99,7 +98,7 @@ def test_concurrent_deploy_is_refused_and_names_lock_holder(
     restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     directory = tmp_path_factory.mktemp("two")
-    changed = restored_lab.variant(directory, "roles: [manager]}", "roles: [manager], labels: {two: x}}")
+    changed = with_metrics_from(restored_lab, directory)
     with apply_blocked(restored_lab, "m2"):
         first = changed.start_inv("deploy", "--yes")
         restored_lab.eventually("m2", APPLY_RUNS)

@@ -120,4 +120,6 @@ def test_next_deploy_confirms_the_rules_of_a_killed_deploy(restored_lab: Lab) ->
 def test_disabled_firewall_is_not_restored_by_the_undo_timer(restored_lab: Lab, tmp_path: Path) -> None:
     no_firewall = restored_lab.variant(tmp_path, "cluster: lab", "cluster: lab\nfirewall: false")
     no_firewall.inv_ok("deploy", "--hosts", "lb1", "--yes")
-    restored_lab.run("lb1", f"! {{ {ARMED} || {TABLE}; }}")
+    restored_lab.run("lb1", f"! {{ {ARMED}; }}")
+    rules = restored_lab.run("lb1", TABLE)
+    assert ('iifname != "nexus-wg" accept' in rules, "policy drop" in rules) == (True, False)

@@ -8,14 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.firewall.test_foreign_firewall import CHECK, RULES
+from tests.e2e.firewall.test_foreign_firewall import CHECK, FORWARD_RULE, RULES
+from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.security_checks import scan
 
 PORT = 8080  # the port of the service hello
 SETTING = "\nfirewall_coexist: true\n"
 COEXIST_FILE = "/etc/nexus/firewall.others"
 JUMP = "-A INPUT -m comment --comment nexus -j nexus-ops"
-ADD_REJECT_RULES = "; ".join(f"iptables -A INPUT {rule}" for rule in RULES)
+ADD_REJECT_RULES = "; ".join(f"iptables -A INPUT {rule}" for rule in RULES) + f"; iptables -I {FORWARD_RULE}"
 # The unit of the package iptables-persistent, which is not installed on the lab's nodes.
 PERSISTENT_UNIT = "/etc/systemd/system/netfilter-persistent.service"
 
@@ -25,8 +27,10 @@ def input_rules(lab: Lab, host: str) -> list[str]:
 
 
 def is_reachable(lab: Lab, host: str) -> bool:
-    """Return whether the load balancer can reach the service's port on the host."""
-    address = lab.mesh_address(host)
+    """Return whether the load balancer can reach both Consul and the instance on the host."""
+    if not scan(lab, "lb1", (8301,), (host,), mesh=True):
+        return False
+    address = instances(lab, "hello", host)[0].address
     return bool(lab.run("lb1", f"curl -s -m 3 -o /dev/null http://{address}:{PORT}/ && echo yes", check=False))
 
 
@@ -43,7 +47,7 @@ def coexist_lab(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
         yield services_lab, host
     finally:
         services_lab.inventory.write_text(before)
-        services_lab.run(host, "iptables -F INPUT")
+        services_lab.run(host, f"iptables -F INPUT; while iptables -D {FORWARD_RULE}; do :; done")
         services_lab.deploy()
         eventually(lambda: services_lab.status()["problems"] == [], describe=lambda: services_lab.status()["problems"])
 
@@ -68,7 +72,7 @@ def test_unsetting_coexist_removes_only_the_managed_rules(coexist_lab: tuple[Lab
     assert "firewall_coexist: true in hosts.yml" in line
     output = lab.inv("plan", "--hosts", host).stdout
     assert f"+ {COEXIST_FILE}" in output
-    assert f"iptables -A nexus-ops -p tcp --dport {PORT} -j nexus-ops-from" in output
+    assert "iptables -A nexus-ops -p tcp --dport 8301 -j nexus-ops-from" in output
     lab.deploy()
     assert input_rules(lab, host) == [JUMP, *unmanaged_rules]
 

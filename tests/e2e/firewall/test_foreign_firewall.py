@@ -17,6 +17,7 @@ RULES = (
     "-p tcp --dport 22 -j ACCEPT",
     "-j REJECT",
 )
+FORWARD_RULE = "FORWARD -j REJECT"  # inserted first, because Docker's chains accept the traffic of instances
 
 
 @pytest.fixture
@@ -26,15 +27,17 @@ def blocked_host(services_lab: Lab) -> Iterator[str]:
     try:
         for rule in RULES:
             services_lab.run(host, f"iptables -A INPUT {rule}")
+        services_lab.run(host, f"iptables -I {FORWARD_RULE}")
         yield host
     finally:
+        services_lab.run(host, f"iptables -D {FORWARD_RULE}", check=False)
         for rule in RULES:
             services_lab.run(host, f"iptables -D INPUT {rule}", check=False)
         eventually(lambda: services_lab.status()["problems"] == [], describe=lambda: services_lab.status()["problems"])
 
 
 def test_verify_names_the_blocked_host_port_and_firewall(services_lab: Lab, blocked_host: str) -> None:
-    """Consul's checks still pass, so only a probe from the load balancer finds the problem. `status` adds a note."""
+    """The worker's checks still pass, so only a probe from the load balancer finds the problem. `status` adds a note."""
     verify = services_lab.inv("verify")
     assert verify.returncode == 1
     (line,) = (line for line in verify.stdout.splitlines() if CHECK in line)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.e2e.monitoring.test_drift_check import run_drift_check
-from tests.e2e.support.lab import Lab, extra_services, service_host, service_lines
-from tests.e2e.support.security_checks import scan, scan_from_outside
+from tests.e2e.support.instances import instance, run_in_network
+from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_lines
+from tests.e2e.support.security_checks import scan_from_outside, with_metrics_from
 
 BOXED_PORT = 8081
 _INSTALL = """
@@ -53,29 +55,35 @@ def ufw_lab(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
 
 
 def test_container_port_is_open_only_to_the_cluster(ufw_lab: tuple[Lab, str]) -> None:
-    """Docker's published ports bypass ufw. Deleting the managed table exposes the port; that is reported and fixed."""
+    """Names and instances work through ufw's default policies, also after it reloads its rules."""
     lab, host = ufw_lab
-    assert scan(lab, "lb1", (BOXED_PORT,), (host,), mesh=True) == {(host, BOXED_PORT)}
+    boxed = instance(lab, "boxed")
+    lab.run(host, "ufw reload")
+    lab.eventually("lb1", f"curl -fsS -m 5 {boxed.url('/health')}")
+    assert "hello from" in run_in_network(lab, boxed, "curl -fsS -m 5 http://hello:8080/")
     assert scan_from_outside(lab, (22, BOXED_PORT, 8301), (host,)) == {(host, 22)}
     assert run_drift_check(lab, host)["differs"] == []
-    lab.run(host, "nft delete table inet nexus")
-    assert scan_from_outside(lab, (BOXED_PORT,), (host,)) == {(host, BOXED_PORT)}
-    assert f"{host}: firewall: the active rules were modified" in str(lab.status()["problems"])
-    lab.deploy()
-    assert scan_from_outside(lab, (BOXED_PORT,), (host,)) == set()
 
 
-def test_cluster_traffic_is_not_blocked_while_ufw_rules_change(ufw_lab: tuple[Lab, str]) -> None:
-    """A service's port is added and removed while the load balancer keeps connecting to the gossip port."""
+def test_published_port_changes_no_ufw_rule(ufw_lab: tuple[Lab, str]) -> None:
+    lab, host = ufw_lab
+    rules = lab.run(host, "ufw status")
+    extra = {"command": ["python3", "-m", "http.server", "8099"], "port": 8099, "publish": ["9099:8099"]}
+    with extra_services(lab, service_lines({"extra": {**extra, "labels": {"host": host}}})):
+        eventually(lambda: scan_from_outside(lab, (8099, 9099), (host,)) == {(host, 9099)})
+        assert lab.run(host, "ufw status") == rules
+
+
+def test_cluster_traffic_is_not_blocked_while_ufw_rules_change(ufw_lab: tuple[Lab, str], tmp_path: Path) -> None:
+    """The metrics port is added and removed while the load balancer keeps connecting to the gossip port."""
     lab, host = ufw_lab
     start_loop = f"touch /run/knock; cat >/run/knock.py; python3 /run/knock.py {lab.mesh_address(host)} >/run/knocked 2>&1 &"
     lab.run("lb1", start_loop, stdin=_CONNECT_LOOP)
     try:
-        with extra_services(
-            lab, service_lines({"extra": {"command": ["python3", "-m", "http.server", "8099"], "port": 8099}})
-        ):
-            assert "8099" in lab.run(host, "ufw status")
+        with_metrics_from(lab, tmp_path).inv_ok("deploy", "--hosts", host, "--yes")
+        assert "8303" in lab.run(host, "ufw status")
+        lab.deploy()
     finally:
         lab.run("lb1", "rm /run/knock /run/knock.py")
-    assert "8099" not in lab.run(host, "ufw status")
+    assert "8303" not in lab.run(host, "ufw status")
     assert lab.run("lb1", "cat /run/knocked") == ""

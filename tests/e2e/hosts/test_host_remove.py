@@ -11,6 +11,7 @@ import pytest
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import fingerprint, mesh_key, mesh_peers, network_leftovers, voters
+from tests.e2e.support.instances import network_table
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import _WIPE, HOSTS, Lab, eventually
 
@@ -51,7 +52,9 @@ def assert_w3_removed(lab: Lab) -> None:
         "spare", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus /usr/local/bin/consul 2>/dev/null", check=False
     )
     assert leftovers == ""
-    assert "w3" not in lab.consul("m1", f"kv get -keys {keys.HOST_REQUESTS}")
+    for prefix in (keys.HOST_REQUESTS, keys.INSTANCE_HEALTH, keys.CONFIRMATIONS):
+        assert "w3" not in lab.consul("m1", f"kv get -keys {prefix}")
+    eventually(lambda: network_table(lab).hosts.keys() == set(HOSTS))
 
 
 def test_remove_worker_loses_no_request(lab_with_w3: Lab) -> None:

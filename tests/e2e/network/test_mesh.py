@@ -21,9 +21,10 @@ from tests.e2e.support.cluster_state import (
     mesh_key,
     mesh_peers,
     network_leftovers,
-    running_pids,
+    running_instances,
 )
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, consul_pids, eventually, service_host, service_hosts, wipe
+from tests.e2e.support.instances import instances
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, consul_pids, eventually, wipe
 from tests.e2e.support.security_checks import (
     ADDRESS,
     CONSUL_PORTS,
@@ -139,9 +140,11 @@ def test_consul_and_services_are_reachable_only_through_the_mesh(services_lab: L
     assert scan(lab, "lb1", ports, others, mesh=True) == {
         *((host, 8300) for host in MANAGERS),
         *((host, 8301) for host in others),
-        *((host, HELLO_PORT) for host in service_hosts(lab, "hello")),
-        (service_host(lab, "boxed"), BOXED_PORT),
     }
+    for target in (*instances(lab, "hello"), *instances(lab, "boxed")):
+        request, route = f"curl -fsS -m 2 {target.url('/health')}", f"{target.address} via {ADDRESS[target.host]}"
+        lab.run("lb1", request)
+        lab.run(SPARE, f"ip route add {route} && trap 'ip route delete {route}' EXIT && ! {request}")
     assert scan(lab, "lb1", (22, *ports), others) == {(host, 22) for host in others}
     assert scan_from_outside(lab, (22, *ports)) == {(host, 22) for host in HOSTS}
 
@@ -150,8 +153,8 @@ def test_key_rotation_changes_every_key_and_restarts_no_instance(services_lab: L
     lab = services_lab
     eventually(lambda: is_settled(lab))
 
-    def processes() -> list[dict[str, str]]:
-        return [consul_pids(lab), *(running_pids(lab, f"nexus-svc-{name}.service") for name in ("hello", "boxed"))]
+    def processes() -> list[object]:
+        return [consul_pids(lab), *(running_instances(lab, name) for name in ("hello", "boxed"))]
 
     old_keys, before = {mesh_key(lab, host) for host in HOSTS}, processes()
     lab.inv_ok("secrets.rotate", "mesh", "--yes", timeout=300)

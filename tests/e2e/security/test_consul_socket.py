@@ -37,9 +37,8 @@ def test_impostor_on_port_8500_receives_no_request(lab: Lab) -> None:
 def test_documented_manual_commands_work(lab: Lab) -> None:
     members = "env -u CONSUL_HTTP_ADDR consul members -http-addr=unix:///run/consul/http.sock"
     assert "alive" in lab.run("w1", members)
-    put = f"sed 's/^/X-Consul-Token: /' /etc/nexus/secret-worker-token | {CURL} -f -H @- -X PUT"
-    lab.run("w1", put + """ -d '{"Name": "manual", "Port": 9000}' http://localhost/v1/agent/service/register""")
+    lab.inv_ok("consul", "--host", "m1", "--", "services", "register", "-name=manual", "-address=198.18.7.99", "-port=9000")
     try:
-        lab.eventually("m1", f"{CURL} http://localhost/v1/catalog/service/manual | grep -q 9000")
+        lab.eventually("w1", f"{CURL} http://localhost/v1/catalog/service/manual | grep -q 9000")
     finally:
-        lab.run("w1", f"{put} http://localhost/v1/agent/service/deregister/manual")
+        lab.consul("m1", "services deregister -id=manual")

@@ -19,6 +19,7 @@ TOKEN_HOSTS = {
     "worker/w1": "w1",
     "orchestrator/m1": "m1",
     "balancer/lb1": "lb1",
+    "router/w1": "w1",
     "check/w1": "w1",
 }
 ACTIONS: dict[str, tuple[str, str, str]] = {
@@ -49,9 +50,10 @@ ACTIONS: dict[str, tuple[str, str, str]] = {
 ALLOWED_ACTIONS = {
     "none": {"read the catalog"},
     "agent/w1": {"read the catalog", "control the agent"},
-    "worker/w1": {"read the catalog", "register a service", "read w1's assignments", "report for w1"},
+    "worker/w1": {"read the catalog", "read w1's assignments", "report for w1"},
     "orchestrator/m1": {
         "read the catalog",
+        "register a service",
         "write the primary key",
         "lock the primary key",
         "delete the primary key",
@@ -64,6 +66,7 @@ ALLOWED_ACTIONS = {
         "session on another manager",
     },
     "balancer/lb1": {"read the catalog"},
+    "router/w1": {"read the catalog"},
     "check/w1": set(),
 }
 EMPTY = ("", "[]", "null", "false")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.lab import Lab
+from tests.e2e.support.security_checks import with_metrics_from
 
 PASSWORD = "correct horse"
 
@@ -36,8 +37,8 @@ def test_sudo_password_is_required_used_and_not_logged(sudo_lab: Lab, tmp_path: 
     assert "--ask-sudo-pass" in refused.stderr
     env = {"NEXUS_SUDO_PASSWORD_FILE": str(file)}
     assert "w2" in sudo_lab.inv_ok("detect", "--hosts", "w2", env=env)
-    labelled = sudo_lab.variant(tmp_path, "user: ops}", "user: ops, labels: {disk: fast}}")
-    assert "1 of 1 hosts changed" in labelled.inv_ok("deploy", "--hosts", "w2", "--yes", env=env)
+    changed = with_metrics_from(sudo_lab, tmp_path)
+    assert "1 of 1 hosts changed" in changed.inv_ok("deploy", "--hosts", "w2", "--yes", env=env)
     assert "1 of 1 hosts changed" in sudo_lab.inv_ok("deploy", "--hosts", "w2", "--yes", env=env)
     file.write_text("wrong\n")
     wrong = sudo_lab.inv("detect", "--hosts", "w2", env=env)

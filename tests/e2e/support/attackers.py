@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
+from tests.e2e.support.instances import instance, service_address
 from tests.e2e.support.lab import Lab
 from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
 
@@ -43,32 +44,39 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2])), 120) as shell:
 
 @dataclass(frozen=True)
 class Actor:
-    """An identity on a lab host. `shell` is a command that root runs there to get a shell with that identity."""
+    """An identity on a lab host. `shell` is a command that root runs there to get a shell with that identity.
+
+    With `service`, the address and the port of its instance are appended.
+    """
 
     name: str
     host: str
     shell: str
+    service: str = ""
 
     def run(self, lab: Lab, script: str) -> str:
         """Return the printable part of the script's stdout and stderr."""
         printable = r"LC_ALL=C tr -cd '\12\40-\176'"
-        return lab.run(self.host, f"cd /; {self.shell} | {printable}", stdin=f"{{\n{script}\n}} </dev/null 2>&1; exit\n")
+        shell = self.shell
+        if self.service:
+            target = instance(lab, self.service)
+            shell += f" {target.address} {target.port}"
+        return lab.run(self.host, f"cd /; {shell} | {printable}", stdin=f"{{\n{script}\n}} </dev/null 2>&1; exit\n")
 
 
 def _addresses(host: str) -> tuple[str, str]:
     return ADDRESS[host], MESH_ADDRESS[host]
 
 
-def _through_service(port: int) -> str:
-    """The service serves a shell on its port, so probes inherit every restriction of the service's own process."""
-    return shlex.join(["python3", "-c", _REMOTE_SHELL, MESH_ADDRESS["w1"], str(port)])
+# The service serves a shell on its port, so probes inherit every restriction of the service's own process.
+_THROUGH_SERVICE = shlex.join(["python3", "-c", _REMOTE_SHELL])
 
 
 ATTACKERS = (
     Actor(INTERNET, "spare", "sh"),
     Actor(USER, "w1", "runuser -u daemon -- sh"),
-    Actor(COMMAND, "w1", _through_service(COMMAND_PORT)),
-    Actor(CONTAINER, "w1", _through_service(CONTAINER_PORT)),
+    Actor(COMMAND, "w1", _THROUGH_SERVICE, "open-command"),
+    Actor(CONTAINER, "w1", _THROUGH_SERVICE, "open-container"),
     Actor(WORKER_ROOT, "w1", "sh"),
 )
 MANAGER = Actor(MANAGER_ROOT, "m1", "sh")
@@ -121,6 +129,11 @@ class Probe:
 
     def succeeded(self, output: str) -> bool:
         return re.search(self.success, output, re.MULTILINE) is not None
+
+
+def probe_variables(lab: Lab) -> str:
+    """Return the first line of every probe's script, which sets the addresses of the restricted service."""
+    return f"instance={instance(lab, 'restricted').address} service={service_address(lab, 'restricted')}\n"
 
 
 def _plain(*commands: str) -> Callable[[Iterable[str]], str]:
@@ -185,8 +198,14 @@ PROBES = {
         ),
         RESTRICTED_PAGE,
     ),
-    "the same service, directly on its port": Probe(
-        _plain(*(f"curl -sS -m 3 http://{address}:{RESTRICTED_PORT}/" for address in _addresses("m1"))), RESTRICTED_PAGE
+    "the same service, directly, from outside its `networks`": Probe(
+        _plain(
+            *(
+                f"curl -sS -m 3 http://{address}:{RESTRICTED_PORT}/"
+                for address in (*_addresses("m1"), "$instance", "$service")
+            )
+        ),
+        RESTRICTED_PAGE,
     ),
     "a connection to a manager's SSH port": Probe(
         _connect(*(f"http://{address}:22" for address in _addresses("m1"))), _CONNECTED
@@ -201,7 +220,7 @@ PROBES = {
                 for server in ("127.0.0.1", *_addresses("w1"))
             )
         ),
-        rf"^Address: {re.escape(MESH_ADDRESS['m1'])}$",
+        rf"^Address: {re.escape(MESH_ADDRESS['m1'].removesuffix('1'))}\d+$",
     ),
     "a connection to the systemd or D-Bus socket": Probe(
         _connect(*(f"--unix-socket /run/{path} http://localhost" for path in ("systemd/private", "dbus/system_bus_socket"))),
@@ -224,6 +243,9 @@ PROBES = {
         _consul("PUT", "catalog/register", _FORGED_INSTANCE), "status=200"
     ),
     "writing assignments": _write_key(f"{keys.ASSIGNMENTS}w1/forged"),
+    "writing the hosts' labels and addresses": _write_key(keys.DESIRED_HOSTS),
+    "writing the instances' addresses": _write_key(keys.NETWORK_TABLE),
+    "writing another worker's health report": _write_key(keys.health_key("w2")),
     "writing routes": _write_key(keys.ROUTES),
     "writing the primary's lock": _write_key(keys.PRIMARY_LOCK),
 }

@@ -93,6 +93,11 @@ def with_admin_from(lab: Lab, directory: Path, networks: str) -> Lab:
     return lab.variant(directory, "cluster: lab\n", f"cluster: lab\nadmin_from: [{networks}]\n")
 
 
+def with_metrics_from(lab: Lab, directory: Path) -> Lab:
+    """Return the lab with an inventory that opens the metrics port. This changes several files on every host."""
+    return lab.variant(directory, "cluster: lab\n", f"cluster: lab\nmetrics_from: [{OPERATOR}]\n")
+
+
 def is_ssh_reachable(host: str) -> bool:
     """Return whether a new connection receives the SSH banner."""
     try:

@@ -12,7 +12,6 @@ from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.image import ImagePlan
-from fabfile.config.model.service import Published
 from fabfile.consul_client import secrets_version, snapshots
 from fabfile.deploy import operations as deploy_operations
 from fabfile.deploy import release_commands
@@ -24,7 +23,6 @@ from fabfile.health import queries
 from fabfile.ssh import fleet
 from fabfile.workspace.state import StateDirectory
 from tests.support.cli_types import RunCli
-from tests.support.messages import make_spec
 from tests.support.samples.cluster import CONTEXT, SECRETS, artifact, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.unit.hosts.test_remove import HOSTS
 
@@ -103,17 +101,4 @@ def test_service_deploy_reports_success_only_after_the_wait(
     fake_cluster.versions.return_value = {"m1": "1.21.0"}
     monkeypatch.setattr(deploy_operations, "wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
     result, _, stderr = run_cli("service.deploy", "--yes")
-    assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
-
-
-@pytest.mark.parametrize("code", [0, 1])
-def test_deploy_reports_success_only_after_closing_old_ports(
-    fake_cluster: Mock, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, code: int
-) -> None:
-    fake_cluster.versions.return_value = {"m1": "1.21.0"}
-    monkeypatch.setattr(
-        deploy_operations, "fetch_published_services", lambda *_: Published(draining_specs=(make_spec(port=8080),))
-    )
-    monkeypatch.setattr(deploy_operations, "close_old_ports", Mock(side_effect=Exit(code=code) if code else None))
-    result, _, stderr = run_cli("deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)

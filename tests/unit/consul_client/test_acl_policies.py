@@ -90,8 +90,8 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
     ("host", "names"),
     [
         ("m1", ["agent/m1", "check/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1"]),
-        ("w1", ["agent/w1", "check/w1", "worker/w1", "metrics/w1"]),
-        ("lb1", ["agent/lb1", "check/lb1", "balancer/lb1", "metrics/lb1"]),
+        ("w1", ["agent/w1", "check/w1", "worker/w1", "metrics/w1", "router/w1"]),
+        ("lb1", ["agent/lb1", "check/lb1", "balancer/lb1", "metrics/lb1", "router/lb1"]),
         (
             "all1",
             [
@@ -101,6 +101,7 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
                 "worker/all1",
                 "balancer/all1",
                 "metrics/all1",
+                "router/all1",
                 "snapshot/all1",
             ],
         ),
@@ -208,10 +209,12 @@ def test_removed_host_loses_its_tokens_and_policies(removed: str) -> None:
     assert set(changes.drop_policies) == {f"id of {policy_name(n)}" for n in names}
 
 
-def test_removed_role_loses_only_its_token() -> None:
+def test_removed_role_loses_only_its_tokens() -> None:
     hosts = tuple(replace(h, roles=("manager",)) if h.name == "mw1" else h for h in CLUSTER.hosts)
     changes = plan_acl_changes(desired_acls(replace(CLUSTER, hosts=hosts), SECRETS), *consul_entries(DESIRED))
-    assert changes == AclChanges((), (), ("accessor worker/mw1",), ("id of nexus-worker-mw1",))
+    assert changes == AclChanges(
+        (), (), ("accessor router/mw1", "accessor worker/mw1"), ("id of nexus-router-mw1", "id of nexus-worker-mw1")
+    )
 
 
 def test_rules_are_canonical_json() -> None:
@@ -225,7 +228,7 @@ def test_rules_are_canonical_json() -> None:
 def test_unknown_token_kind_has_no_rules(name: str) -> None:
     """An unknown kind is a programming error. `agent` without a host matches no node."""
     if name == "agent":
-        assert rules(name)["node"] == {"": {"policy": "write"}}
+        assert "node" not in rules(name)
     else:
         with pytest.raises(KeyError):
             rules(name)
@@ -269,23 +272,24 @@ def test_only_orchestrators_write_sessions_on_managers() -> None:
         assert writable == (set(MANAGERS) if kind == "orchestrator" else set())
 
 
-def test_node_is_writable_only_by_its_own_agent() -> None:
+def test_only_a_managers_agent_writes_its_node() -> None:
     """m11 checks that the rule is not a prefix match."""
     for grant in DESIRED.tokens:
         writable = {n for n in ("m1", "m11", "w1", "lb1", "mw1", "all1") if access("node", n, rules(grant.name)) == "write"}
         kind, _, host = grant.name.partition("/")
-        assert writable == ({host} if kind == "agent" else set())
+        assert writable == ({host} if kind == "agent" and host in MANAGERS else set())
 
 
-def test_only_workers_register_services() -> None:
+def test_only_orchestrators_register_services() -> None:
     permissions: dict[str, set[str]] = {}
     for grant in DESIRED.tokens:
         permissions.setdefault(grant.name.partition("/")[0], set()).add(access("service", "web", rules(grant.name)))
     assert permissions == {
         "agent": {"read"},
-        "orchestrator": {"read"},
-        "worker": {"write"},
-        "balancer": {"read"},
+        "orchestrator": {"write"},
+        "worker": {"deny"},
+        "balancer": {"deny"},
+        "router": {"deny"},
         "snapshot": {"deny"},
         "check": {"deny"},
         "metrics": {"deny"},
@@ -297,7 +301,7 @@ def test_only_snapshot_tokens_of_managers_have_acl_access() -> None:
     assert {g.name for g in DESIRED.tokens if "acl" in rules(g.name)} == {f"snapshot/{name}" for name in MANAGERS}
 
 
-def test_balancer_reads_only_routes() -> None:
+def test_balancer_reads_routes_but_no_assignments() -> None:
     granted_rules = rules("balancer/lb1")
     assert access("key", keys.ROUTING + "web", granted_rules) == "read"
     assert {access("key", k, granted_rules) for k in (keys.PRIMARY_LOCK, keys.assignments_prefix("w1") + "web", "x")} == {
@@ -319,7 +323,7 @@ def test_metrics_token_accesses_only_its_own_history_and_agent() -> None:
     assert [access("agent", host, granted_rules) for host in ("w1", "w2")] == ["read", "deny"]
 
 
-@pytest.mark.parametrize("kind", ["agent", "orchestrator", "worker", "balancer", "metrics"])
+@pytest.mark.parametrize("kind", ["agent", "orchestrator", "worker", "balancer", "router", "metrics"])
 def test_agent_tokens_cannot_access_acls_operator_api_or_all_keys(kind: str) -> None:
     granted_rules = rules(f"{kind}/x")
     assert not set(granted_rules) & {"acl", "operator", "keyring", "mesh", "peering", "query_prefix", "event_prefix"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -16,10 +17,10 @@ from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.consul_client.published_services import encode_txn_value, read_published_services
-from fabfile.deploy.plan.service_requirements import required_service_ports
 from fabfile.ssh.consul_http import HttpResponse
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from nexus_agents.protocol.volumes import VolumePlacement
 from tests.support.samples.cluster import as_published
@@ -187,8 +188,23 @@ def test_diff_is_empty_after_publishing(before: Services, after: Services) -> No
     assert diff_services(None, before) == tuple(f"+ {s.name}" for s in before)
 
 
+def listing(value: bytes, key: str = keys.DESIRED_SERVICES) -> bytes:
+    return encode([{"Key": key, "Value": base64.b64encode(value).decode()}])
+
+
+def test_hosts_are_read_without_a_request_of_their_own() -> None:
+    hosts = DesiredHosts(range="10.77.0.0/16", hosts={})
+    responses = [HttpResponse(200, {}, listing(encode(hosts), keys.DESIRED_HOSTS))]
+    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=lambda *_: responses.pop()))
+    published = read_published_services([server])
+    assert published is not None
+    assert (published, published.hosts) == (Published(), hosts)
+
+
 def read_response(status: int, body: bytes) -> Published | None:
-    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=lambda *_: HttpResponse(status, {}, body)))
+    server: Any = SimpleNamespace(
+        token=None, http=SimpleNamespace(request=lambda *_: HttpResponse(status, {}, listing(body)))
+    )
     return read_published_services([server])
 
 
@@ -206,7 +222,7 @@ def read_response(status: int, body: bytes) -> Published | None:
     ],
 )
 def test_corrupt_published_value_reads_as_unknown(value: str) -> None:
-    """A deploy then publishes again, and no host closes a port because of the corrupt value."""
+    """A deploy then publishes again."""
     assert read_response(200, value.encode()) is None
 
 
@@ -214,21 +230,20 @@ def test_corrupt_published_value_reads_as_unknown(value: str) -> None:
     "damage", [1, {"port": "x"}, {"ports": [{"host": "x"}]}, {"labels": []}, {"ports": {"host": 1}}, {"env": {"A": 1}}]
 )
 def test_corrupt_spec_does_not_hide_other_services_or_volumes(damage: Any) -> None:
-    """A deploy publishes it again although the digest matches, and no host closes a port because of it."""
+    """A deploy publishes it again although the digest matches."""
     desired = services(WEB, service("db"))
     value = to_data(desired_services(desired))
     value["services"]["db"] = value["services"]["db"] | damage if isinstance(damage, dict) else damage
     placements = [{"Key": keys.volume_key("data"), "Value": encode_txn_value(VolumePlacement(host="w1"))}]
 
     def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(200, {}, encode(placements if keys.VOLUMES in path else value))
+        return HttpResponse(200, {}, encode(placements) if keys.VOLUMES in path else listing(encode(value)))
 
     server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=request))
     published = read_published_services([server])
     assert published == Published(services={"web": WEB.spec()}, volume_hosts={"data": "w1"}, unreadable=("db",))
     assert diff_services(published, desired) == ("+ db",)
     assert diff_services(published, services(WEB)) == ("- db",)
-    assert required_service_ports(replace(services(), source=None), published, ()) is None
 
 
 def test_published_services_round_trip() -> None:
@@ -243,7 +258,9 @@ def test_removed_basic_auth_is_reported_alongside_other_changes() -> None:
     before = services(service("web", route=ServiceRoute(domain="a.test", basic_auth={"me": "PW"})))
 
     def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(200, {}, encode(desired_routes(before) if "routes" in path else desired_services(before)))
+        return HttpResponse(
+            200, {}, encode(desired_routes(before)) if "routes" in path else listing(encode(desired_services(before)))
+        )
 
     server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=request))
     published = read_published_services([server], with_routes=True)

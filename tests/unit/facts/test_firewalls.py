@@ -144,17 +144,6 @@ def test_deploy_warns_about_default_deny_firewall() -> None:
     assert not list(firewall_warnings(facts, ["m1", "w1"], ["w1"]))
 
 
-def test_docker_with_ufw_and_without_nft_produces_warning() -> None:
-    """Without nft, the probe leaves `unmanaged_firewalls` unknown."""
-    facts = {
-        "w1": bare_facts(ufw=True, docker="ready"),
-        "w2": bare_facts(ufw=True),
-        "w3": bare_facts(ufw=True, docker="ready", unmanaged_firewalls=()),
-    }
-    (warning,) = firewall_warnings(facts, facts, [])
-    assert warning.startswith("w1: Docker publishes container ports past ufw")
-
-
 def test_firewalld_warning_does_not_suggest_firewall_coexist() -> None:
     """That setting cannot open ports in firewalld."""
     (warning,) = firewall_warnings(

@@ -157,14 +157,15 @@ def test_unmanaged_consul_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.slow
 def test_dead_server_is_removed_with_its_keys(servers: dict[str, Any]) -> None:
     for host in ("m3", "m30"):
-        assert servers["m1"].request("PUT", f"/v1/kv/{keys.report_key(host)}", b"{}").body == b"true"
+        for key in (keys.report_key(host), keys.health_key(host), keys.confirmation_key(host, "router")):
+            assert servers["m1"].request("PUT", f"/v1/kv/{key}", b"{}").body == b"true"
     servers["m3"].kill()
     others = [servers["m1"], servers["m2"]]
     eventually(lambda: set(voters(servers["m1"])) == {"m1", "m2", "m3"})
     remove.remove_dead_member("m3", (servers["m3"].address,), others)
     remove.delete_host_keys("m3", others)
     eventually(lambda: set(voters(servers["m1"])) == {"m1", "m2"} == members(servers["m1"]))
-    remaining = [keys.report_key("m30")]
+    remaining = [keys.confirmation_key("m30", "router"), keys.health_key("m30"), keys.report_key("m30")]
     eventually(lambda: json.loads(servers["m1"].request("GET", f"/v1/kv/{keys.ROOT}?keys").body) == remaining)
 
 

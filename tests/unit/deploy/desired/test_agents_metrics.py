@@ -19,8 +19,6 @@ from fabfile.deploy.desired.firewall import (
     cluster_addresses,
     firewall_manifest,
     firewall_view,
-    parse_nft_ports,
-    parse_ufw_ports,
 )
 from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import UnmanagedChain
@@ -67,10 +65,10 @@ def test_host_stores_only_digest_of_scrape_token() -> None:
 
 
 def test_metrics_port_is_open_only_to_metrics_from() -> None:
-    """Covers nftables, ufw and coexistence rules. The port must not be read back as a service port."""
+    """Covers nftables, ufw and coexistence rules."""
     others = (UnmanagedChain("iptables", "INPUT"), UnmanagedChain("nft", "inet mine input"))
     view = firewall_view(
-        SCRAPED_CLUSTER, SCRAPED_CLUSTER.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), False, (), others
+        SCRAPED_CLUSTER, SCRAPED_CLUSTER.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), False, others
     )
     rules = firewall_manifest(view)
     nft = "ip saddr { 198.51.100.0/24, 203.0.113.7 } tcp dport 8303 accept"
@@ -82,7 +80,6 @@ def test_metrics_port_is_open_only_to_metrics_from() -> None:
     ]
     ufw = file_text(firewall_manifest(replace(view, ufw=True, others=())), FIREWALL_UFW_FILE)
     assert "proto tcp from 203.0.113.7 to any port 8303\n" in ufw
-    assert not parse_ufw_ports(ufw) | parse_nft_ports(file_text(rules, FIREWALL_RULES_FILE))
 
 
 def test_scrape_certificate_exists_only_with_metrics_from() -> None:

@@ -13,4 +13,13 @@ def test_consul_listens_where_the_agents_connect() -> None:
 def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
     units = {path.name.partition(".")[0]: path.read_text() for path in (TEMPLATES_DIR / "systemd").glob("*.service.j2")}
     members = {name for name, text in units.items() if "\nSupplementaryGroups=consul-api\n" in text}
-    assert members == set(units) - {"caddy", "consul", "nexus-firewall", "nexus-mesh", "nexus-network", "nexus-recover"}
+    assert members == set(units) - {
+        "caddy",
+        "consul",
+        "nexus-firewall",
+        "nexus-mesh",
+        "nexus-network",
+        "nexus-recover",
+        "nexus-dns",
+        "nexus-netns@",
+    }

@@ -18,13 +18,14 @@ from fabfile.common.errors import InputError, InvalidFile
 from fabfile.config.inventory.parser import parse_inventory
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.desired.firewall import (
-    OpenPort,
+    ROUTER_MARK,
+    OldPorts,
     cluster_addresses,
     deployed_chains,
-    deployed_service_ports,
     firewall_manifest,
     firewall_view,
 )
+from fabfile.deploy.plan.mesh_migration import open_service_ports
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import UnmanagedChain
 from fabfile.facts.paths import (
@@ -36,10 +37,14 @@ from fabfile.facts.paths import (
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
 )
+from nexus_agents.protocol.spec import PortProtocol
+from nexus_agents.router.rules import PERMIT_MARK
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
 BALANCERS, WORKERS = {"lb1", "all1"}, {"w1", "mw1", "all1"}
 V4, V6 = ("203.0.113.0/24", "198.51.100.7/32"), ("2001:db8::/48",)
+TCP, UDP = PortProtocol.TCP, PortProtocol.UDP
+OLD_PORTS = OldPorts(cluster=((TCP, ("7000-7049", "8080")), (UDP, ("53",))), public=((TCP, ("2222",)),))
 each_host = pytest.mark.parametrize("name", [h.name for h in CLUSTER.hosts])
 
 
@@ -48,18 +53,17 @@ def firewall(
     ufw: bool = False,
     admin: tuple[str, ...] = (),
     ssh: tuple[int, ...] = (22,),
-    services: tuple[int | OpenPort, ...] = (),
     others: tuple[UnmanagedChain, ...] = (),
     old_ports_open: bool = False,
 ) -> Manifest:
     cluster = replace(CLUSTER, admin_from=admin)
-    allowed, ports = cluster_addresses(ADDRESSES.values()), [OpenPort(p) if isinstance(p, int) else p for p in services]
-    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, ports, others, old_ports_open))
+    allowed, old = cluster_addresses(ADDRESSES.values()), OLD_PORTS if old_ports_open else None
+    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, others, old_ports=old))
 
 
 def single_host_firewall(ufw: bool = False, others: tuple[UnmanagedChain, ...] = ()) -> Manifest:
-    host = CLUSTER.host("mw1")
-    return firewall_manifest(firewall_view(replace(CLUSTER, hosts=(host,)), host, ("10.0.0.4",), (22,), ufw, (), others))
+    host = CLUSTER.host("m1")
+    return firewall_manifest(firewall_view(replace(CLUSTER, hosts=(host,)), host, ("10.0.0.4",), (22,), ufw, others))
 
 
 def file_text(manifest: Manifest, path: str) -> str:
@@ -87,10 +91,10 @@ def ssh_rules(content: str) -> list[str]:
 def test_rules_ignore_order_and_duplicates_in_input(name: str, ufw: bool) -> None:
     cluster = replace(CLUSTER, admin_from=V4)
     views = [
-        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw, services, old_ports_open=True)
-        for addresses, ssh, services in (
-            (list(ADDRESSES.values()), [22, 2222], [OpenPort(8080), OpenPort(9090)]),
-            ([*reversed(ADDRESSES.values()), ADDRESSES["m1"]], [2222, 22, 22], [OpenPort(p) for p in (9090, 8080, 8080)]),
+        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw, old_ports=OLD_PORTS)
+        for addresses, ssh in (
+            (list(ADDRESSES.values()), [22, 2222]),
+            ([*reversed(ADDRESSES.values()), ADDRESSES["m1"]], [2222, 22, 22]),
         )
     ]
     assert firewall_manifest(views[0]) == firewall_manifest(views[1])
@@ -167,16 +171,16 @@ def test_mesh_port_is_closed_on_a_single_host(ufw: bool, path: str) -> None:
 @pytest.mark.parametrize("old_ports_open", [True, False])
 def test_rules_name_host_addresses_only_during_migration(old_ports_open: bool) -> None:
     """Afterwards, adding a host changes no firewall, unless `admin_from` is set."""
-    nft_text = rules("w1", services=(8080,), old_ports_open=old_ports_open)
-    ufw_lines = ufw_rules("w1", services=(8080,), old_ports_open=old_ports_open)
+    nft_text = rules("w1", old_ports_open=old_ports_open)
+    ufw_lines = ufw_rules("w1", old_ports_open=old_ports_open)
     for address in cluster_addresses(ADDRESSES.values()):
         assert (address in nft_text) == old_ports_open
-        for protocol, ports in (("tcp", "8300,8301"), ("udp", "8301"), ("tcp", "8080")):
+        for protocol, ports in (("tcp", "8300,8301"), ("udp", "8301")):
             assert (f"proto {protocol} from {address} to any port {ports}" in ufw_lines) == old_ports_open
 
 
 def test_admin_from_does_not_open_cluster_ports_to_host_addresses() -> None:
-    lines = [x.strip() for x in rules("w1", admin=V4, services=(8080,)).splitlines() if "@cluster" in x]
+    lines = [x.strip() for x in rules("w1", admin=V4).splitlines() if "@cluster" in x]
     assert lines == ["ip saddr @cluster tcp dport { 22 } accept"]
 
 
@@ -193,74 +197,63 @@ def test_forward_chain_exists_only_on_workers(name: str) -> None:
     assert ("hook forward" in rules(name)) == (name in WORKERS)
 
 
-@each_host
-def test_service_ports_are_open_only_to_cluster_and_containers(name: str) -> None:
-    lines = [x.strip() for x in rules(name, services=(9090, 8080)).splitlines() if "8080" in x]
-    sources = ('iifname "nexus-wg"', 'iifname "docker0"', 'iifname "br-*"')
-    assert lines == [f"{source} tcp dport {{ 8080, 9090 }} accept" for source in sources]
-    ufw_lines = [x for x in ufw_rules(name, services=(9090, 8080)) if "8080" in x]
-    devices = ("nexus-wg", "docker0", "br-+")
-    assert ufw_lines == [f"in on {device} proto tcp from any to any port 8080,9090" for device in devices]
-    assert "docker0" not in "".join(ufw_rules(name))
-    assert 'iifname "docker0" tcp' not in rules(name)
+def test_firewall_and_router_use_the_same_mark() -> None:
+    assert ROUTER_MARK == PERMIT_MARK
 
 
-@pytest.mark.parametrize("old_ports_open", [True, False])
+@pytest.mark.parametrize(("legacy", "backends"), [(False, ["iptables", "ip6tables"]), (True, ["iptables-legacy"])])
+def test_only_the_mark_bypasses_ufw(legacy: bool, backends: list[str]) -> None:
+    view = firewall_view(CLUSTER, CLUSTER.host("all1"), (), (22,), True, legacy_ufw=legacy)
+    lines = [x for x in file_text(firewall_manifest(view), FIREWALL_COEXIST_FILE).splitlines() if not x.startswith("#")]
+    assert lines == [*(f"into {backend} INPUT" for backend in backends), f"mark {ROUTER_MARK}"]
+
+
 @pytest.mark.parametrize("ufw", [True, False])
-@pytest.mark.parametrize(
-    "services",
-    [
-        (),
-        (8080,),
-        (80, 443, 8299, 8302, 8080, 9090),
-        (OpenPort(2222, public=True),),
-        (
-            *range(7000, 7050),
-            *range(9000, 9040, 2),
-            *(OpenPort(p, "udp") for p in (53, 54, 55)),
-            OpenPort(53, "udp", True),
-            *(OpenPort(p, public=True) for p in range(25, 30)),
-        ),
-    ],
-)
-def test_service_ports_are_parsed_back_from_rules(
-    old_ports_open: bool, ufw: bool, services: tuple[int | OpenPort, ...]
-) -> None:
-    for host in CLUSTER.hosts:
-        files = facts_for(firewall(host.name, ufw, V4, (22, 2222), services, (), old_ports_open)).files
-        assert deployed_service_ports(files) == tuple(sorted(OpenPort(p) if isinstance(p, int) else p for p in services))
+def test_resumed_migration_finds_the_same_old_ports(ufw: bool) -> None:
+    assert open_service_ports(facts_for(firewall("all1", ufw, V4, old_ports_open=True)).files) == OLD_PORTS
+    assert open_service_ports(facts_for(firewall("all1", ufw, V4)).files) == OldPorts()
 
 
-def test_ufw_rules_stay_within_port_limit() -> None:
-    """ufw rejects more than 15 ports in a rule, and counts a range as two (`set_port` in ufw/common.py)."""
-    ports = (*range(7000, 7050), *range(9000, 9080, 2), *(OpenPort(p, public=True) for p in range(25, 65, 3)))
-    lists = [line.rpartition(" ")[2] for line in ufw_rules("w1", services=ports)]
-    assert max(spec.count(",") + spec.count(":") for spec in lists) == 14
+RELEASED_RULES = {
+    FIREWALL_RULES_FILE: """
+\t\tip saddr @cluster tcp dport { 8301 } accept
+\t\t# Services, for the load balancers and for each other
+\t\tip saddr @cluster tcp dport { 7000-7049, 8080 } accept
+\t\tiifname "docker0" tcp dport { 7000-7049, 8080 } accept
+\t\tip saddr @cluster udp dport { 53 } accept
+\t\ttcp dport { 2222 } accept
+""",
+    FIREWALL_UFW_FILE: """
+proto tcp from 10.0.0.1 to any port 8300,8301
+proto tcp from 10.0.0.1 to any port 7000:7049,8080
+in on docker0 proto tcp from any to any port 7000:7049,8080
+proto udp from 10.0.0.1 to any port 53
+proto tcp from any to any port 2222
+proto tcp from any to any port 443
+""",
+}
+
+
+@pytest.mark.parametrize("path", RELEASED_RULES)
+def test_old_ports_are_read_from_the_rules_of_release_0_2(path: str) -> None:
+    assert open_service_ports(facts_for(Manifest(files=(text_file(path, RELEASED_RULES[path]),))).files) == OLD_PORTS
 
 
 def test_missing_or_unmanaged_rules_yield_no_service_ports() -> None:
-    assert deployed_service_ports({}) == ()
+    assert open_service_ports({}) == OldPorts()
     unmanaged = Manifest(
         files=(text_file(FIREWALL_RULES_FILE, "table inet nexus { chain input { tcp dport { 4711 } accept } }"),)
     )
-    assert deployed_service_ports(facts_for(unmanaged).files) == ()
-
-
-@pytest.mark.parametrize("ufw", [frozenset(), frozenset({"w1"})])
-def test_deployed_ports_stay_open_when_services_are_unknown(ufw: frozenset[str]) -> None:
-    """The services are unknown if there is no services.yml and Consul is unreachable."""
-    ports = {name: (OpenPort(2222, public=True), OpenPort(8080), OpenPort(9090, "udp")) for name in ("w1", "lb1")}
-    before = desired_manifest("w1", context=replace(CONTEXT, service_ports=ports, ufw=ufw))
-    deployed = {"w1": deployed_service_ports(facts_for(before).files)}
-    assert (
-        desired_manifest("w1", context=replace(CONTEXT, service_ports=deployed, ufw=ufw)) == before != desired_manifest("w1")
-    )
-    assert desired_manifest("lb1", context=replace(CONTEXT, service_ports=ports)) == desired_manifest("lb1")
+    assert open_service_ports(facts_for(unmanaged).files) == OldPorts()
 
 
 def test_ufw_host_gets_ufw_rules_instead_of_nft_table() -> None:
     common = {FIREWALL_SCRIPT: "0755", FIREWALL_UNIT_FILE: "0644", NFTABLES_DROP_IN: "0644"}
-    assert {f.path: f.mode for f in firewall("all1", ufw=True).files} == {FIREWALL_UFW_FILE: "0644", **common}
+    assert {f.path: f.mode for f in firewall("all1", ufw=True).files} == {
+        FIREWALL_UFW_FILE: "0644",
+        FIREWALL_COEXIST_FILE: "0644",
+        **common,
+    }
     assert {f.path: f.mode for f in firewall("all1").files} == {FIREWALL_RULES_FILE: "0644", **common}
 
 
@@ -315,7 +308,7 @@ def nft_errors(rule_set: str) -> str:
 @pytest.mark.parametrize("old_ports_open", [True, False])
 @pytest.mark.parametrize("admin", [(), V4, V6, V4 + V6, ("0.0.0.0/0", "::/0")])
 def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...], old_ports_open: bool) -> None:
-    manifest = firewall(name, admin=admin, ssh=(22, 2222), services=(8080,), old_ports_open=old_ports_open)
+    manifest = firewall(name, admin=admin, ssh=(22, 2222), old_ports_open=old_ports_open)
     assert nft_errors(file_text(manifest, FIREWALL_RULES_FILE)) == ""
 
 
@@ -400,7 +393,7 @@ LEGACY, IP6TABLES = UnmanagedChain("iptables-legacy", "INPUT"), UnmanagedChain("
 
 def coexist_rules(name: str, *others: UnmanagedChain, old_ports_open: bool = False) -> list[str]:
     content = file_text(
-        firewall(name, services=(8080, 9090) if name in WORKERS else (), others=others, old_ports_open=old_ports_open),
+        firewall(name, others=others, old_ports_open=old_ports_open),
         FIREWALL_COEXIST_FILE,
     )
     return [x for x in content.splitlines() if not x.startswith("#")]
@@ -411,7 +404,7 @@ def test_coexist_rules_allow_same_traffic_as_managed_rules(name: str) -> None:
     """SSH is the exception: it gets no rule."""
     lines = coexist_rules(name, IPTABLES, NFT_CHAIN)
     assert lines[:2] == ["into iptables INPUT", "into nft inet mine in"]
-    ports = ["8080", "8300", "8301", "9090"] if name in WORKERS else ["8300", "8301"]
+    ports = ["8300", "8301"]
     by_port = [x for x in lines if x.endswith("-j nexus-ops-from")]
     assert by_port == [
         *(f"iptables -A nexus-ops -p tcp --dport {port} -j nexus-ops-from" for port in ports),
@@ -423,7 +416,7 @@ def test_coexist_rules_allow_same_traffic_as_managed_rules(name: str) -> None:
     assert {"iptables -A nexus-ops -p udp --dport 8302 -j ACCEPT", "nft udp dport { 8302 } accept"} <= set(lines)
     for rule in ("iptables -A nexus-ops -p tcp --dport 443 -j ACCEPT", "nft tcp dport { 80, 443 } accept"):
         assert (rule in lines) == (name in BALANCERS)
-    assert ("iptables -A nexus-ops -i br-+ -p tcp --dport 8080 -j ACCEPT" in lines) == (name in WORKERS)
+    assert (f"mark {ROUTER_MARK}" in lines) == (name != "m1")
     assert not [
         x
         for x in lines
@@ -438,12 +431,12 @@ def test_coexist_rules_allow_old_addresses_during_migration() -> None:
     lines = coexist_rules("w1", IPTABLES, NFT_CHAIN, old_ports_open=True)
     old = cluster_addresses(ADDRESSES.values())
     assert [x.split()[4] for x in lines if "-A nexus-ops-from " in x] == ["nexus-wg", *old]
-    assert f"nft ip saddr {{ {', '.join(old)} }} tcp dport {{ 8080, 8300, 8301, 9090 }} accept" in lines
+    assert f"nft ip saddr {{ {', '.join(old)} }} tcp dport {{ 8300, 8301 }} accept" in lines
 
 
 def test_coexist_rules_use_only_required_syntaxes() -> None:
     """iptables-legacy needs no nft rules, and an nft table needs no iptables rules. Only public ports need IPv6."""
-    syntaxes = [{x.split()[0] for x in coexist_rules("lb1", chain)} for chain in (LEGACY, NFT_CHAIN, IP6TABLES)]
+    syntaxes = [{x.split()[0] for x in coexist_rules("lb1", chain)} - {"mark"} for chain in (LEGACY, NFT_CHAIN, IP6TABLES)]
     assert syntaxes == [{"into", "iptables"}, {"into", "nft", "nft6"}, {"into", "ip6tables", "nft", "nft6"}]
     assert "ip6tables -A nexus-ops -p udp --dport 8302 -j ACCEPT" in coexist_rules("w1", IP6TABLES)
     assert single_host_firewall(others=(IP6TABLES,)) == single_host_firewall()

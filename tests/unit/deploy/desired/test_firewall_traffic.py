@@ -13,8 +13,16 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from fabfile.deploy.desired.firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
+from fabfile.deploy.desired.firewall import (
+    ROUTER_MARK,
+    OldPorts,
+    PortRanges,
+    cluster_addresses,
+    firewall_manifest,
+    firewall_view,
+)
 from fabfile.facts.paths import FIREWALL_FORWARD_FILE, FIREWALL_RULES_FILE
+from nexus_agents.protocol.spec import PortProtocol
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
 
 HOST = "10.77.2.1"  # w1's address in the mesh
@@ -22,7 +30,7 @@ OWN = "10.0.0.2"  # w1's address on the provider's network
 MESH_PORT = 8302
 CONSUL_PORTS = ((8300, "tcp"), (8301, "tcp"), (8301, "udp"))
 SERVICE, OTHER = 8080, 8500
-PUBLISHED = 25565  # published by a command service
+PUBLISHED = 25565  # permitted by the router
 FORWARDED = 2222  # forwarded to a container's port 22; FORWARDED + 1 is forwarded there too, but is not opened
 # Peer name -> the host's interface, the host's address on it, and the peer's address.
 WAYS = {
@@ -145,7 +153,7 @@ def serve(stack: ExitStack, pid: int, program: str, *ports: int) -> None:
 
 
 # The DNAT rule that Docker creates for a published port.
-_DOCKER_NAT = f"""
+DOCKER_NAT = f"""
 table ip nat {{
 	chain prerouting {{
 		type nat hook prerouting priority dstnat
@@ -155,20 +163,37 @@ table ip nat {{
 """
 
 
+# Marks packets at the router's priority. The router's own tests cover which packets it permits.
+PERMITS = f"""
+table inet permits {{
+	chain input {{
+		type filter hook input priority -10
+		meta l4proto {{ tcp, udp }} th dport {PUBLISHED} meta mark set {ROUTER_MARK}
+	}}
+	chain forward {{
+		type filter hook forward priority -10
+		meta l4proto {{ tcp, udp }} ct original proto-dst {FORWARDED} meta mark set {ROUTER_MARK}
+	}}
+}}
+"""
+
+
+def tcp_and_udp(*ports: int) -> PortRanges:
+    return tuple((protocol, tuple(map(str, ports))) for protocol in PortProtocol)
+
+
 @pytest.fixture(scope="module")
 def host() -> Iterator[Host]:
-    public = [OpenPort(port, protocol, public=True) for port in (PUBLISHED, FORWARDED) for protocol in ("tcp", "udp")]
-    with firewalled_host((OpenPort(SERVICE), OpenPort(SERVICE, "udp"), *public), ufw=False) as firewalled:
+    with firewalled_host() as firewalled:
+        enter(firewalled.inside, "nft", "-f", "-", stdin=PERMITS)
         yield firewalled
 
 
 @contextmanager
-def firewalled_host(ports: tuple[OpenPort, ...], ufw: bool, old_ports_open: bool = False) -> Iterator[Host]:
+def firewalled_host(ufw: bool = False, old_ports: OldPorts | None = None, firewall: bool = True) -> Iterator[Host]:
     """`admin_from` is set, so that the rules contain the hosts' addresses and could wrongly trust them."""
-    cluster, ways = replace(CLUSTER, admin_from=("203.0.113.0/24",)), WAYS | _OFF_MESH
-    view = firewall_view(
-        cluster, cluster.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, ports, (), old_ports_open
-    )
+    cluster, ways = replace(CLUSTER, admin_from=("203.0.113.0/24",), firewall=firewall), WAYS | _OFF_MESH
+    view = firewall_view(cluster, cluster.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, old_ports=old_ports)
     (rules,) = (f.content for f in firewall_manifest(view).files if f.path in (FIREWALL_RULES_FILE, FIREWALL_FORWARD_FILE))
     with ExitStack() as stack:
         inside = namespace(stack)
@@ -180,29 +205,31 @@ def firewalled_host(ports: tuple[OpenPort, ...], ufw: bool, old_ports_open: bool
             serve(stack, inside, program, SERVICE, OTHER, PUBLISHED, 8300, 8301, MESH_PORT)
             serve(stack, others["container"], program, 22)
         enter(inside, "nft", "-f", "-", stdin=(rules or b"").decode())
-        enter(inside, "nft", "-f", "-", stdin=_DOCKER_NAT)
+        enter(inside, "nft", "-f", "-", stdin=DOCKER_NAT)
         enter(inside, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
         yield Host(inside, others)
 
 
-@pytest.mark.parametrize(
-    ("peer", "allowed"),
-    [*((peer, True) for peer in WAYS if peer != "stranger"), *((peer, False) for peer in OUTSIDERS)],
-)
-def test_service_port_accepts_only_cluster_and_local_containers(host: Host, peer: str, allowed: bool) -> None:
-    """A port that belongs to no service is blocked for every peer."""
-    assert host.reaches(peer, SERVICE) if allowed else host.blocks(peer, SERVICE)
-    assert host.blocks(peer, OTHER)
+@pytest.mark.parametrize("peer", [*WAYS, *_OFF_MESH])
+def test_port_without_the_routers_mark_is_closed(host: Host, peer: str) -> None:
+    assert host.blocks(peer, SERVICE)
+
+
+def test_disabled_firewall_filters_only_the_mesh() -> None:
+    with firewalled_host(firewall=False) as host:
+        enter(host.inside, "nft", "-f", "-", stdin=PERMITS)
+        assert host.reaches("stranger", OTHER)
+        assert host.blocks("neighbour", OTHER)
+        assert all(host.reaches("neighbour", *port) for port in (*CONSUL_PORTS, (PUBLISHED, "tcp")))
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "udp"])
-def test_published_port_is_reachable_from_anywhere(host: Host, protocol: str) -> None:
-    """Covers a command's port and a forwarded container port. Unpublished ports accept only the cluster."""
+def test_port_with_the_routers_mark_is_reachable_from_anywhere(host: Host, protocol: str) -> None:
+    """Covers a local port and a forwarded one."""
     for port in (PUBLISHED, FORWARDED):
         assert host.reaches("neighbour", port, protocol)
         assert host.reaches("stranger", port, protocol)
     for port in (SERVICE, FORWARDED + 1):
-        assert host.reaches("neighbour", port, protocol)
         assert all(host.blocks(peer, port, protocol) for peer in OUTSIDERS)
 
 
@@ -229,11 +256,13 @@ def test_old_ports_are_closed_after_migration(host: Host) -> None:
 
 @pytest.mark.slow
 def test_old_ports_are_open_to_cluster_hosts_during_migration() -> None:
-    with firewalled_host((OpenPort(SERVICE),), ufw=False, old_ports_open=True) as host:
+    with firewalled_host(old_ports=OldPorts(tcp_and_udp(SERVICE), tcp_and_udp(PUBLISHED, FORWARDED))) as host:
         for port, protocol in OLD_PORTS:
             assert host.reaches("host outside the mesh", port, protocol, OWN)
             assert host.reaches("neighbour", port, protocol)
             assert host.blocks("stranger", port, protocol, OWN)
+        assert host.reaches("container", SERVICE)
+        assert all(host.reaches("stranger", port, address=OWN) for port in (PUBLISHED, FORWARDED))
         assert host.blocks("spoofer", SERVICE)
         assert host.blocks("host outside the mesh", OTHER, address=OWN)
 
@@ -244,18 +273,13 @@ def test_outsider_cannot_route_to_container(host: Host) -> None:
     assert host.reaches("container on a network of its own", 22, address=CONTAINER)
 
 
-def test_ufw_host_limits_container_service_port_to_cluster() -> None:
+def test_ufw_host_limits_container_port_to_cluster_during_migration() -> None:
     """ufw does not filter what Docker forwards. Ports that belong to no service are left alone."""
-    with firewalled_host((OpenPort(FORWARDED), OpenPort(FORWARDED, "udp")), ufw=True) as host:
+    with firewalled_host(ufw=True, old_ports=OldPorts(tcp_and_udp(FORWARDED))) as host:
         for protocol in ("tcp", "udp"):
             assert host.reaches("neighbour", FORWARDED, protocol)
             assert host.reaches("neighbour", FORWARDED + 1, protocol)
-            assert all(host.blocks(peer, FORWARDED, protocol) for peer in OUTSIDERS)
+            assert host.reaches("host outside the mesh", FORWARDED, protocol, OWN)
+            assert all(host.blocks(peer, FORWARDED, protocol) for peer in ("stranger", "spoofer"))
             assert host.reaches("stranger", FORWARDED + 1, protocol)
         assert host.blocks("stranger", 22, address=CONTAINER)
-
-
-def test_ufw_host_forwards_old_addresses_during_migration() -> None:
-    with firewalled_host((OpenPort(FORWARDED),), ufw=True, old_ports_open=True) as host:
-        assert host.reaches("host outside the mesh", FORWARDED, address=OWN)
-        assert host.blocks("stranger", FORWARDED, address=OWN)

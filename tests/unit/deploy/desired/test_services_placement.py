@@ -12,10 +12,8 @@ import pytest
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.desired.firewall import OpenPort, ports_to_open
 from fabfile.deploy.desired.services import can_run_on
 from fabfile.deploy.uploads.model import eligible_hosts, missing_sources, with_source_digests
-from nexus_agents.protocol.spec import PortProtocol
 from tests.support.samples.cluster import bare_facts
 
 DB = "services: {db: {image: x, volumes: ['data:/d'], publish: [5432], labels: {disk: ssd}}}"
@@ -35,9 +33,6 @@ def test_volume_host_may_run_service_without_labels(host: Host, volume_hosts: di
     """The service's published ports are open wherever it may run."""
     spec = parse_services(DB, Path("services.yml")).service("db").spec()
     assert can_run_on(spec, host, volume_hosts) == allowed
-    assert ports_to_open([spec], [host], volume_hosts)[host.name] == (
-        (OpenPort(5432, PortProtocol.TCP, True),) if allowed else ()
-    )
 
 
 def test_host_label_defaults_to_host_name() -> None:

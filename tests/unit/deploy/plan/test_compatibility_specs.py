@@ -26,7 +26,9 @@ PLAIN = {"command": ["run"], "port": 8080, "check": "/", "domain": "a.example", 
 
 
 def specs(**services: object) -> dict[str, ServiceSpec]:
-    return dict(desired_services(parse_services(json.dumps({"services": services}), Path("services.yml"))).services)
+    """Return the specs as release 0.2.0 publishes them, without a network."""
+    parsed = desired_services(parse_services(json.dumps({"services": services}), Path("services.yml"))).services
+    return {name: replace(spec, network=None, networks=()) for name, spec in parsed.items()}
 
 
 def ignored(error: RefusedError) -> str:
@@ -133,3 +135,14 @@ def test_scripts_and_secret_file_names_need_newer_agents_than_0_2(fields: dict[s
     check_agent_compatibility(specs, {"w1": SPEC_FORMAT}, "")
     with refused(Refusal.AGENTS_OUTDATED, naming="w1"):
         check_agent_compatibility(specs, {"w1": 5}, "")
+
+
+@pytest.mark.parametrize("settings", [{}, {"network": "host"}, {"network": "none"}])
+def test_every_new_spec_is_refused_for_agents_without_a_router(settings: dict[str, str]) -> None:
+    [service] = parse_services(json.dumps({"services": {"web": {"image": "x", **settings}}}), Path("services.yml"))
+    with refused(Refusal.AGENTS_OUTDATED, naming=("w2", "network")):
+        check_agent_compatibility({"web": service.spec()}, {"w2": 6}, "")
+
+
+def test_host_network_option_of_release_0_2_needs_no_newer_agents() -> None:
+    check_agent_compatibility({"web": make_spec(image="x", options=ContainerOptions(network="host"))}, {"w2": 5}, "")

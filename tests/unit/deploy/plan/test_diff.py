@@ -217,6 +217,11 @@ def test_first_deploy_action_list() -> None:
         ["put", "/usr/local/bin/caddy"],
         ["put", "/etc/caddy/Caddyfile"],
         ["put", "/etc/systemd/system/caddy.service"],
+        ["put", "/etc/nexus/router.json"],
+        ["put", "/etc/nexus/secret-router-token"],
+        ["put", "/etc/systemd/system/nexus-router.service"],
+        ["put", "/usr/local/lib/nexus/instance-network.sh"],
+        ["put", "/etc/systemd/system/nexus-dns.service"],
         ["put", "/usr/local/lib/nexus/nexus-agents.pyz"],
         ["put", "/etc/nexus/balancer.json"],
         ["put", "/etc/nexus/secret-balancer-token"],
@@ -236,6 +241,8 @@ def test_first_deploy_action_list() -> None:
         ["check", "unit", "/etc/systemd/system/consul.service"],
         ["check", "caddy", "/etc/caddy/Caddyfile"],
         ["check", "unit", "/etc/systemd/system/caddy.service"],
+        ["check", "unit", "/etc/systemd/system/nexus-router.service"],
+        ["check", "unit", "/etc/systemd/system/nexus-dns.service"],
         ["check", "unit", "/etc/systemd/system/nexus-balancer.service"],
         ["check", "unit", "/etc/systemd/system/nexus-metrics.service"],
         ["check", "unit", "/etc/systemd/system/nexus-check.service"],
@@ -244,6 +251,8 @@ def test_first_deploy_action_list() -> None:
         ["unit", "nexus-mesh.service", "start"],
         ["unit", "consul.service", "start"],
         ["unit", "caddy.service", "start"],
+        ["unit", "nexus-router.service", "start"],
+        ["unit", "nexus-dns.service", "start"],
         ["unit", "nexus-balancer.service", "start"],
         ["unit", "nexus-metrics.service", "start"],
         ["unit", "nexus-check.timer", "start"],
@@ -292,7 +301,8 @@ def test_security_level_change_restarts_consul(before: int, after: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "units"), [("w1", ["worker", "metrics"]), ("all1", ["orchestrator", "worker", "balancer", "metrics"])]
+    ("name", "units"),
+    [("w1", ["router", "worker", "metrics"]), ("all1", ["router", "orchestrator", "worker", "balancer", "metrics"])],
 )
 def test_new_agent_build_restarts_only_agents(name: str, units: list[str]) -> None:
     context = replace(CONTEXT, agents=replace(AGENTS, sha256="b0" * 32))

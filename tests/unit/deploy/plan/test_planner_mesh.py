@@ -15,9 +15,10 @@ from fabfile.common.errors import HostError, InputError, MultipleErrors
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Published, Services
+from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.checks import check_duplicate_names
 from fabfile.deploy.plan.diff import UnitAction
-from fabfile.deploy.plan.mesh_migration import find_old_address_warnings, require_finished
+from fabfile.deploy.plan.mesh_migration import find_warnings, require_finished
 from fabfile.deploy.plan.network import network_only_plan
 from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
 from fabfile.deploy.plan.saved import manifest_input
@@ -39,8 +40,7 @@ from fabfile.facts.paths import (
 from fabfile.network.peers import Peer, deployed_peers
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
-from nexus_agents.protocol.codec import from_data
-from nexus_agents.protocol.spec import ServiceSpec
+from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
 
@@ -57,10 +57,13 @@ class Site:
         default_factory=lambda: {name: bare_facts(addresses=(("eth0", ip),)) for name, ip in OWN_ADDRESSES.items()}
     )
     network_range: str | None = None
+    published: Published = field(default_factory=Published)
+    labels: dict[str, str] = field(default_factory=dict)  # of every host
 
     def cluster(self, hosts: str) -> Cluster:
         cluster = make_cluster(**{name: ROLES[name] for name in hosts.split()})
-        return replace(cluster, state=self.state, network_range=self.network_range)
+        labeled = tuple(replace(host, labels=self.labels) for host in cluster.hosts)
+        return replace(cluster, hosts=labeled, state=self.state, network_range=self.network_range)
 
     def plan(self, hosts: str, only: str = "", down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
         """Plan a deploy of the inventory `hosts`. It selects `only`, or else all hosts that are not `down`."""
@@ -69,7 +72,7 @@ class Site:
         selected = [cluster.host(name) for name in only.split() or facts]
         errors = tuple(HostError(name, "timed out") for name in down)
         return plan_deploy(
-            cluster, Services(), selected, facts, errors, print, published=Published(), old_ports_open=old_ports_open
+            cluster, Services(), selected, facts, errors, print, published=self.published, old_ports_open=old_ports_open
         )
 
     def deploy(self, hosts: str, down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
@@ -77,6 +80,7 @@ class Site:
         for name, host_plan in plan.host_plans.items():
             self.install(name, host_plan.desired, plan.addresses[name].mesh)
         Vault(self.state).update(lambda secrets: replace(secrets, management="management"))
+        self.published = Published(hosts=plan.hosts_to_publish(self.published.hosts))
         return plan
 
     def install(self, name: str, manifest: Manifest, mesh_address: str = "") -> None:
@@ -126,6 +130,7 @@ def old_site(site: Site) -> Site:
         site.downgrade(name)
     StateDirectory(site.state).save_addresses({name: replace(a, mesh="") for name, a in plan.addresses.items()})
     Vault(site.state).update(lambda secrets: replace(secrets, mesh={}))
+    site.published = Published()
     return site
 
 
@@ -261,11 +266,15 @@ def test_migration_is_refused_together_with_a_new_manager_role(old_site: Site, m
         ({"env": {"DATABASE_URL": "postgres://10.0.0.2:5432/app"}}, 1),
         ({"command": ["serve", "--bind=10.0.0.1", "--peer", "10.0.0.2"]}, 2),
         ({"env": {"DATABASE_URL": "postgres://10.0.0.25:5432/app"}}, 0),
+        ({"env": {"CACHE": "redis://localhost:6379"}}, 1),
+        ({"command": ["serve", "--bind=127.0.0.1"]}, 1),
+        ({"env": {"CACHE": "localhost.example.org"}}, 0),
+        ({"image": "app:1", "env": {"SELF": "localhost"}}, 0),
     ],
 )
-def test_services_that_name_a_host_address_get_a_warning(old_site: Site, settings: dict[str, object], count: int) -> None:
-    spec = from_data(ServiceSpec, {"name": "app", "revision": "1", **settings})
-    assert len(list(find_old_address_warnings([spec], old_site.plan("m1 w1").addresses))) == count
+def test_services_that_name_a_host_get_a_warning(old_site: Site, settings: dict[str, object], count: int) -> None:
+    services = parse_services(json.dumps({"services": {"app": {"command": ["serve"], **settings}}}), Path("services.yml"))
+    assert len(list(find_warnings(services, None, old_site.plan("m1 w1").addresses))) == count
 
 
 def test_saved_plan_does_not_depend_on_the_keys_of_a_new_host(site: Site) -> None:
@@ -364,3 +373,55 @@ def test_rollback_refuses_to_drop_an_added_host(site: Site) -> None:
     site.deploy("m1 w1 w2")
     with refused(Refusal.ROLLBACK_CHANGES_PEERS, naming=("w1", "w2")):
         site.roll_back("m1 w1 w2", "w1")
+
+
+def test_migration_is_refused_without_the_services_file(old_site: Site) -> None:
+    old_site.published = Published(services={"web": make_spec("web")})
+    with refused(Refusal.PARTIAL_MESH_MIGRATION, naming="services.yml"):
+        old_site.plan("m1 w1")
+
+
+def test_migration_is_pending_for_a_mesh_without_routers(site: Site) -> None:
+    manifest = site.deploy("m1").host_plans["m1"].desired
+    identity = json.dumps({**json.loads(site.facts["m1"].files[IDENTITY_FILE].content or b""), "specs": 6})
+    files = tuple(text_file(f.path, identity) if f.path == IDENTITY_FILE else f for f in manifest.files)
+    site.install("m1", replace(manifest, files=files), "10.77.1.1")
+    assert site.plan("m1").moves_to_mesh
+
+
+def test_published_worker_cannot_force_a_link_test_with_its_consul_address(site: Site) -> None:
+    """It could drop the test's packets, which would stop the deploy before the first wave."""
+    site.deploy("m1 w1")
+    files = site.facts["w1"].files
+    claim = replace(files[CONSUL_CONFIG_FILE], sha256="0" * 64, content=b'bind_addr = "10.0.0.2"')
+    site.facts["w1"] = replace(site.facts["w1"], files={**files, CONSUL_CONFIG_FILE: claim})
+    plan = site.plan("m1 w1")
+    assert (plan.changed_hosts, plan.new_links) == (["w1"], {})
+
+
+def test_added_and_removed_hosts_are_published(site: Site) -> None:
+    assert site.plan("m1 w1", only="m1").host_changes == ("+ m1",)
+    assert site.deploy("m1 w1").host_changes == ("+ m1", "+ w1")
+    assert site.plan("m1 w1").host_changes == ()
+    assert site.plan("m1 w2").host_changes == ("+ w2", "- w1")
+
+
+def test_label_changes_only_the_published_entry_of_a_selected_host(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.labels = {"zone": "a"}
+    plan = replace(site.plan("m1 w1", only="w1"), acl_stale=False)
+    assert (plan.has_changes, plan.changed_hosts, plan.host_changes) == (True, [], ("~ w1 (labels: none → zone=a)",))
+
+
+def test_unreachable_host_keeps_its_published_facts(site: Site) -> None:
+    site.facts["w1"] = replace(site.facts["w1"], ssh_port=2222)
+    site.deploy("m1 w1")
+    entry = site.plan("m1 w1", down=["w1"]).hosts_to_publish(site.published.hosts).hosts["w1"]
+    assert (entry.address, entry.external_addresses, entry.ssh_ports) == ("10.77.2.1", ("10.0.0.2",), (2222,))
+
+
+def test_partial_deploy_repairs_a_missing_list_of_hosts(site: Site) -> None:
+    site.deploy("m1 w1 w2")
+    before, site.published = site.published.hosts, Published()
+    plan = site.plan("m1 w1 w2", only="m1", down=["w2"])
+    assert (plan.host_changes, plan.hosts_to_publish(None)) == (("+ m1", "+ w1", "+ w2"), before)

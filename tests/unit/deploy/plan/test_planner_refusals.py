@@ -11,13 +11,11 @@ import pytest
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Published, Services
-from fabfile.deploy.desired.firewall import OpenPort
 from fabfile.deploy.plan import checks as plan_checks
 from fabfile.deploy.plan.planner import plan_deploy, plan_rollback
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
-from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
@@ -46,20 +44,6 @@ def test_rollback_refuses_role_change(cluster: Cluster) -> None:
     before = desired_manifest("mw1", context=replace(CONTEXT, cluster=without_worker(cluster)))
     with refused(Refusal.ROLLBACK_CHANGES_ROLES):
         roll_back(cluster, "mw1", desired_manifest("mw1"), before)
-
-
-@pytest.mark.parametrize("ufw", [frozenset(), frozenset({"w1"})])
-def test_rollback_refuses_to_close_or_expose_service_ports(cluster: Cluster, ufw: frozenset[str]) -> None:
-    def rules(*ports: OpenPort) -> Manifest:
-        return desired_manifest("w1", context=replace(CONTEXT, ufw=ufw, service_ports={"w1": ports}))
-
-    for published in (Published(services={"web": make_spec(port=8080)}), None):
-        with refused(Refusal.ROLLBACK_CHANGES_PORTS, naming=("closes", "8080/tcp")):
-            roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), published)
-        roll_back(cluster, "w1", rules(OpenPort(8080)), rules(OpenPort(8080), OpenPort(8081)), published)
-    with refused(Refusal.ROLLBACK_CHANGES_PORTS, naming=("opens", "5432/tcp")):
-        roll_back(cluster, "w1", rules(), rules(OpenPort(5432, public=True)), Published())
-    roll_back(cluster, "w1", rules(OpenPort(8080)), rules(), Published())  # the deploy ended before it published the service
 
 
 def test_rollback_refuses_to_restore_deleted_token(cluster: Cluster) -> None:

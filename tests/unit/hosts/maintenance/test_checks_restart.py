@@ -80,3 +80,9 @@ def test_engine_restart_on_multiple_workers_is_refused() -> None:
 def test_managed_units_are_those_installed_by_deploy() -> None:
     assert all(map(is_managed_unit, ("consul.service", "caddy.service", "nexus-worker.service", "nexus-firewall.service")))
     assert not any(map(is_managed_unit, ("docker.service", "nexus-pull-web.service", "ssh.service")))
+
+
+def test_second_instance_on_a_host_is_restarted_by_its_services_name() -> None:
+    with refused(Refusal.INVALID_ARGUMENT) as caught:
+        refuse_instance_unit("nexus-svc-web.2.service")
+    assert caught.value.hint == "inv service.restart web"
