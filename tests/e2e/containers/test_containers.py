@@ -12,6 +12,7 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
+from tests.e2e.support.instances import instance, instances, run_in_network
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 WORKERS = ("m1", "w1", "w2")
@@ -189,7 +190,7 @@ class C(h.BaseHTTPRequestHandler):
     def do_GET(s):
         known = s.headers["Host"] in os.environ["ALLOWED"].split()
         s.send_response(400 if not known else 200 if s.headers["X-Forwarded-Proto"] == "https" else 301)
-        s.send_header("Location", "https://gone.invalid/")
+        s.send_header("Location", "https://" + s.headers["Host"])
         s.end_headers()
     def log_message(s, *a): pass
 h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
@@ -250,16 +251,15 @@ def test_container_reaches_service_ports_but_not_consul(services_lab: Lab) -> No
     """From a container's network, hello is reachable on the same host and on others. Consul's gossip port is not."""
     services_lab.inv_ok("service.scale", "hello", "3", "--yes")
     try:
-        for host in service_hosts(services_lab, "hello"):
-            request = (
-                "docker run --rm --name theirs-curl -d nexus-lab/boxed:1 /bin/busybox sleep 60 >/dev/null && "
-                "nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' theirs-curl) "
-                "curl -s -m 3 http://{}:{}/health; code=$?; docker rm -f theirs-curl >/dev/null; exit $code"
+        boxed, targets = instance(services_lab, "boxed"), instances(services_lab, "hello")
+        assert {target.host for target in targets} == set(WORKERS)
+        for target in targets:
+            assert "hello from" in run_in_network(services_lab, boxed, f"curl -s -m 3 {target.url('/health')}")
+            connect = (
+                f"timeout 3 bash -c ': </dev/tcp/{services_lab.mesh_address(target.host)}/8301' 2>/dev/null || echo blocked"
             )
-            for other in (host, "w1", "w2"):
-                assert "hello from" in services_lab.run(host, request.format(services_lab.mesh_address(other), 8080))
-            gossip_request = request.format(services_lab.mesh_address(host), 8301)
-            assert services_lab.run(host, gossip_request + "; true", check=False) == ""
+            assert services_lab.run(boxed.host, connect) == ""
+            assert run_in_network(services_lab, boxed, connect) == "blocked\n"
     finally:
         services_lab.inv_ok("service.scale", "hello", "2", "--yes")
 

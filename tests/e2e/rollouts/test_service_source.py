@@ -15,10 +15,10 @@ from threading import Thread
 
 import pytest
 
+from tests.e2e.support.instances import http_get, instance, instances
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
 
 WORKERS = ("m1", "w1", "w2")
-PORTS = {"pythonic": 8094, "static": 8095}
 RELEASES = "/var/lib/nexus-releases"
 # Responds with a value from a bundled package, its working directory, and the error from writing there.
 _MAIN = """
@@ -63,10 +63,7 @@ class Programs:
 
     def responses(self, service: str) -> set[str]:
         """Return the responses of all instances of the service."""
-        hosts = service_hosts(self.lab, service)
-        return {
-            self.lab.run(host, f"curl -sf -m 5 http://{self.lab.mesh_address(host)}:{PORTS[service]}/") for host in hosts
-        }
+        return {http_get(self.lab, target, check=False) for target in instances(self.lab, service)}
 
     def wait_until_static(self, text: str) -> None:
         eventually(
@@ -167,8 +164,7 @@ def test_tar_archive_is_accepted_as_source(programs: Programs) -> None:
         archive.add(programs.directory / "index.html", "www/index.html")
     entry = {"source": "./packed.tar.gz", "command": ["./busybox", "httpd", "-f", "-p", 8097, "-h", "www"], "port": 8097}
     with extra_services(lab, service_lines({"packed": entry})):
-        host = service_host(lab, "packed")
-        assert lab.run(host, f"curl -sf -m 5 http://{lab.mesh_address(host)}:8097/") == "from a tar"
+        assert http_get(lab, instance(lab, "packed")) == "from a tar"
         assert lab.inv("plan").returncode == 0
 
 
@@ -190,7 +186,7 @@ def test_node_source_includes_packages_and_runtime(services_lab: Lab) -> None:
     with extra_services(lab, service_lines({"noded": entry})):
         host = service_host(lab, "noded")
         assert lab.run(host, "command -v node", check=False) == ""
-        assert lab.run(host, f"curl -sf http://{lab.mesh_address(host)}:8096/").startswith("hello from v")
+        assert http_get(lab, instance(lab, "noded")).startswith("hello from v")
 
 
 # Kills the upload's connection once part of the archive has arrived. The writer is `cat`, a child of the session's shell.

@@ -14,11 +14,12 @@ import pytest
 
 from fabfile.lab import demo_services
 from tests.e2e.support.cluster_state import fingerprint
+from tests.e2e.support.instances import http_get, instances
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.security_checks import assert_no_secrets
 
 WORKERS = ("m1", "w1", "w2")
-PORTS = {"keeper": 8091, "boxkeeper": 8092}
+SERVICES = ("keeper", "boxkeeper")
 # Each service serves the hashes of the values that it received.
 _SERVE_HASHES = (
     'printf %s "$LAB_PW" | {0}sha256sum >{1}pw; {0}sha256sum </run/secrets/LAB_KEY >{1}key; '
@@ -64,30 +65,25 @@ class SecretServices:
     def served_hashes(self, service: str) -> set[tuple[str, ...]]:
         """Return the hashes of the password, the key and the file that each instance serves."""
         hashes = set()
-        for host in service_hosts(self.lab, service):
-            urls = " ".join(
-                f"http://{self.lab.mesh_address(host)}:{PORTS[service]}/{name}" for name in ("pw", "key", "conf")
-            )
-            hashes.add(tuple(self.lab.run(host, f"curl -sf -m 5 {urls}").split()[::2]))
+        for target in instances(self.lab, service):
+            urls = " ".join(target.url(f"/{name}") for name in ("pw", "key", "conf"))
+            hashes.add(tuple(self.lab.run(target.host, f"curl -sf -m 5 {urls}", check=False).split()[::2]))
         return hashes
 
     def served_url_hashes(self) -> dict[str, set[str]]:
         """Return the hashes of LAB_URL that each service's instances serve."""
         return {
-            service: {
-                self.lab.run(host, f"curl -sf -m 5 http://{self.lab.mesh_address(host)}:{port}/url").split()[0]
-                for host in service_hosts(self.lab, service)
-            }
-            for service, port in PORTS.items()
+            service: {http_get(self.lab, target, "/url").split()[0] for target in instances(self.lab, service)}
+            for service in SERVICES
         }
 
     def wait_until_current(self) -> None:
         digests = tuple(hashlib.sha256(value.encode()).hexdigest() for value in (self.password, self.key, self.greeting))
-        expected = {service: {digests} for service in PORTS}
+        expected = {service: {digests} for service in SERVICES}
         eventually(lambda: self.all_served_hashes() == expected, describe=self.all_served_hashes)
 
     def all_served_hashes(self) -> dict[str, set[tuple[str, ...]]]:
-        return {service: self.served_hashes(service) for service in PORTS}
+        return {service: self.served_hashes(service) for service in SERVICES}
 
 
 @pytest.fixture(scope="module")
@@ -99,7 +95,7 @@ def consumers(services_lab: Lab) -> Iterator[SecretServices]:
     files = ["greeting.conf:/etc/lab/greeting.conf"]
     common = {"env": url, "secrets": ["LAB_PW"], "secret_files": ["LAB_KEY"], "files": files}
     entries = {
-        "keeper": {"command": ["sh", "-c", _COMMAND_SCRIPT], "port": 8091, "replicas": 2, **common},
+        "keeper": {"command": ["sh", "-c", _COMMAND_SCRIPT], "port": 8091, "replicas": 4, **common},  # two share a host
         "boxkeeper": {
             "image": demo_services.DEMO_IMAGE,
             "args": ["/bin/busybox", "sh", "-c", _CONTAINER_SCRIPT],
@@ -143,8 +139,8 @@ def test_secret_reference_in_an_env_value_is_substituted(consumers: SecretServic
     """This applies to commands and containers. Release commands get their environment the same way as `service.run`."""
     url = f"postgres://lab:{consumers.password}@db:5432/${{secret:LAB_PW}}"
     expected = hashlib.sha256(url.encode()).hexdigest()
-    assert consumers.served_url_hashes() == {service: {expected} for service in PORTS}
-    for service in PORTS:
+    assert consumers.served_url_hashes() == {service: {expected} for service in SERVICES}
+    for service in SERVICES:
         program = ["/bin/busybox"] if service == "boxkeeper" else []
         for verb in ("exec", "run"):
             result = consumers.lab.inv(f"service.{verb}", service, "--", *program, "sh", "-c", 'printf %s "$LAB_URL"')

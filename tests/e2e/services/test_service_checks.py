@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from fabfile.lab import demo_services
+from nexus_agents.protocol import keys
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_hosts, service_lines, services
 
 CHECK_OUTPUT = "the file is gone"
@@ -57,6 +58,19 @@ def test_failing_exec_check_restarts_instance(checks_lab: Lab, name: str, remove
     eventually(lambda: f"check output: {CHECK_OUTPUT}" in checks_lab.inv("service.list").stderr)
     eventually(lambda: checks_lab.run(host, show) not in (before, "0\n"))
     eventually(lambda: service_hosts(checks_lab, name) == [host])
+
+
+def test_agent_restart_does_not_change_published_health(checks_lab: Lab) -> None:
+    [host] = service_hosts(checks_lab, "checkedbox")
+
+    def entry(key: str) -> str:
+        return checks_lab.consul("m1", f"kv get -detailed {key}")  # includes its ModifyIndex
+
+    before = entry(keys.health_key(host))
+    checks_lab.run(host, "systemctl restart nexus-worker")
+    report = entry(keys.report_key(host))
+    eventually(lambda: entry(keys.report_key(host)) != report)
+    assert entry(keys.health_key(host)) == before
 
 
 def test_hung_exec_check_in_container_is_killed(checks_lab: Lab) -> None:

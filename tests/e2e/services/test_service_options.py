@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.lab import demo_services
+from tests.e2e.support.instances import http_get, instance, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 # Responds with its working directory, the visible home directories, its group, and the error from writing a file.
@@ -92,8 +93,8 @@ def test_command_in_home_directory_sees_only_its_working_dir(services_lab: Lab, 
         "user": "lab-app:www-data",
         "working_dir": "/home/lab-app/site",
     }
-    host = deploy_service("homely", definition)
-    assert json.loads(services_lab.run(host, "curl -sf -m 5 http://127.0.0.1:8092/")) == {
+    deploy_service("homely", definition)
+    assert json.loads(http_get(services_lab, instance(services_lab, "homely"))) == {
         "cwd": "/home/lab-app/site",
         "file": "hello\n",
         "homes": ["lab-app"],
@@ -125,10 +126,11 @@ def test_container_options_take_effect(services_lab: Lab, deploy_service: Any) -
         "ulimits": {"nofile": {"soft": 1000, "hard": 2000}},
         "sysctls": {"net.core.somaxconn": 321},
     }
-    host = deploy_service("confined", definition)
+    deploy_service("confined", definition)
+    confined = instance(services_lab, "confined")
 
     def fact(name: str) -> str:
-        return services_lab.run(host, f"curl -sf -m 5 http://127.0.0.1:8093/{name}")
+        return http_get(services_lab, confined, f"/{name}")
 
     status = dict(line.split(":\t", 1) for line in fact("status").splitlines() if ":\t" in line)
     assert {int(status[key], 16) for key in ("CapPrm", "CapEff", "CapBnd")} == {1 << 12}  # NET_ADMIN
@@ -169,7 +171,7 @@ def test_container_gets_source_mount_dns_groups_and_extra_hosts(services_lab: La
         "source": "./paged:/srv/pages",
         "port": 8095,
         "check": "/index.html",
-        "dns": "192.0.2.53",
+        "dns": "198.18.255.53",
         "group_add": [44],
         "extra_hosts": ["printer:192.0.2.7", "host.docker.internal:host-gateway"],
     }
@@ -180,13 +182,22 @@ def test_container_gets_source_mount_dns_groups_and_extra_hosts(services_lab: La
 
     assert inside("stat -c %s /srv/pages/deep/large") == "100000\n"
     assert "Read-only file system" in inside("touch /srv/pages/new")
-    assert "nameserver 192.0.2.53\n" in inside("cat /etc/resolv.conf")
+    servers = json.loads(services_lab.run(host, "docker inspect -f '{{json .HostConfig.Dns}}' nexus-svc-paged"))
+    assert servers[1:] == ["198.18.255.53"]  # the first one resolves service names
     assert "44" in inside("grep Groups /proc/1/status").split()
-    assert "192.0.2.7\tprinter\t" in inside("cat /etc/hosts")
-    assert inside("nc -w 5 host.docker.internal 22").startswith("SSH-2.0-")
+    assert "192.0.2.7\tprinter\n" in inside("cat /etc/hosts")
+    services_lab.run(host, "systemd-run --collect --unit=lab-httpd /bin/busybox httpd -f -p 8099 -h /etc")
+    try:
+        machine_id = services_lab.run(host, "cat /etc/machine-id")
+        eventually(
+            lambda: inside("timeout 5 /bin/busybox wget -qO- http://host.docker.internal:8099/machine-id") == machine_id
+        )
+    finally:
+        services_lab.run(host, "systemctl stop lab-httpd")
+    assert "SSH-2.0-" not in inside("nc -w 2 host.docker.internal 22")
 
     def served() -> set[str]:
-        return {services_lab.run(h, "curl -sf -m 5 http://127.0.0.1:8095/") for h in service_hosts(services_lab, "paged")}
+        return {http_get(services_lab, paged, check=False) for paged in instances(services_lab, "paged")}
 
     assert served() == {"one\n"}
     (directory / "index.html").write_text("two\n")

@@ -30,7 +30,7 @@ NETWORK_FAULT_GRACE = 60.0  # seconds without a reply from any instance, after w
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """How one revision of an instance is checked. Without `target` and `command`, it passes while its process runs."""
+    """How one revision of an instance is checked. Without a target or a command, a running process passes."""
 
     revision: str
     settings: HealthCheck
@@ -190,7 +190,7 @@ class HealthChecks:
         bridged = {
             name: reach
             for name, (target, reach) in results.items()
-            if target.address not in (self._host_address, "127.0.0.1") and self._runners[name].pid
+            if target.address not in (self._host_address, "127.0.0.1")
         }
         if len(bridged) < 2 or Reach.INSTANCE in bridged.values():
             self._no_reply_since = None

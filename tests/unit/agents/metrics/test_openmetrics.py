@@ -92,7 +92,7 @@ def test_samples_match_declared_units_and_labels() -> None:
         assert name.endswith(f"_{family.unit}") if family.unit else not name.endswith(("_seconds", "_bytes"))
     for sample in (*host_samples(), *agent_samples(AGENT_STATS)):
         family = FAMILIES[sample.family]
-        assert set(sample.labels) - {"le"} == set(family.labels), sample
+        assert set(sample.labels) - {"le", "slot"} == set(family.labels) - {"slot"}, sample
         assert (sample.suffix or SUFFIXES[family.kind][0]) in SUFFIXES[family.kind]
 
 
@@ -173,3 +173,9 @@ def test_mount_point_may_contain_any_bytes(tmp_path: Path) -> None:
     text = render(samples)
     assert text.encode().decode() == text
     assert f'{{mountpoint="{tmp_path}/D?ten"}}' in text
+
+
+def test_instances_of_one_service_have_distinct_series() -> None:
+    stats = WorkerStats(services=dict.fromkeys(("web", "web.2"), InstanceStats(up=True, restarts=0, check_seconds=0.5)))
+    series = parse_metrics(render(agent_samples({"worker": stats})))["nexus_service_check_duration_seconds"]
+    assert [entry["labels"] for entry in series] == [{"service": "web"}, {"service": "web", "slot": "2"}]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -21,12 +20,12 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, encode, to_data
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
 from nexus_agents.worker import agent as worker_agent
-from nexus_agents.worker import systemd
-from nexus_agents.worker.health import registration
-from nexus_agents.worker.health.registration import MAX_STATE_AGE, Registrar
-from nexus_agents.worker.lifecycle import DRAIN_TIME, START_GRACE, Unit
+from nexus_agents.worker import network, systemd, unit_poll
+from nexus_agents.worker.health import checks, publisher
+from nexus_agents.worker.health.probes import CheckResult
+from nexus_agents.worker.lifecycle import DRAIN_TIME, Unit
 from nexus_agents.worker.units.service import render_unit
 from tests.support.messages import make_instance_report, make_spec
 
@@ -50,8 +49,12 @@ def spec(name: str = "web", revision: str = "r1", kind: str = "http", **fields: 
     return replace(make_spec(name, revision=revision, command=("/bin/run",), port=8080, check=check), **fields)
 
 
+def at_address(octet: int, name: str = "web", **fields: Any) -> ServiceSpec:
+    return spec(name, network=NetworkMode.CLUSTER, networks=("default",), address=f"198.19.1.{octet}", **fields)
+
+
 def make_assignment(epoch: int, *specs: ServiceSpec) -> Assignment:
-    return Assignment(epoch=epoch, services={s.name: s for s in specs})
+    return Assignment(epoch=epoch, services={s.instance: s for s in specs})
 
 
 def kv_entries(value: object, index: int = 7) -> list[dict[str, Any]]:
@@ -66,39 +69,66 @@ class Host:
         self.units: dict[str, Unit] = {}
         self.calls: list[str] = []
         self.now = 1000.0
+        self.state_after_stop = "inactive"
         self.directory = directory
         self.consul = Mock()
         self.consul.clone.return_value = self.consul
         monkeypatch.setattr(worker_agent, "now", lambda: self.now)
-        monkeypatch.setattr(registration, "now", lambda: self.now)
-        monkeypatch.setattr(systemd, "list_units", lambda: (dict(self.units), {}))
-        for verb in ("start", "stop", "pause", "kill"):
+        monkeypatch.setattr(publisher, "now", lambda: self.now)
+        self.results: dict[str, CheckResult | None] = {}  # what each check returns; it fails by default
+        self.health_writes: list[Any] = []
+        self.health = Mock(  # the Consul client of the health publisher
+            read=lambda _: (1, self.health_writes[-1] if self.health_writes else None),
+            put=Mock(side_effect=lambda _, value: self.health_writes.append(value)),
+        )
+        monkeypatch.setattr(checks._Runner, "start", lambda runner: self._check(runner))
+        monkeypatch.setattr(network, "is_ready", lambda _: True)
+        monkeypatch.setattr(unit_poll, "MAX_REFRESH", 0)
+        monkeypatch.setattr(systemd, "list_units", self._list_units)
+        monkeypatch.setattr(systemd, "remove", lambda names: [self.units.pop(name, None) for name in names])
+        for verb in ("start", "stop", "restart", "kill"):
             monkeypatch.setattr(systemd, verb, self._fake(verb))
 
-    def _fake(self, verb: str) -> Callable[..., None]:
-        def call(service: Any, *_: object) -> None:
-            name = service.name if verb == "start" else service
-            self.calls.append(f"{verb} {name}")
-            if verb == "start":
-                self.units[name] = Unit(service.revision, "active")
-            elif verb == "stop":
-                self.units.pop(name, None)
+    def _list_units(self) -> tuple[dict[str, Unit], dict[str, int]]:
+        return {name: replace(unit, pid=unit.pid or int(unit.active == "active")) for name, unit in self.units.items()}, {}
+
+    def _check(self, runner: checks._Runner) -> None:
+        if runner._is_periodic:
+            runner.result = self.results.get(runner._name, CheckResult(False)) or runner.result
+
+    def _fake(self, verb: str) -> Callable[..., dict[str, str]]:
+        def call(instances: Any, *_: object) -> dict[str, str]:
+            for instance in instances:
+                name = instance.instance if verb == "start" else instance
+                self.calls.append(f"{verb} {name}")
+                if verb == "start":
+                    self.units[name] = Unit(instance.revision, "active", address=instance.address)
+                elif verb == "stop":
+                    self.units[name] = replace(self.units[name], active=self.state_after_stop)
+            return {}
 
         return call
 
     def agent(self, **passing: bool) -> worker_agent.WorkerAgent:
-        """Return a new agent without starting its threads. `passing` sets the check states that its registrar has read."""
+        """Return a new agent without starting its threads. `passing` sets the results of its checks."""
+        self.results |= {name: CheckResult(passed) for name, passed in passing.items()}
         directories = {"state": str(self.directory), "run": str(self.directory)}
-        settings = {"host": "w1", "address": "10.0.0.2", "advertise": "10.0.0.2", **directories}
-        agent = worker_agent.WorkerAgent(settings, self.consul)
-        agent._registrar.passing = passing
-        agent._registrar._checked_at = float("inf") if passing else float("-inf")
+        agent = worker_agent.WorkerAgent({"host": "w1", "address": "198.19.1.1", **directories}, self.consul)
+        agent._publisher._consul = self.health
         return agent
 
     def run_for(self, agent: worker_agent.WorkerAgent, seconds: float, interval: float = 1.0) -> None:
         for _ in range(round(seconds / interval)):
             self.now += interval
+            for runner in agent._checks._runners.values():
+                self._check(runner)
             agent._reconcile()
+            with suppress(ConsulError):
+                agent._publisher.sync()
+
+    def listed(self) -> dict[str, tuple[str, bool]]:
+        """Return the revision and check result of each instance in the stored `HostHealth`."""
+        return {name: (entry["revision"], entry["passing"]) for name, entry in self.health_writes[-1]["instances"].items()}
 
     def store_assignment(self, value: object) -> None:
         (self.directory / "orders.json").write_text(value if isinstance(value, str) else json.dumps(to_data(value)))
@@ -167,9 +197,8 @@ def test_missing_or_corrupt_assignment_file_stops_nothing(stored: str | None, ho
     host.units["web"] = Unit("r1", "active")
     agent = host.agent(web=True)
     host.run_for(agent, 5)
-    join_stop_threads(agent)
     assert host.calls == []
-    assert agent._registrar._desired is None or "web" in agent._registrar._desired
+    assert host.listed() == {"web": ("r1", True)}
 
 
 def test_assignment_is_applied_when_disk_is_full(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -199,23 +228,9 @@ def test_instance_with_unreadable_spec_is_left_unchanged(host: Host) -> None:
     first._on_assignments(kv_entries(data))
     for agent in (first, host.agent(web=True)):
         host.run_for(agent, DRAIN_TIME + 3)
-        join_stop_threads(agent)
         assert host.calls == ["start api"]
-        assert agent._registrar._desired == {"api": spec("api"), "web": None}
+        assert host.listed() == {"api": ("r1", False), "web": ("r0", True)}
         assert (report(agent)["web"].revision, report(agent)["web"].wait_reason) == ("r0", WaitReason.UNREADABLE_SPEC)
-
-
-def test_hosts_file_is_created_before_start_and_removed_after(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    """systemd and Docker refuse to start if a mount's source is missing."""
-    file, seen = host.directory / "web.hosts", []
-    monkeypatch.setattr(systemd, "start", lambda *_: seen.append(file.exists()))
-    agent = host.agent()
-    agent._on_assignments(kv_entries(make_assignment(3, spec())))
-    host.run_for(agent, 1)
-    assert seen == [True]
-    agent._on_assignments(kv_entries(make_assignment(4)))
-    host.run_for(agent, 1)
-    assert not file.exists()
 
 
 # Reconciliation
@@ -243,29 +258,17 @@ def test_running_service_restarts_with_newly_added_volume(host: Host) -> None:
     assert [call.args[0] for call in host.consul.put.call_args_list] == []
 
 
-def test_slow_stop_runs_once_and_delays_no_other_service(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    started, unblock = threading.Event(), threading.Event()
-
-    def stop(name: str, _: float) -> None:
-        host.calls.append(f"stop {name}")
-        started.set()
-        unblock.wait(60)
-        host.units.pop(name)
-
-    monkeypatch.setattr(systemd, "stop", stop)
+def test_slow_stop_runs_once_and_delays_no_other_service(host: Host) -> None:
     host.store_assignment(make_assignment(3, spec()))
-    host.units["old"] = Unit("r1", "inactive")
+    host.units["old"], host.state_after_stop = Unit("r1", "active"), "deactivating"
     agent = host.agent()
-    host.run_for(agent, 1)
-    assert started.wait(60)
-    host.run_for(agent, 5)
-    assert sorted(host.calls) == ["start web", "stop old"]
+    host.run_for(agent, 6)
+    assert host.calls == ["start web", "stop old"]
     assert report(agent)["old"].state is InstanceState.STOPPING
-    unblock.set()
-    join_stop_threads(agent)
+    host.units["old"] = Unit("r1", "inactive")
     host.run_for(agent, 2)
-    assert sorted(host.calls) == ["start web", "stop old"]
-    assert "old" not in report(agent)
+    assert host.calls == ["start web", "stop old"]
+    assert report(agent).keys() == host.units.keys() == {"web"}
 
 
 def test_restarted_agent_drains_before_replacing_instance(host: Host) -> None:
@@ -279,37 +282,6 @@ def test_restarted_agent_drains_before_replacing_instance(host: Host) -> None:
     assert host.calls == ["start web"]
 
 
-def test_nothing_is_killed_while_consul_is_unreachable(host: Host) -> None:
-    """A check that was critical when the Consul agent became unreachable no longer counts."""
-    host.store_assignment(make_assignment(3, spec()))
-    host.units["web"] = Unit("r1", "active")
-    agent = host.agent()
-    responses: dict[str, Any] = {
-        "/v1/agent/services": {},
-        "/v1/agent/checks": {"c": {"ServiceID": "nexus-svc-web", "Status": "critical"}},
-    }
-    host.consul.get.side_effect = lambda path, *_: (1, responses[path])
-    tick_registrar(agent._registrar)
-    assert agent._registrar.passing == {"web": False}
-    host.now += MAX_STATE_AGE + 0.1
-    host.consul.get.side_effect = ConsulError("unreachable")
-    for _ in range(round(3 * START_GRACE)):
-        tick_registrar(agent._registrar)
-        host.run_for(agent, 1)
-    assert host.calls == []
-
-
-def tick_registrar(registrar: Registrar) -> None:
-    """Run one iteration of the registrar's loop."""
-    registrar._due.wait = Mock(side_effect=LoopEnd)  # type: ignore[method-assign]
-    with suppress(LoopEnd):
-        registrar.run()
-
-
-class LoopEnd(Exception):
-    """Raised to break out of the registrar's loop."""
-
-
 def test_nothing_is_started_when_systemctl_fails(host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Unit states are unknown when systemctl fails, for example during a systemd upgrade."""
     monkeypatch.setattr(systemd, "list_units", REAL_LIST_UNITS)
@@ -320,11 +292,6 @@ def test_nothing_is_started_when_systemctl_fails(host: Host, tmp_path: Path, mon
     with suppress(Exception):  # with or without an exception: no step is taken
         host.run_for(agent, 3)
     assert host.calls == []
-
-
-def join_stop_threads(agent: worker_agent.WorkerAgent) -> None:
-    for thread in agent._stop_threads.values():
-        thread.join(60)
 
 
 def report(agent: worker_agent.WorkerAgent) -> dict[str, InstanceReport]:
@@ -347,7 +314,7 @@ def test_report_has_fields_that_release_0_2_0_reads(host: Host) -> None:
     }
     assert decode(WorkerReport, encode(sent)) == sent
     documented = {"revision", "state", "cpu", "restarts", "failures", "note"}
-    assert all(s.keys() == documented for s in to_data(sent)["services"].values())
+    assert all(s.keys() == documented | {"passing"} for s in to_data(sent)["services"].values())
 
 
 def test_idle_worker_without_assignment_reports_job_support(host: Host) -> None:
@@ -362,22 +329,23 @@ def test_idle_worker_without_assignment_reports_job_support(host: Host) -> None:
 
 
 def test_report_includes_output_of_failing_check(host: Host) -> None:
-    """The output is dropped once the check states are stale."""
+    """The output is dropped once the check passes."""
     host.store_assignment(make_assignment(7, spec()))
     agent = host.agent(web=False)
-    agent._registrar.outputs = {"web": "HTTP GET http://10.0.0.2:8080/health: 400 Bad Request"}
+    host.results["web"] = CheckResult(False, "HTTP GET http://10.0.0.2:8080/health: 400 Bad Request")
     host.run_for(agent, 3)
     instance = report(agent)["web"]
     assert (instance.state, instance.note) == (
         InstanceState.STARTING,
         "check output: HTTP GET http://10.0.0.2:8080/health: 400 Bad Request",
     )
-    agent._registrar._checked_at = float("-inf")
+    assert (instance.passing, instance.check_output) == (False, host.results["web"].output)
+    host.results["web"] = CheckResult(True)
     host.run_for(agent, 1)
     assert report(agent)["web"].note == ""
 
 
-def test_changed_check_host_updates_registration_without_restart(host: Host) -> None:
+def test_changed_check_host_updates_check_without_restart(host: Host) -> None:
     host.store_assignment(make_assignment(3, spec()))
     host.units["web"] = Unit("r1", "active")
     agent = host.agent(web=True)
@@ -385,7 +353,8 @@ def test_changed_check_host_updates_registration_without_restart(host: Host) -> 
     agent._on_assignments(kv_entries(make_assignment(3, spec(check_host="web.test")), 9))
     host.run_for(agent, 3)
     assert host.calls == []
-    assert agent._registrar._desired == {"web": spec(check_host="web.test")}
+    assert agent._checks._runners["web"].check.target.host == "web.test"
+    assert len(host.health_writes) == 1
 
 
 def test_report_is_due_when_state_or_revision_changes(host: Host) -> None:
@@ -393,12 +362,20 @@ def test_report_is_due_when_state_or_revision_changes(host: Host) -> None:
     agent = host.agent()
     service = make_instance_report(cpu=1.0)
     due = []
-    for change in ({}, {}, {"cpu": 9.0}, {"note": "x"}, {"state": InstanceState.STARTING}, {"revision": "r2"}):
+    for change in (
+        {},
+        {},
+        {"cpu": 9.0},
+        {"note": "x"},
+        {"state": InstanceState.STARTING},
+        {"revision": "r2"},
+        {"passing": False},
+    ):
         service = replace(service, **change)
         agent._reporter.update(WorkerReport(epoch=1, services={"web": service}))
         due.append(agent._reporter._due.is_set())
         agent._reporter._due.clear()
-    assert due == [True, False, False, False, True, True]
+    assert due == [True, False, False, False, True, True, True]
 
 
 # systemd
@@ -476,14 +453,14 @@ def test_start_writes_files_then_reloads_then_restarts(tmp_path: Path, monkeypat
     units = fake_systemctl(tmp_path, monkeypatch, f'ls {tmp_path}/units {tmp_path}/env >>{log}; echo "$*" >>{log}')
     monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path / "env"))
     monkeypatch.setattr(systemd, "env_path", lambda name: str(tmp_path / "env" / f"{name}.env"))
-    systemd.start(spec(), "w1")
+    systemd.start([spec()], "w1")
     lines = log.read_text().splitlines()
     expected = ["nexus-svc-web.service", "daemon-reload", "restart --no-block nexus-svc-web.service"]
     assert sorted(expected, key=lines.index) == expected
     assert (units / "nexus-svc-web.service").read_text() == render_unit(spec())
     assert (tmp_path / "env" / "web.env").stat().st_mode & 0o777 == 0o600
     assert (tmp_path / "env").stat().st_mode & 0o777 == 0o700
-    systemd.stop("web", 5.0)
+    systemd.remove(["web"])
     assert list(units.iterdir()) == list((tmp_path / "env").iterdir()) == []
 
 
@@ -502,8 +479,20 @@ def test_interrupted_start_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
 
     monkeypatch.setattr(systemd, "systemctl", killed)
     with pytest.raises(KeyboardInterrupt):
-        systemd.start(spec(revision="r2"), "w1")
+        systemd.start([spec(revision="r2")], "w1")
     monkeypatch.setattr(systemd, "systemctl", real)
     assert systemd.list_units()[0]["web"].revision == systemd.UNFINISHED
-    systemd.start(spec(revision="r2"), "w1")
+    systemd.start([spec(revision="r2")], "w1")
     assert systemd.list_units()[0]["web"].revision == "r2"
+
+
+def test_instances_start_with_one_reload_although_one_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_systemctl(tmp_path, monkeypatch, f'echo "$*" >>{tmp_path}/log')
+    monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setattr(systemd, "env_path", lambda name: str(tmp_path / f"{name}.env"))
+    errors = systemd.start([at_address(2), spec("api", secrets_digest="missing"), at_address(3, slot=2)], "w1")
+    units = "nexus-svc-web.service nexus-svc-web.2.service"
+    assert errors.keys() == {"api"}
+    assert (tmp_path / "log").read_text() == f"daemon-reload\nreset-failed {units}\nrestart --no-block {units}\n"
+    assert {'NEXUS_INSTANCE="web.2"', 'NEXUS_SERVICE="web"'} <= set((tmp_path / "web.2.env").read_text().split())
+    assert systemd.list_units(["web.2", "api"])[0] == {"web.2": Unit("r1", "inactive", address="198.19.1.3")}

@@ -69,7 +69,7 @@ def test_run_starts_once_and_result_is_reported(job_host: Host) -> None:
     job_host.run_for(agent, 10)
     state, run = job_status(agent)
     assert (state, run.ended, run.exit_code, run.duration) == (InstanceState.ENDED, True, 0, 12.4)
-    assert agent._registrar._desired == {}
+    assert job_host.listed() == {}
     assert agent._reporter._report.supports_jobs is True
     agent._on_assignments(kv_entries(make_assignment(3), 8))
     job_host.run_for(agent, 3)
@@ -130,11 +130,7 @@ def test_run_does_not_start_if_it_cannot_be_recorded(job_host: Host, monkeypatch
 
 
 def test_run_that_cannot_start_fails_with_reason(job_host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-
-    def fail_to_start(*_: object) -> None:
-        raise OSError("directory not found")
-
-    monkeypatch.setattr(systemd, "start", fail_to_start)
+    monkeypatch.setattr(systemd, "start", lambda specs, _: {specs[0].instance: "directory not found"})
     agent = job_host.agent()
     agent._on_assignments(kv_entries(make_assignment(3, job_spec())))
     job_host.run_for(agent, 5)

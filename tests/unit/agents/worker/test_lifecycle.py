@@ -61,7 +61,7 @@ class Host:
         self.history = evaluation.history
         if evaluation.step:
             self.execute(evaluation.step)
-        if not evaluation.registered:
+        if not evaluation.listed:
             self.passing = None
         return evaluation
 
@@ -70,7 +70,7 @@ class Host:
 
     def execute(self, step: Step) -> None:
         self.steps.append((self.now, step.verb))
-        assert step.service == "web"
+        assert step.instance == "web"
         if step.verb == "start":
             assert self.desired
             self.unit, self.passing = Unit(self.desired.revision, "active", 0, 1), False
@@ -115,7 +115,7 @@ def test_desired_service_without_unit_file_is_started(active: str) -> None:
     host = Host(unit=Unit(None, active))
     evaluation = host.tick()
     assert host.verbs == ["start"]
-    assert (evaluation.registered, evaluation.state) == (True, InstanceState.STARTING)
+    assert (evaluation.listed, evaluation.state) == (True, InstanceState.STARTING)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_started_instance_is_running_once_check_passes() -> None:
     host = Host()
     assert [v.state for v in host.run_for(3)] == [InstanceState.STARTING] * 3
     host.passing = True
-    assert {(v.state, v.registered) for v in host.run_for(100)} == {(InstanceState.RUNNING, True)}
+    assert {(v.state, v.listed) for v in host.run_for(100)} == {(InstanceState.RUNNING, True)}
     assert host.verbs == ["start"]
 
 
@@ -183,14 +183,14 @@ def test_crash_loop_is_deregistered_and_reported() -> None:
     host.exit_process(CRASH_LIMIT)
     evaluation = host.tick()
     assert host.verbs == ["start", "pause"]
-    assert (evaluation.state, evaluation.registered) == (InstanceState.CRASH_LOOP, False)
+    assert (evaluation.state, evaluation.listed) == (InstanceState.CRASH_LOOP, False)
     assert f"crashed {CRASH_LIMIT} times" in evaluation.note
     evaluation = host.tick(2.0)
-    assert (evaluation.state, evaluation.registered, evaluation.step) == (InstanceState.CRASH_LOOP, False, None)
+    assert (evaluation.state, evaluation.listed, evaluation.step) == (InstanceState.CRASH_LOOP, False, None)
     assert evaluation.note == f"crashed {CRASH_LIMIT} times before becoming healthy; retrying in 3 s"
     while host.verbs[-1] == "pause":
         evaluation = host.tick()
-    assert (evaluation.state, evaluation.registered) == (InstanceState.CRASH_LOOP, True)  # another try is not a recovery yet
+    assert (evaluation.state, evaluation.listed) == (InstanceState.CRASH_LOOP, True)  # another try is not a recovery yet
     assert "crashed" in evaluation.note
     assert host.tick().state == InstanceState.CRASH_LOOP
     host.passing = True
@@ -436,11 +436,11 @@ def test_serving_instance_is_drained_before_stop_or_replacement(desired: Service
     started_at = host.now + 0.1
     while not host.steps:
         evaluation = host.tick(0.1)
-        assert evaluation.step or (evaluation.registered, evaluation.state) == (False, InstanceState.STOPPING)
+        assert evaluation.step or (evaluation.listed, evaluation.state) == (False, InstanceState.STOPPING)
     [(at, executed)] = host.steps
     assert executed == verb
     assert DRAIN_TIME <= round(at - started_at, 6) <= DRAIN_TIME + 0.2
-    assert evaluation.registered == (verb == "start")
+    assert evaluation.listed == (verb == "start")
     host.run_for(5)
     assert host.verbs == [verb]
 
@@ -461,7 +461,7 @@ def test_drain_is_cancelled_when_instance_is_desired_again() -> None:
     host.tick(1.0)
     host.desired, host.passing = spec(), None
     evaluation = host.tick(1.0)
-    assert (evaluation.step, evaluation.registered, host.history.draining_since) == (None, True, None)
+    assert (evaluation.step, evaluation.listed, host.history.draining_since) == (None, True, None)
     host.passing = True
     host.tick()
     host.desired = None
@@ -561,7 +561,7 @@ def test_steps_and_registration_agree_with_assignment(events: list[tuple[str, fl
         assert evaluation.state in STATES
         if host.desired is None:
             assert verb in (None, "stop")
-            assert not evaluation.registered
+            assert not evaluation.listed
         else:
             assert verb != "stop"
         if verb in ("kill", "pause"):
@@ -572,9 +572,9 @@ def test_steps_and_registration_agree_with_assignment(events: list[tuple[str, fl
                 ("r2", "activating"),
             )
         if verb == "pause":
-            assert not evaluation.registered
+            assert not evaluation.listed
         retrying = evaluation.state == InstanceState.CRASH_LOOP and evaluation.note.startswith("crashed before")
-        assert evaluation.registered == (
+        assert evaluation.listed == (
             retrying or evaluation.state in (InstanceState.STARTING, InstanceState.RUNNING, InstanceState.FAILED)
         )
 
@@ -608,7 +608,7 @@ def test_passing_instance_is_left_alone_after_any_history(events: list[tuple[str
         host.steps.clear()
         evaluations = host.run_for(3600, 10.0)
         assert host.steps == []
-        assert {(v.state, v.registered) for v in evaluations} == {(InstanceState.RUNNING, True)}
+        assert {(v.state, v.listed) for v in evaluations} == {(InstanceState.RUNNING, True)}
 
 
 @given(EVENTS)
@@ -621,7 +621,7 @@ def test_any_history_converges_to_desired_state(events: list[tuple[str, float]])
         host.unit = replace(host.unit, active="active")
     for _ in range(round(MAX_BACKOFF) + 10):
         evaluation = host.tick()
-        host.passing = (host.unit.active == "active") if evaluation.registered else None
+        host.passing = (host.unit.active == "active") if evaluation.listed else None
     if host.desired is None:
         assert (host.unit.active, host.unit.revision, evaluation.state) == ("inactive", None, InstanceState.STOPPED)
     else:

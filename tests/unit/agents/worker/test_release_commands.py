@@ -96,8 +96,8 @@ class ReleasingHost:
         monkeypatch.setattr(release_units, "start_release", self._start)
         monkeypatch.setattr(release_units, "remove_release", self._end)
         monkeypatch.setattr(systemd, "list_pulls", lambda: dict(self.pulls))
-        monkeypatch.setattr(systemd, "start_pull", self._pull)
-        monkeypatch.setattr(systemd, "remove_pull", lambda name: self.pulls.pop(name))
+        monkeypatch.setattr(systemd, "start_pulls", lambda specs: list(map(self._pull, specs)))
+        monkeypatch.setattr(systemd, "remove_pulls", lambda names: list(map(self.pulls.pop, names)))
 
     def _start(self, spec: ServiceSpec, run: str, _: str) -> None:
         self.calls.append(f"release {spec.name} {run}")

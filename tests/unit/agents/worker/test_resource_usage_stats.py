@@ -10,7 +10,7 @@ import pytest
 
 from nexus_agents.common import stats
 from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.monitoring import STATS_FILE, BalancerStats, CheckTarget, InstanceStats
+from nexus_agents.protocol.monitoring import STATS_FILE, BalancerStats, InstanceStats
 from nexus_agents.protocol.reports import InstanceState, JobRunReport, WorkerReport
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 from nexus_agents.worker import resource_usage
@@ -40,7 +40,7 @@ def test_unit_usage_is_read_from_cgroup(files: Mapping[str, str], expected: obje
 
 
 def test_stats_include_services_but_not_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They include the check target that the metrics agent probes. A container's usage comes from Docker."""
+    """They include the duration of the check. A container's usage comes from Docker."""
     monkeypatch.setattr(resource_usage, "container_usage", lambda _: (1_500_000_000, 77))
     monkeypatch.setattr(resource_usage, "unit_usage", lambda _: None)
     monkeypatch.setattr(resource_usage, "unit_processes", lambda: {})
@@ -58,10 +58,9 @@ def test_stats_include_services_but_not_jobs(monkeypatch: pytest.MonkeyPatch) ->
         "job": make_spec("job", check=check).for_run("1"),
     }
     report, assignment = WorkerReport(services=services), Assignment(epoch=1, services=specs)
-    result = ServiceStats(lambda: report, lambda: assignment).stats().services
-    web = CheckTarget(port=8080, path="/health", host="web.test")
+    result = ServiceStats(lambda: report, lambda: assignment, {"web": 0.25}.get).stats().services
     assert result == {
-        "web": InstanceStats(up=True, restarts=1, memory_bytes=9, check=web),
+        "web": InstanceStats(up=True, restarts=1, memory_bytes=9, check_seconds=0.25),
         "box": InstanceStats(up=False, restarts=0, cpu_seconds=1.5, memory_bytes=77),
         "old": InstanceStats(up=False, restarts=0),
     }

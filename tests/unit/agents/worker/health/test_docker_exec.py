@@ -16,8 +16,9 @@ from typing import Any
 import pytest
 
 from nexus_agents.worker.health import docker_exec, exec_checks
+from nexus_agents.worker.health.checks import HealthChecks
 from nexus_agents.worker.health.docker_exec import EXIT_KILLED, DockerError, exec_in_container
-from nexus_agents.worker.health.exec_checks import CheckResult, ExecChecks
+from nexus_agents.worker.lifecycle import Unit
 from tests.support.local_servers import wait
 
 from .test_process_check import exec_check_spec, is_gone
@@ -158,7 +159,7 @@ def test_api_and_connection_errors_raise_docker_error(docker: FakeDocker) -> Non
         exec_in_container(NAME, ["true"], 1, address(docker) + ".gone")
 
 
-def test_each_container_is_checked_in_its_own_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_container_is_checked_in_its_own_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A hanging check delays no other. A Docker error is a failure and is retried. Threads end with their services."""
     unblock, started = threading.Event(), threading.Event()
 
@@ -170,18 +171,19 @@ def test_each_container_is_checked_in_its_own_thread(monkeypatch: pytest.MonkeyP
         return 0, ""
 
     monkeypatch.setattr(exec_checks, "exec_in_container", run)
-    monkeypatch.setattr(exec_checks, "RETRY_INTERVAL", 0.01)
-    checks, fast, slow = ExecChecks(), exec_check_spec("true", image="x"), exec_check_spec("true", image="x", name="slow")
+    monkeypatch.setattr("nexus_agents.worker.health.checks.RETRY_INTERVAL", 0.01)
+    checks = HealthChecks(tmp_path / "checks.json", "127.0.0.1", lambda: None)
+    fast, slow = exec_check_spec("true", image="x"), exec_check_spec("true", image="x", name="slow")
     before = set(threading.enumerate())
-    checks.sync({"web": fast, "slow": slow})
+    checks.sync({"web": fast, "slow": slow}, {s.name: Unit(s.revision, "active", pid=1) for s in (fast, slow)})
     threads = [t for t in threading.enumerate() if t.name.startswith("check ") and t not in before]
     try:
-        wait(lambda: checks.last_result("web") == CheckResult(False, "No such container"))
+        wait(lambda: checks.output("web") == "No such container")
         started.set()
-        wait(lambda: checks.last_result("web") == CheckResult(True))
-        assert checks.last_result("slow") is None
+        wait(lambda: checks.is_passing("web", fast.revision))
+        assert checks.pending() == {"slow"}
     finally:
-        checks.sync({})
+        checks.sync({}, {})
         unblock.set()
     for thread in threads:
         thread.join(60)

@@ -15,7 +15,8 @@ from hypothesis import example, given
 
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, ServiceSpec
 from nexus_agents.worker.health import exec_checks, process_check
-from nexus_agents.worker.health.exec_checks import CheckResult, ExecChecks, ProcessCheck
+from nexus_agents.worker.health.exec_checks import ProcessCheck
+from nexus_agents.worker.health.probes import CheckResult
 from nexus_agents.worker.health.process_check import check_argv, read_result, result_path
 from nexus_agents.worker.units.service import render_unit
 from tests.support.polling import has_exited
@@ -49,6 +50,10 @@ def start_check() -> Iterator[Callable[[ServiceSpec], None]]:
         os.killpg(group, signal.SIGKILL)
 
 
+def check_of(service: ServiceSpec) -> ProcessCheck:
+    return ProcessCheck(service.instance, service.revision, service.check)
+
+
 def wait_for_result(check: ProcessCheck, other_than: CheckResult | None = None) -> CheckResult:
     """Wait for the first result that differs from `other_than`."""
     deadline = time.monotonic() + 60
@@ -72,7 +77,7 @@ def test_result_follows_exit_code_of_check_command(tmp_path: Path, start_check: 
     healthy = tmp_path / "healthy"
     healthy.touch()
     service = exec_check_spec("/bin/sh", "-c", f"echo first; [ -e '{healthy}' ] || {{ echo 'no  disk' >&2; exit 3; }}")
-    check = ProcessCheck(service)
+    check = check_of(service)
     assert check.last_result() is None
     start_check(service)
     assert wait_for_result(check) == CheckResult(True)
@@ -89,7 +94,7 @@ def test_timeout_kills_check_and_its_children(tmp_path: Path, start_check: Calla
     )
     start_check(service)
     # The check runs periodically. On a stalled machine, a run can time out before it has printed anything.
-    result = wait_for_result(ProcessCheck(service), other_than=CheckResult(False, "killed after exceeding its timeout"))
+    result = wait_for_result(check_of(service), other_than=CheckResult(False, "killed after exceeding its timeout"))
     assert result == CheckResult(False, "waiting (killed after exceeding its timeout)")
     assert is_gone(int((tmp_path / "pid").read_text().split()[0]))
 
@@ -97,20 +102,20 @@ def test_timeout_kills_check_and_its_children(tmp_path: Path, start_check: Calla
 def test_missing_program_is_named_and_output_is_limited(start_check: Callable[[ServiceSpec], None]) -> None:
     service = exec_check_spec("no-such-program")
     start_check(service)
-    assert "no-such-program" in wait_for_result(ProcessCheck(service)).output
+    assert "no-such-program" in wait_for_result(check_of(service)).output
     verbose = exec_check_spec(
         "/bin/sh", "-c", "head -c 300000 /dev/zero | tr '\\0' x; echo; echo last; exit 1", name="web", port=1
     )
     start_check(verbose)
-    assert wait_for_result(ProcessCheck(verbose)).output == "last (exited with code 1)"
-    assert os.path.getsize(result_path(verbose)) <= process_check.MAX_OUTPUT
+    assert wait_for_result(check_of(verbose)).output == "last (exited with code 1)"
+    assert os.path.getsize(result_path("web", verbose.revision)) <= process_check.MAX_OUTPUT
 
 
 def test_stale_or_missing_result_file_fails_check(monkeypatch: pytest.MonkeyPatch) -> None:
     """The file is stale when the unit is frozen, and missing when the process has exited."""
     service, clock = exec_check_spec("true"), [100.0]
     monkeypatch.setattr(exec_checks, "now", lambda: clock[0])
-    file, check = Path(result_path(service)), ProcessCheck(service)
+    file, check = Path(result_path("web", service.revision)), check_of(service)
     file.write_text(" 0")
     assert check.last_result() == CheckResult(True)
     clock[0] += 1 + 60 + exec_checks.GRACE_PERIOD
@@ -125,16 +130,9 @@ def test_stale_or_missing_result_file_fails_check(monkeypatch: pytest.MonkeyPatc
 
 def test_new_revision_ignores_result_of_old_revision() -> None:
     old, new = exec_check_spec("true"), exec_check_spec("true", env={"A": "1"})
-    Path(result_path(old)).write_text(" 0")
-    checks = ExecChecks()
-    checks.sync({"web": old})
-    assert checks.last_result("web") == CheckResult(True)
-    checks.sync({"web": None})  # the old revision keeps running during an image pull
-    assert checks.last_result("web") == CheckResult(True)
-    checks.sync({"web": new})
-    assert checks.last_result("web") is None
-    checks.sync({})
-    assert "web" not in checks
+    Path(result_path("web", old.revision)).write_text(" 0")
+    assert check_of(old).last_result() == CheckResult(True)
+    assert check_of(new).last_result() is None
 
 
 def test_read_result_accepts_only_regular_file(tmp_path: Path) -> None:

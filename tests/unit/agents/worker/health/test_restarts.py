@@ -77,7 +77,7 @@ def test_unchecked_instance_that_exits_early_is_never_running(service: Service) 
     for _ in range(5):
         service.crash(EXIT_1, then_run=2)
     assert set(service.states) == {InstanceState.STARTING, InstanceState.CRASH_LOOP}
-    assert service.host.calls == ["start web", "pause web"]
+    assert service.host.calls == ["start web", "stop web"]
 
 
 def test_unchecked_instance_is_running_after_minimum_uptime(service: Service) -> None:

@@ -7,7 +7,6 @@ import shlex
 import subprocess
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -57,9 +56,8 @@ def test_old_version_keeps_running_during_long_pull(pull: Pull) -> None:
     for second in range(3600):
         evaluation = evaluate_web(OLD_RUNNING, pull, history, 1000.0 + second)
         history = evaluation.history
-        assert (evaluation.step, evaluation.registered, evaluation.keep_registration, evaluation.needs_pull) == (
+        assert (evaluation.step, evaluation.listed, evaluation.needs_pull) == (
             None,
-            False,
             True,
             True,
         )
@@ -67,8 +65,8 @@ def test_old_version_keeps_running_during_long_pull(pull: Pull) -> None:
 
 
 def test_registration_is_not_retained_without_running_instance() -> None:
-    assert not evaluate_web(ABSENT, PULLING).keep_registration
-    assert not evaluate_web(Unit("r2", "failed"), PULLING).keep_registration
+    assert not evaluate_web(ABSENT, PULLING).listed
+    assert not evaluate_web(Unit("r2", "failed"), PULLING).listed
 
 
 def test_pull_failure_note_includes_docker_error() -> None:
@@ -99,8 +97,8 @@ class PullingHost:
     def __init__(self, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
         self.host, self.pulls = host, dict[str, Pull]()
         monkeypatch.setattr(systemd, "list_pulls", lambda: dict(self.pulls))
-        monkeypatch.setattr(systemd, "start_pull", self._start)
-        monkeypatch.setattr(systemd, "remove_pull", self._end)
+        monkeypatch.setattr(systemd, "start_pulls", lambda specs: list(map(self._start, specs)))
+        monkeypatch.setattr(systemd, "remove_pulls", lambda names: list(map(self._end, names)))
 
     def _start(self, spec: ServiceSpec) -> None:
         self.host.calls.append(f"pull {spec.name}")
@@ -117,16 +115,12 @@ def pulling(host: Host, monkeypatch: pytest.MonkeyPatch) -> PullingHost:
     return PullingHost(host, monkeypatch)
 
 
-def registered(agent: worker_agent.WorkerAgent) -> dict[str, Any]:
-    return dict(agent._registrar._desired or {})
-
-
 def test_long_pull_survives_agent_restart_and_ends_in_start(pulling: PullingHost) -> None:
     """The restarted agent finds the existing pull and does not start another."""
     pulling.host.units["web"] = OLD_RUNNING
     agent = pulling.host.agent(web=True)
     pulling.host.run_for(agent, 600)
-    assert registered(agent) == {"web": None}
+    assert pulling.host.listed() == {"web": (OLD_RUNNING.revision, True)}
     assert agent._reporter._report.services["web"].state is InstanceState.PULLING
     agent = pulling.host.agent(web=True)
     pulling.host.run_for(agent, 5)
@@ -134,16 +128,15 @@ def test_long_pull_survives_agent_restart_and_ends_in_start(pulling: PullingHost
     pulling.pulls["web"] = READY
     pulling.host.run_for(agent, DRAIN_TIME + 2)
     assert pulling.host.calls == ["pull web", "start web", "end pull web"]
-    assert registered(agent) == {"web": NEW}
+    assert pulling.host.listed() == {"web": (NEW.revision, True)}
 
 
 def test_start_grace_begins_after_pull(pulling: PullingHost) -> None:
     agent = pulling.host.agent()
     pulling.host.run_for(agent, 600)
-    assert registered(agent) == {}
+    assert pulling.host.listed() == {}
     pulling.pulls["web"] = READY
     pulling.host.run_for(agent, 1)
-    agent._registrar.passing, agent._registrar._checked_at = {"web": False}, float("inf")
     pulling.host.run_for(agent, 59)
     assert "kill web" not in pulling.host.calls
     pulling.host.run_for(agent, 3)
@@ -303,7 +296,7 @@ def test_pulls_are_started_listed_and_removed(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(pulls, "RUNTIME_DIR", str(tmp_path / "env"))
     assert systemd.list_pulls() == {}
     assert not log.exists()
-    systemd.start_pull(NEW)
+    systemd.start_pulls([NEW])
     assert log.read_text().splitlines() == [
         "daemon-reload",
         "reset-failed nexus-pull-web.service",
@@ -311,6 +304,6 @@ def test_pulls_are_started_listed_and_removed(tmp_path: Path, monkeypatch: pytes
     ]
     Path(pulls.pull_output_path("web")).write_text("no route to host\n")
     assert systemd.list_pulls() == {"web": Pull("r.test/web:2", "failed", "no route to host")}
-    systemd.remove_pull("web")
+    systemd.remove_pulls(["web"])
     assert systemd.list_pulls() == {}
     assert [p.name for p in tmp_path.rglob("*pull*")] == []

@@ -14,6 +14,7 @@ from fabfile.config.services import parser
 from fabfile.config.services.keys.container_options import CONTAINER_OPTION_KEYS
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.spec import ContainerOptions, ServiceSpec
+from nexus_agents.worker import network
 from nexus_agents.worker.units.docker_flags import option_flags
 
 CASES: dict[str, tuple[Any, list[str]]] = {
@@ -25,10 +26,9 @@ CASES: dict[str, tuple[Any, list[str]]] = {
     ),
     "dns": (["192.0.2.9", "2001:db8::1", "192.0.2.1"], ["--dns", "192.0.2.9", "--dns", "2001:db8::1", "--dns", "192.0.2.1"]),
     "entrypoint": (["/run", "-x"], ["--entrypoint", "/run"]),
-    "extra_hosts": (["printer:192.0.2.7"], []),
+    "extra_hosts": (["printer:192.0.2.7"], ["--add-host", "printer:192.0.2.7"]),
     "group_add": (["video", 44], ["--group-add", "44", "--group-add", "video"]),
     "init": (False, []),
-    "network": ("host", ["--network", "host"]),
     "read_only": (True, ["--read-only"]),
     "shm_size": ("1G", ["--shm-size", "1024m"]),
     "stop_signal": ("quit", ["--stop-signal", "SIGQUIT"]),
@@ -53,6 +53,10 @@ def options(fields: dict[str, Any]) -> ContainerOptions:
 @pytest.mark.parametrize("name", CASES)
 def test_option_is_translated_to_docker_flags(name: str) -> None:
     value, flags = CASES[name]
+    if name in ("dns", "extra_hosts"):
+        spec = ServiceSpec(name="web", revision="r1", image="x", options=options({name: value}))
+        assert " ".join(flags) in " ".join(network.docker_flags(spec, "w1"))
+        flags = []
     assert option_flags(options({name: value})) == ([] if name == "init" else ["--init"]) + flags
 
 

@@ -24,9 +24,7 @@ def test_docker_publishes_each_port_once() -> None:
         PortMapping(host=53, container=5353, protocol=PortProtocol.UDP),
     )
     args = shlex.split(
-        next(
-            line for line in unit(8080, *ports, image="x", target_port=80).splitlines() if " run" in line or '"run"' in line
-        )
+        next(line for line in unit(8080, *ports, image="x", target_port=80).splitlines() if line.startswith("ExecStart="))
     )
     assert [args[n + 1] for n, arg in enumerate(args) if arg == "--publish"] == ["8080:80", "2222:22", "53:5353/udp"]
     assert "--publish" not in unit(None, image="x")

@@ -31,7 +31,7 @@ def test_sandbox_hides_toolkit_files_and_control_sockets(user: str | None) -> No
         assert all(is_below(path, replaced) and not is_below(path, visible) for path in SOCKETS)
         assert all(is_below(path, replaced + inaccessible) and not is_below(path, visible) for path in DIRECTORIES)
         assert all(path.startswith("-") for path in inaccessible), "a missing path must not prevent the start"
-        assert is_below("/run/systemd/resolve/stub-resolv.conf", visible)
+        assert not is_below("/run/systemd/resolve/io.systemd.Resolve", visible)
 
 
 def test_service_keeps_its_own_mounts_at_hidden_paths() -> None:

@@ -20,7 +20,7 @@ from fabfile.config.yaml import validators
 from fabfile.config.yaml.validators import validate_user_name as user_name
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, ServiceSpec, VolumeMount
-from nexus_agents.worker.discovery.hosts_format import container_hostname
+from nexus_agents.worker.network import container_hostname
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from tests.support.messages import make_spec
@@ -231,8 +231,8 @@ SWITCHES = {"--rm", "--init"}
 
 def docker_run(line: str) -> tuple[dict[str, str], str, list[str]]:
     """Parse a `docker run` command into its flags, image and container arguments."""
-    program, verb, *rest = argv(line)
-    assert (program, verb) == ("/usr/bin/docker", "run")
+    _, _, verb, _, _, *rest = argv(line)
+    assert verb == "docker-run"
     flags = {}
     while rest[0].startswith("-"):
         flag = rest.pop(0)
@@ -294,7 +294,7 @@ def test_unit_contains_no_environment_values() -> None:
 @example({f"V{n}": text for n, text in enumerate(HOSTILE)})
 def test_command_environment_round_trips(env: dict[str, str]) -> None:
     assume(all(is_valid(process.validate_env_value, v) for v in env.values()))
-    defaults = {"NEXUS_SERVICE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
+    defaults = {"NEXUS_SERVICE": "web", "NEXUS_INSTANCE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
     assert systemd_environment(render_env(spec(env=env), "w1")) == {**defaults, **env}
 
 
@@ -303,12 +303,16 @@ def test_command_environment_round_trips(env: dict[str, str]) -> None:
 def test_container_environment_round_trips(env: dict[str, str]) -> None:
     """Docker uses everything after the first `=`, including quotes and spaces."""
     assume(all(is_valid(process.validate_env_value, v) for v in env.values()))
-    defaults = {"NEXUS_SERVICE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
+    defaults = {"NEXUS_SERVICE": "web", "NEXUS_INSTANCE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
     assert docker_environment(render_env(spec(image="nginx", env=env), "w1")) == {**defaults, **env}
 
 
 def test_port_variable_is_optional_and_can_be_overridden() -> None:
-    assert systemd_environment(render_env(spec(port=None), "w1")) == {"NEXUS_SERVICE": "web", "NEXUS_HOST": "w1"}
+    assert systemd_environment(render_env(spec(port=None), "w1")) == {
+        "NEXUS_SERVICE": "web",
+        "NEXUS_INSTANCE": "web",
+        "NEXUS_HOST": "w1",
+    }
     assert systemd_environment(render_env(spec(env={"PORT": "9"}), "w1"))["PORT"] == "9"
 
 
@@ -450,7 +454,9 @@ def test_docker_run_has_specified_flags_image_and_arguments(
         "--memory-swap": "256m",
         "--cpus": "0.5",
         "--hostname": container_hostname(name, "w1"),
-        "--mount": f"type=bind,source=/run/nexus-worker/{name}.hosts,target=/etc/hosts,readonly",
+        "--mount": "type=bind,source=/run/nexus-router/resolv.conf,target=/etc/resolv.conf,readonly",
+        "--dns-search": "nexus.internal",
+        "--dns-option": "timeout:2",
     }
 
 

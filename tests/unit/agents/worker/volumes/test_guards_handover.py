@@ -38,14 +38,14 @@ def test_worker_waits_for_old_service_to_stop(
 ) -> None:
     """The agent has just started and never saw an assignment for the old name."""
     monkeypatch.setattr(agent, "RUNTIME_DIR", str(tmp_path))
-    worker = agent.WorkerAgent({"host": "w1", "address": "::1", "advertise": "::1", "state": str(tmp_path)}, Consul(None))
+    worker = agent.WorkerAgent({"host": "w1", "address": "::1", "state": str(tmp_path)}, Consul(None))
     verbs: list[str] = []
     monkeypatch.setattr(systemd, "list_pulls", dict)
     monkeypatch.setattr(worker, "_assignments", agent.StoredAssignment(epoch=1, services={"pg": spec("pg")}))
-    monkeypatch.setattr(worker, "_execute", lambda step, _: verbs.append(step.verb))
+    monkeypatch.setattr(worker, "_execute", lambda steps, _: verbs.extend(step.verb for step in steps))
     monkeypatch.setattr(worker._unit_poll, "read", lambda *_: ({"db": Unit("r1", state)}, {}, 0.0))
     monkeypatch.setattr(worker._releases, "reconcile", lambda _: {})
-    monkeypatch.setattr(worker._hosts_files, "tick", lambda _: {})
+    monkeypatch.setattr("nexus_agents.worker.network.is_ready", lambda _: True)
     worker._reconcile()
     assert ("start" in verbs) is starts
     assert worker._reporter.last_report().services["pg"].wait_reason is (None if starts else WaitReason.VOLUME_IN_USE)
