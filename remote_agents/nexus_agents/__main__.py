@@ -27,6 +27,14 @@ def version() -> str:
     return (pkgutil.get_data(__package__, "VERSION") or b"unbuilt").decode().strip()
 
 
+def _import_http_without_tls() -> None:
+    """Import `http.client` without its optional `ssl`, which takes 1.5 MB. An HTTPS check can still import that later."""
+    if "ssl" not in sys.modules:
+        sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import raise ImportError
+        __import__("http.client")
+        del sys.modules["ssl"]
+
+
 def main(argv: list[str]) -> int:
     """Run the agent or subcommand that `argv` names, and return its exit code."""
     if sys.version_info < MIN_PYTHON:
@@ -75,6 +83,7 @@ def main(argv: list[str]) -> int:
         settings = json.load(file)
     token = read_token(settings["token"])
     if argv[0] == "worker":
+        _import_http_without_tls()
         from .worker import agent
 
         return agent.main(settings, token)

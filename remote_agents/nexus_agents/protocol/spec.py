@@ -150,10 +150,6 @@ class ContainerOptions(Extensible):
     tmpfs: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # PATH or PATH:OPTIONS
     ulimits: Mapping[str, tuple[int, int]] = field(default_factory=dict, metadata=OPTIONAL)  # soft and hard
 
-    @property
-    def uses_host_network(self) -> bool:
-        return self.network == "host"
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolledBackVersion(Extensible):
