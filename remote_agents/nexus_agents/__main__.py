@@ -74,6 +74,8 @@ def main(argv: list[str]) -> int:
     if len(argv) != 2 or argv[0] not in AGENTS:
         print(USAGE, file=sys.stderr)
         return 2
+    if argv[0] == "worker":
+        _import_http_without_tls()
     from .common.notify import read_token
     from .common.runtime import exit_on_thread_failure
 
@@ -83,7 +85,6 @@ def main(argv: list[str]) -> int:
         settings = json.load(file)
     token = read_token(settings["token"])
     if argv[0] == "worker":
-        _import_http_without_tls()
         from .worker import agent
 
         return agent.main(settings, token)
