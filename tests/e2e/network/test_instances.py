@@ -75,7 +75,9 @@ def network_lab(services_lab: Lab) -> Iterator[Lab]:
 def inside(lab: Lab, service: str, applet: str, stdin: str = "") -> str:
     """Run a busybox applet in the service's first instance, and return its output."""
     unit = f"nexus-svc-{service}"
-    enter = f"docker exec -i {unit}" if "image" in SERVICES[service] else f"nsenter -mnt $(systemctl show -P MainPID {unit})"
+    enter = (
+        f"docker exec -i {unit}" if "image" in SERVICES[service] else f"nsenter -m -n -t $(systemctl show -P MainPID {unit})"
+    )
     return lab.run(HOST, f"{enter} /bin/busybox {applet}", check=False, stdin=stdin).strip()
 
 
@@ -85,7 +87,7 @@ def get(lab: Lab, client: str, name: str, port: int = 80) -> str:
 
 
 def resolve(lab: Lab, name: str) -> str:
-    return lab.run(HOST, f"nsenter -mnt $(systemctl show -P MainPID nexus-svc-front) getent ahostsv4 {name}").split()[0]
+    return lab.run(HOST, f"nsenter -m -n -t $(systemctl show -P MainPID nexus-svc-front) getent ahostsv4 {name}").split()[0]
 
 
 def instance_address(lab: Lab, service: str) -> str:
