@@ -229,9 +229,12 @@ configure_host() {
 }
 
 # When a DHCP client replaces /etc/resolv.conf, the kernel removes every mount on the old file.
+# Each command has a second mount of the cluster's file for this purpose.
 rebind_resolver() {
-  grep -lsxF "BindReadOnlyPaths=$runtime/resolv.conf:/etc/resolv.conf" /run/systemd/system/nexus-*.service | while read -r unit; do
-    systemctl bind --read-only "${unit##*/}" "$runtime/resolv.conf" /etc/resolv.conf 2>/dev/null || :   # it may be stopped
+  for pid in $(systemctl show --property MainPID --value 'nexus-*.service'); do
+    spare=$(stat -L -c %d:%i "/proc/$pid/root/run/.resolv.conf" 2>/dev/null) || continue
+    [ "$spare" = "$(stat -L -c %d:%i "/proc/$pid/root/etc/resolv.conf")" ] ||
+      mount --namespace "$pid" --internal-only --no-mtab --bind /run/.resolv.conf /etc/resolv.conf || :
   done
 }
 

@@ -71,7 +71,8 @@ class Dataplane:
 
     def mark_routed(self, routing: Routing) -> None:
         """Let the instances and one-off runs of an applied routing start."""
-        _write(Path(RESOLV_CONF), render_resolv_conf(self._settings, _read(_HOST_RESOLV_CONF)))
+        if not os.path.exists(RESOLV_CONF):  # running commands could not mount a replaced file again
+            _write(Path(RESOLV_CONF), render_resolv_conf(self._settings, _read(_HOST_RESOLV_CONF)))
         for address in set(os.listdir(ROUTED_DIR)) - routing.sources.keys():
             Path(ROUTED_DIR, address).unlink()
         for address, source in routing.sources.items():
@@ -86,7 +87,8 @@ class Dataplane:
         if (identity := _identity(_HOST_RESOLV_CONF)) != self._resolver_identity:
             log(f"{_HOST_RESOLV_CONF} was replaced; mounting the cluster's resolver into running commands again")
             self._resolver_identity = identity
-            _run("sh", self._script, "rebind-resolver")
+            # The router's own sandbox does not permit mounts.
+            _run("systemd-run", "--quiet", "--collect", "/bin/sh", self._script, "rebind-resolver")
 
     def _load(self, rules: str) -> None:
         generation = _ruleset_generation()

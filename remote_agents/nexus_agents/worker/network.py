@@ -16,6 +16,7 @@ from ..protocol.network import DNS_DOMAIN
 from ..protocol.spec import NetworkMode, ServiceSpec
 
 _RESOLV_CONF_TARGET = "/etc/resolv.conf"
+_RESOLV_CONF_SPARE = "/run/.resolv.conf"  # see `rebind_resolver` in the script
 
 
 def unit_lines(spec: ServiceSpec) -> list[str]:
@@ -36,7 +37,8 @@ def service_lines(spec: ServiceSpec, targets: Collection[str] = ()) -> list[str]
         return [f"ExecStopPost=-{' '.join(argv)}"] if (argv := release_argv(spec)) else []
     if spec.network is NetworkMode.NONE:
         return ["PrivateNetwork=yes"]
-    lines = [] if _RESOLV_CONF_TARGET in targets else [f"BindReadOnlyPaths={RESOLV_CONF}:{_RESOLV_CONF_TARGET}"]
+    paths = () if _RESOLV_CONF_TARGET in targets else (_RESOLV_CONF_TARGET, _RESOLV_CONF_SPARE)
+    lines = [f"BindReadOnlyPaths={RESOLV_CONF}:{path}" for path in paths]
     if spec.network is NetworkMode.CLUSTER:
         lines.append(f"NetworkNamespacePath=/run/netns/nexus-{_attachment(spec)}")
     return lines
