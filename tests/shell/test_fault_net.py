@@ -175,6 +175,19 @@ def test_fault_blocks_only_named_peer_and_spares_ssh(net: Net, args: tuple[str, 
     net.assert_probes(HEALTHY)
 
 
+def test_partition_covers_a_subnet_behind_a_service_address(net: Net) -> None:
+    """The client sends to PEER, which is outside the subnet until DNAT translates it."""
+    chain = f"type nat hook output priority -110; ip daddr {PEER} dnat to 198.18.10.2;"
+    counter = "type filter hook postrouting priority 0; ip daddr 198.18.10.2 udp dport 9001 counter;"
+    setup = f"ip r add 198.18.10.0/24 via {PEER} && nft 'table ip t {{ chain a {{ {chain} }}; chain b {{ {counter} }}; }}'"
+    assert call("nsenter", "-t", net.inside, "-n", "sh", "-c", setup).code == 0
+    send = ("nsenter", "-t", net.inside, "-n", "bash", "-c", f"echo >/dev/udp/{PEER}/9001")
+    call(*send)
+    net.inject("partition", "out", "198.18.10.0/24")
+    call(*send)
+    assert "counter packets 1 " in net.ruleset()
+
+
 def test_packet_loss_drops_requested_percentage(net: Net) -> None:
     """At 50% loss, 58 to 142 of 200 datagrams arrive (six standard deviations)."""
     net.inject("packet-loss", "50", PEER)

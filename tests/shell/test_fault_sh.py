@@ -113,6 +113,7 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
     for unit in (WEB, ORCHESTRATOR, "nexus-worker.service", "caddy.service", "consul.service", "docker.service"):
         host.unit(unit)
     host.unit("nexus-mesh.service")
+    host.unit("nexus-dns.service")
     write_consul_config(host)
     args = script_arguments(fault, resolve_arguments(fault, {}), "web", ["198.18.9.2"] if fault.peers != "none" else [])
     result = host.arm(name, *args)
@@ -134,7 +135,7 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
         (("kill-service", "gone"), "nexus-svc-gone.service is not running on this host"),
         (("kill-service",), "invalid service name: (empty)"),
         (("kill-service", "../x"), "invalid service name: ../x"),
-        (("kill-agent", "sshd"), "nexus-balancer, not sshd"),
+        (("kill-agent", "sshd"), "nexus-router, not sshd"),
         (("no-such",), "unknown fault no-such"),
         (("fill-disk", "0"), "leave must be an integer from 1 to 1000000, not 0"),
         (("fill-disk", "999999"), "MB are free"),
@@ -412,6 +413,8 @@ def test_concurrent_reverts_all_succeed(host: FaultyHost, shell: str) -> None:
         ("kill-agent", ["nexus-worker"], "nexus-worker.service"),
         ("kill-consul", [], "consul.service"),
         ("kill-mesh", [], "nexus-mesh.service"),
+        ("kill-dns", [], "nexus-dns.service"),
+        ("kill-service", ["web.2"], "nexus-svc-web.2.service"),
         ("kill-primary", [], ORCHESTRATOR),
         ("kill-balancer", [], "caddy.service"),
     ],
@@ -438,7 +441,7 @@ def test_fault_marker_remains_unless_instance_survives(
     markers, units = host.root / "run/nexus-worker", host.root / "run/systemd/system"
     markers.mkdir(parents=True)
     units.mkdir(parents=True)
-    (units / WEB).write_text('ExecStart=:"/usr/bin/docker" "run"\n' if fault == "stop-docker" else "")
+    (units / WEB).write_text("Wants=docker.service\n" if fault == "stop-docker" else "")
     (units / "nexus-svc-other.service").touch()
     pid, *_ = map(host.unit, (WEB, "nexus-svc-other.service", "docker.service"))
     host.reap_on_exit()
@@ -514,7 +517,7 @@ def test_stop_primary_revert_starts_orchestrator(host: FaultyHost) -> None:
 def run_web_in_container(host: FaultyHost) -> None:
     unit = host.root / "run/systemd/system" / WEB
     unit.parent.mkdir(parents=True)
-    unit.write_text('[Service]\nExecStart=:"/usr/bin/docker" "run" "--name" "nexus-svc-web" "x"\n')
+    unit.write_text("[Unit]\nWants=docker.service\n")
     pid = host.unit(WEB)
     (host.fake / "container").write_text(f"{pid}\n")
 
@@ -809,7 +812,7 @@ def test_latency_delays_packets_to_peers_except_ssh(host: FaultyHost) -> None:
     peer = "tc filter add dev eth9 parent 1fa0: protocol ip prio 2 u32 match ip dst"
     assert f"{ssh} dport 22 0xffff flowid 1fa0:1" in calls
     assert f"{ssh} sport 22 0xffff flowid 1fa0:1" in calls
-    assert calls[-2:] == [f"{peer} 198.18.9.2/32 flowid 1fa0:4", f"{peer} 198.18.9.3/32 flowid 1fa0:4"]
+    assert calls[-2:] == [f"{peer} 198.18.9.2 flowid 1fa0:4", f"{peer} 198.18.9.3 flowid 1fa0:4"]
     assert host.observe() == "present"
     for _ in range(2):
         assert host.revert() == ("reverted",)

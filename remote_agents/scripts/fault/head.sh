@@ -10,7 +10,8 @@
 #        fault.sh ROOT run ID ARG...                    internal: run by a fault's own unit
 # STAGE is armed, injected, lost (no timer will undo it), half (arming was interrupted) or orphan (it has no directory).
 # ROOT is "" on a real host. ID is 1 to 32 characters of a-z and 0-9. SECONDS is the time until the automatic undo (for list,
-# the time remaining). The `faults:` line at the top of each family lists its FAULTs and ARGs. A PEER is an IPv4 address.
+# the time remaining). The `faults:` line at the top of each family lists its FAULTs and ARGs. A PEER is an IPv4 address
+# or a host's /24 subnet. An INSTANCE is a name such as web or web.2.
 #
 # On error, prints `refused REASON` (nothing was changed) or `failed REASON` (the directory is kept for the next revert), and
 # exits with code 3.

@@ -13,7 +13,7 @@ is_address() {
 
 peers_check() {
   [ $# -gt 0 ] || refuse "at least one PEER is required"
-  for peer in "$@"; do is_address "$peer" || refuse "$peer is not an IPv4 address of another host"; done
+  for peer in "$@"; do is_address "${peer%/24}" || refuse "$peer is not an IPv4 address of another host"; done
 }
 
 # Print the ports that stay open for the operator: 22, the port of this connection, and every port that sshd listens on.

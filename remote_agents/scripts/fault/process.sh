@@ -34,16 +34,16 @@ unit_processes() {
   done
 }
 
-# Set `unit` to the unit name of a service.
+# Set `unit` to the unit name of an instance.
 service_unit() {
-  case "$1" in '' | *[!a-z0-9_-]* | [!a-z0-9]*) refuse "invalid service name: ${1:-(empty)}" ;; esac
+  case "$1" in '' | *[!a-z0-9_.-]* | [!a-z0-9]* | *. | *.*[!0-9]*) refuse "invalid service name: ${1:-(empty)}" ;; esac
   unit=nexus-svc-$1.service
 }
 
 # Check, while arming, that the processes of `unit` are running.
 unit_check() {
   is_up "$unit" || refuse "$unit is not running on this host"
-  if grep -qs '^ExecStart=:"/usr/bin/docker"' "$root/run/systemd/system/$unit"; then
+  if grep -qs '^Wants=docker.service' "$root/run/systemd/system/$unit"; then
     [ "$(engine container inspect -f '{{.State.Running}}' "${unit%.service}")" = true ] ||
       refuse "the container ${unit%.service} is not running on this host"
     : >"$fault_dir/contained"
@@ -57,7 +57,7 @@ target_instances() {
   case "$unit" in
     nexus-svc-*) printf '%s\n' "$unit" ;;
     docker.service)
-      grep -ls '^ExecStart=:"/usr/bin/docker"' "$root"/run/systemd/system/nexus-svc-*.service | sed 's|.*/||'
+      grep -ls '^Wants=docker.service' "$root"/run/systemd/system/nexus-svc-*.service | sed 's|.*/||'
       ;;
   esac
 }

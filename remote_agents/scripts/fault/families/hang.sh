@@ -1,5 +1,5 @@
 # Family hang: suspend all processes of a unit (SIGSTOP, or docker pause for a container). The undo resumes them.
-# faults: hang-service SERVICE; freeze-primary
+# faults: hang-service INSTANCE; freeze-primary
 families="$families hang"
 
 hang_handles() {

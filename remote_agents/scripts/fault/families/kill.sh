@@ -1,7 +1,7 @@
 # Family kill: kill the main process of a unit (SIGKILL, or docker kill for a container). systemd should restart it.
-# faults: kill-service SERVICE; kill-agent AGENT; kill-balancer; kill-consul; kill-mesh; kill-primary
+# faults: kill-service INSTANCE; kill-agent AGENT; kill-balancer; kill-consul; kill-mesh; kill-dns; kill-primary
 families="$families kill"
-agents=' nexus-worker nexus-orchestrator nexus-balancer '
+agents=' nexus-worker nexus-orchestrator nexus-balancer nexus-router '
 
 kill_handles() {
   case "$fault" in
@@ -13,6 +13,7 @@ kill_handles() {
     kill-balancer) unit=caddy.service ;;
     kill-consul) unit=consul.service ;;
     kill-mesh) unit=nexus-mesh.service ;;
+    kill-dns) unit=nexus-dns.service ;;
     kill-primary) unit=nexus-orchestrator.service ;;
     *) return 1 ;;
   esac

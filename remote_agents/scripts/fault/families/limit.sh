@@ -1,5 +1,5 @@
 # Family limit: lower the resource limits of a unit's processes so that they cannot open more files or start more processes.
-# faults: exhaust-service SERVICE files|processes
+# faults: exhaust-service INSTANCE files|processes
 families="$families limit"
 
 limit_handles() { case "$fault" in exhaust-service) service_unit "${1:-}" ;; *) return 1 ;; esac; }

@@ -18,10 +18,10 @@ net_rules() {
     partition:udp) verdict='meta l4proto udp drop' ;;
   esac
   peers=$(printf '%s,' "$@")
-  printf 'table inet %s {\nset peers { type ipv4_addr; elements = { %s }; }\n' "nexus_fault_$id" "${peers%,}"
-  # The forward hook covers containers whose ports are published on this host.
+  printf 'table inet %s {\nset peers { type ipv4_addr; flags interval; elements = { %s }; }\n' "nexus_fault_$id" "${peers%,}"
+  # The forward hook covers instances. The priority is after DNAT, which replaces a service address with a peer's.
   for hook in input output forward; do
-    printf 'chain %s {\ntype filter hook %s priority -200; policy accept;\n' "$hook" "$hook"
+    printf 'chain %s {\ntype filter hook %s priority -50; policy accept;\n' "$hook" "$hook"
     printf 'tcp dport { %s } accept\ntcp sport { %s } accept\n' "$ports" "$ports"
     if [ "$hook" != output ] && [ -n "$from" ]; then printf '%s %s\n' "$from" "$verdict"; fi
     if [ "$hook" != input ] && [ -n "$to" ]; then printf '%s %s\n' "$to" "$verdict"; fi

@@ -13,7 +13,7 @@ netem_check() {
     refuse "the kernel has no netem (sch_netem); packet-loss does not need it"
   peers_check "$@"
   for peer in "$@"; do
-    route=$(ip -4 -o route get "$peer" 2>/dev/null) || refuse "there is no route to $peer"
+    route=$(ip -4 -o route get "${peer%/*}" 2>/dev/null) || refuse "there is no route to $peer"
     device=${route##* dev }
     printf '%s %s\n' "${device%% *}" "$peer"
   done >"$fault_dir/routes"
@@ -39,7 +39,7 @@ netem_inject() {
     done
   done
   while read -r device peer; do
-    tc filter add dev "$device" parent 1fa0: protocol ip prio 2 u32 match ip dst "$peer/32" flowid 1fa0:4 || return 1
+    tc filter add dev "$device" parent 1fa0: protocol ip prio 2 u32 match ip dst "$peer" flowid 1fa0:4 || return 1
   done <"$fault_dir/routes"
 }
 

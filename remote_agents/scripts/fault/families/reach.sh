@@ -27,11 +27,13 @@ find_dependency() {
     require_range port "$port" 1 65535
     case ",$(ssh_ports)," in *",$port,"*) refuse "port $port is used by SSH and must stay open" ;; esac
     case "$port" in
-      8300 | 8301 | 8302 | 8500 | 8501 | 8502 | 8503 | 8600 | 2019)
+      8300 | 8301 | 8302 | 8304 | 8305 | 8500 | 8501 | 8502 | 8503 | 8600 | 2019)
         refuse "port $port is used by the cluster; use the partition or packet-loss drill instead" ;;
     esac
   fi
   [ -n "$location" ] || return 0
+  addresses=$(awk -v name="$location" '$2 == name { print $1 }' "$root/run/nexus-router/dns/hosts" 2>/dev/null) || :
+  [ -z "$addresses" ] || return 0   # a service of the cluster
   addresses=$(timeout 10 getent ahosts "$location" 2>/dev/null | cut -d ' ' -f 1 | sort -u) && [ -n "$addresses" ] ||
     refuse "this host cannot resolve $location"
   case "$port
@@ -42,30 +44,36 @@ $addresses" in
   esac
 }
 
-# `reach_table RULES`: print a table that applies RULES to traffic for this host and its containers.
+# `reach_table RULES`: print a table that applies RULES to traffic for this host and its instances.
 reach_table() {
   printf 'table inet %s {\n' "nexus_fault_$id"
-  for hook in input forward; do
+  for hook in input forward output; do
     printf 'chain %s {\ntype filter hook %s priority -200; policy accept;\n' "$hook" "$hook"
+    [ "$hook" != output ] || printf 'oifname != "nexus0" accept\n'
     printf 'tcp dport { %s } accept\ntcp sport { %s } accept\n%s\n}\n' "$(ssh_ports)" "$(ssh_ports)" "$1"
   done
   printf '}\n'
 }
 
 # `slow` allows a few packets per second, so connections succeed but responses take seconds. It does not need netem.
+# After DNAT, a response has the instance's address and port, and only connection tracking knows those of the service.
 dependency_rules() {
-  from='' verdict=drop
+  from='' translated='ct status dnat ct direction reply' verdict=drop
   [ "$1" = cut ] || verdict='limit rate over 8/second burst 4 packets drop'
   [ -z "$port" ] || from="meta l4proto { tcp, udp } th sport $port"
+  [ -z "$port" ] || translated="$translated meta l4proto { tcp, udp } ct original proto-dst $port"
   [ -n "$addresses" ] || printf '%s %s\n' "$from" "$verdict"
   for item in $addresses; do
     case "$item" in *:*) version=ip6 ;; *) version=ip ;; esac
     printf '%s saddr %s %s %s\n' "$version" "$item" "$from" "$verdict"
+    printf '%s ct original %s daddr %s %s\n' "$translated" "$version" "$item" "$verdict"
   done
 }
 
 # `nxdomain` rewrites the response flags to NXDOMAIN and clears the UDP checksum, which IPv4 allows.
+# The cluster's DNS server still responds, but gets no responses from its upstream servers.
 dns_rules() {
+  printf 'ct status dnat meta l4proto { tcp, udp } ct reply proto-src { 8304, 8305 } accept\n'
   printf 'tcp sport 53 drop\n'
   if [ "$1" = silent ]; then
     printf 'udp sport 53 drop\n'
@@ -74,7 +82,10 @@ dns_rules() {
   fi
 }
 
-reach_inject() { net_inject; }
+# Cached answers would hide the fault, or outlast it.
+clear_dns_cache() { [ "$fault" != break-dns ] || ctl kill --kill-who=main --signal=HUP nexus-dns.service 2>/dev/null || :; }
+
+reach_inject() { net_inject && clear_dns_cache; }
 reach_applied() { net_present; }
 reach_present() { net_present; }
-reach_undo() { net_undo; }
+reach_undo() { net_undo && clear_dns_cache; }

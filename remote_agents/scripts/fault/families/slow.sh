@@ -1,5 +1,5 @@
 # Family slow: throttle the disk I/O of a unit's processes with cgroup limits.
-# faults: slow-disk SERVICE KB
+# faults: slow-disk INSTANCE KB
 families="$families slow"
 
 slow_handles() { case "$fault" in slow-disk) service_unit "${1:-}" ;; *) return 1 ;; esac; }
