@@ -18,7 +18,7 @@ from ..common.runtime import now, on_stop_signal, sleep, wall_time
 from ..protocol import keys, monitoring
 from ..protocol.codec import to_data, try_from_data
 from ..protocol.drills import SCHEDULED_FAULTS, DrillRun, ScheduledFault, Verdict, compare_to_limit
-from .preconditions import choose_target_service, find_blockers, find_problems, has_healthy_standby
+from .preconditions import choose_target_instance, find_blockers, find_problems, has_healthy_standby
 from .scripts import HostScripts, ScriptError
 
 COOLDOWN = 6 * 3600.0  # minimum seconds between drills; after a failover, the new primary's timer may still be due
@@ -93,12 +93,12 @@ class ScheduledDrill:
         values, checks, _ = self._read_cluster()
         if reasons := list(dict.fromkeys((*self._scripts.leftover_faults(), *find_blockers(values, checks, wall_time())))):
             return f"drill skipped: {'; '.join(reasons[:5])}"
-        name, service = self._choose_fault(values, has_healthy_standby(checks, self._host))
+        name, instance = self._choose_fault(values, has_healthy_standby(checks, self._host))
         if name is None:
             return f"drill skipped: no other manager could take over, and no service on {self._host} has a second instance"
         if not self._claim_turn(name):
             return "drill skipped: another one ran within the last 6 hours, or drills were just put on hold"
-        return self._run_fault(name, SCHEDULED_FAULTS[name], service, values)
+        return self._run_fault(name, SCHEDULED_FAULTS[name], instance, values)
 
     def _read_cluster(self) -> tuple[KvSnapshot, Sequence[Mapping[str, Any]], str | None]:
         """Return the KV values, the health checks and the primary's host, using consistent reads."""
@@ -110,15 +110,15 @@ class ScheduledDrill:
         return self._values, checks or (), holder.host if holder else None
 
     def _choose_fault(self, values: KvSnapshot, has_standby: bool) -> tuple[str | None, str | None]:
-        """Return the least recently run fault that would cause no outage now, and its target service, if any."""
+        """Return the least recently run fault that would cause no outage now, and its target instance, if any."""
         last = {name: "" for name in self._only if name in SCHEDULED_FAULTS}
         for key, run in values.below(DrillRun, keys.DRILL_RUNS).items():
             if run.drill in last:
                 last[run.drill] = key
-        service = choose_target_service(self._host, values)
-        eligible = [name for name in last if (service if SCHEDULED_FAULTS[name].on_service else has_standby)]
+        instance = choose_target_instance(self._host, values)
+        eligible = [name for name in last if (instance if SCHEDULED_FAULTS[name].on_service else has_standby)]
         chosen = min(eligible, key=lambda name: last[name], default=None)
-        return chosen, service if chosen and SCHEDULED_FAULTS[chosen].on_service else None
+        return chosen, instance if chosen and SCHEDULED_FAULTS[chosen].on_service else None
 
     def _claim_turn(self, name: str) -> bool:
         """Try to claim this drill with a check-and-set write, so that a new primary does not run another one."""
@@ -136,11 +136,11 @@ class ScheduledDrill:
             return False
         return True
 
-    def _run_fault(self, name: str, fault: ScheduledFault, service: str | None, before: KvSnapshot) -> DrillRun:
+    def _run_fault(self, name: str, fault: ScheduledFault, instance: str | None, before: KvSnapshot) -> DrillRun:
         """Inject the fault and measure the recovery. Once armed, it is always reverted, here or by the host's timer."""
-        unit = keys.unit_name(service) if service else ""
+        unit = keys.unit_name(instance) if instance else ""
         pid, started, started_unix = self._scripts.main_pid(unit) if unit else "", now(), wall_time()
-        self._scripts.arm(name, fault.ttl, *([service] if service else []))
+        self._scripts.arm(name, fault.ttl, *([instance] if instance else []))
         fault_at, recovered, interruption = now(), None, ""
         try:
             if not self._stopping:  # the host may be shutting down, or a deploy may be updating the unit
@@ -169,7 +169,7 @@ class ScheduledDrill:
             why=reason,
             began=started_unix,
             cluster=self._cluster,
-            target=f"{service} on {self._host}" if service else f"{self._host}, the primary",
+            target=f"{instance} on {self._host}" if instance else f"{self._host}, the primary",
             hosts=(self._host,),
             promise=fault.guarantee,
             recovered_s=recovered,

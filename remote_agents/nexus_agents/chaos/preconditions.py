@@ -67,7 +67,8 @@ def find_problems(values: KvSnapshot, checks: Checks, exempt: str = "") -> Itera
     """Yield each problem with the cluster's health. The orchestrator on the host `exempt` may be unhealthy."""
     for check in checks:
         is_exempt = check["Node"] == exempt and check["ServiceName"] == keys.ORCHESTRATOR_SERVICE
-        if check["Status"] != "passing" and not is_exempt:
+        is_mirrored = check["Node"] == keys.CATALOG_NODE  # a delayed copy of the reports
+        if check["Status"] != "passing" and not is_exempt and not is_mirrored:
             yield f"{check['ServiceName'] or 'the host check'} is failing on {check['Node']}"
     for service, reason in values.mapping(object, keys.BLOCKED_SERVICES).items():  # a malformed reason also counts
         yield f"{service} {reason}"
@@ -84,33 +85,35 @@ def find_problems(values: KvSnapshot, checks: Checks, exempt: str = "") -> Itera
 
 
 def _service_problems(name: str, spec: ServiceSpec, values: KvSnapshot) -> Iterator[str]:
-    hosts, replicas = assigned_hosts(name, values), spec.replicas
+    instances, replicas = assigned_instances(name, values), spec.replicas
     scaled = values.mapping(int, keys.REPLICA_COUNTS) if replicas.cpu is not None else {}
-    desired_count = len(hosts) if replicas.all else scaled.get(name, replicas.min)
-    if len(hosts) != desired_count:
-        yield f"{name} has {len(hosts)} of {desired_count} instances"
-    for host in hosts:
-        report = (values.get(WorkerReport, keys.report_key(host)) or WorkerReport()).services.get(name)
+    desired_count = len(instances) if replicas.all else scaled.get(name, replicas.min)
+    if len(instances) != desired_count:
+        yield f"{name} has {len(instances)} of {desired_count} instances"
+    for host, instance in instances:
+        report = (values.get(WorkerReport, keys.report_key(host)) or WorkerReport()).services.get(instance)
         if report is None or report.state is not InstanceState.RUNNING or report.revision != spec.revision:
-            yield f"{name} on {host} is not running the desired revision"
+            yield f"{instance} on {host} is not running the desired revision"
         elif report.recent_restarts and report.recent_restarts.crash_loop:
-            yield f"{name} on {host} is in a crash loop"
+            yield f"{instance} on {host} is in a crash loop"
+        elif not report.passing:
+            yield f"{instance} is failing on {host}"
 
 
-def assigned_hosts(name: str, values: KvSnapshot) -> list[str]:
-    """Return the hosts that the service is assigned to."""
-    assignments = values.below(Assignment, keys.ASSIGNMENTS, keys.ASSIGNMENT_SUFFIX)
+def assigned_instances(service: str, values: KvSnapshot) -> list[tuple[str, str]]:
+    """Return the sorted (host, instance name) of the service's assigned instances."""
     return sorted(
-        host
-        for host, assignment in assignments.items()
-        if name in assignment.services or any(entry.key == name for entry in assignment.rejected)
+        (host, name)
+        for host, assignment in values.below(Assignment, keys.ASSIGNMENTS, keys.ASSIGNMENT_SUFFIX).items()
+        for name in (*assignment.services, *(entry.key for entry in assignment.rejected))
+        if keys.service_of(name) == service
     )
 
 
-def choose_target_service(host: str, values: KvSnapshot) -> str | None:
-    """Return the service with the most instances among those that run on `host` and on at least one other host."""
+def choose_target_instance(host: str, values: KvSnapshot) -> str | None:
+    """Return an instance on `host` of the service with the most instances. A service's only instance is never chosen."""
     desired = values.get(DesiredServices, keys.DESIRED_SERVICES)
     specs = desired.services if desired else {}
-    candidates = [name for name, spec in specs.items() if not spec.is_job and not spec.in_place]
-    eligible = {name: hosts for name in candidates if host in (hosts := assigned_hosts(name, values)) and len(hosts) > 1}
-    return max(eligible, key=lambda name: len(eligible[name]), default=None)
+    groups = [assigned_instances(name, values) for name, spec in specs.items() if not spec.is_job and not spec.in_place]
+    counts = {name: len(group) for group in groups for location, name in group if location == host and len(group) > 1}
+    return max(counts, key=lambda name: counts[name], default=None)

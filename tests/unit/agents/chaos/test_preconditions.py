@@ -9,7 +9,7 @@ import pytest
 
 from fabfile.chaos.faults.catalog import GAMEDAY_FAULTS
 from fabfile.config.inventory.keys import SCHEDULABLE_DRILLS
-from nexus_agents.chaos.preconditions import choose_target_service, find_blockers, has_healthy_standby
+from nexus_agents.chaos.preconditions import choose_target_instance, find_blockers, has_healthy_standby
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS
@@ -20,7 +20,7 @@ from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_instance_report, make_spec
 
 SPEC = make_spec(replicas=Replicas(min=2, max=2))
-RUNNING_REPORT = WorkerReport(services={"web": make_instance_report()})
+RUNNING_REPORT = WorkerReport(services={"web": make_instance_report(passing=True)})
 JOB = replace(SPEC, name="job", schedule=Schedule(text="@daily"))
 SITE = make_spec("site", command=None, static_sha256="a")
 HEALTHY: dict[str, Any] = {
@@ -79,16 +79,28 @@ def test_any_failing_check_blocks_drill() -> None:
 
 
 def test_target_needs_second_instance_or_standby() -> None:
-    assert (choose_target_service("w1", kv_snapshot(HEALTHY)), choose_target_service("m1", kv_snapshot(HEALTHY))) == (
+    assert (choose_target_instance("w1", kv_snapshot(HEALTHY)), choose_target_instance("m1", kv_snapshot(HEALTHY))) == (
         "web",
         None,
     )
     assert (
-        choose_target_service("w1", kv_snapshot({**HEALTHY, keys.assignment_key("w2"): Assignment(epoch=1, services={})}))
+        choose_target_instance("w1", kv_snapshot({**HEALTHY, keys.assignment_key("w2"): Assignment(epoch=1, services={})}))
         is None
     )
     assert not has_healthy_standby(CHECKS, "m1")
     assert has_healthy_standby([*CHECKS, check("m2", "nexus-orchestrator")], "m1")
+
+
+def test_health_of_each_instance_on_a_host_comes_from_its_report() -> None:
+    reports = {"web.2": make_instance_report(passing=True), "web.3": make_instance_report(passing=False)}
+    stacked = {
+        keys.assignment_key("w1"): Assignment(epoch=1, services={f"web.{n}": replace(SPEC, slot=n) for n in (2, 3)}),
+        keys.assignment_key("w2"): Assignment(epoch=1, services={}),
+        keys.report_key("w1"): WorkerReport(services=reports),
+    }
+    values, mirrored = kv_snapshot(HEALTHY | stacked), check(keys.CATALOG_NODE, "web", "critical")
+    assert list(find_blockers(values, [*CHECKS, mirrored], 100)) == ["web.3 is failing on w1"]
+    assert choose_target_instance("w1", values) == "web.2"
 
 
 def test_scheduled_faults_match_fault_catalog() -> None:
