@@ -96,6 +96,20 @@ def maintenance(
     _publish({"bench.maintenance": maintenance_benchmark.measure(cluster, count, print_message)}, report)
 
 
+@command(help={**_HELP, "runs": "number of runs per tool and size (default: 1)"})
+def network(
+    c: Context, runs: int = 1, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
+) -> None:
+    """Measure the mesh, and compare starting 40 and 100 services with Nomad. Needs the deployed lab."""
+    from tests.bench.maintenance.benchmark import require_spare
+    from tests.bench.network import benchmark as network_benchmark
+
+    cluster, count = _load_lab(inventory_, runs)
+    require_spare(cluster)
+    confirm(f"Temporarily add a service to cluster {cluster.name}, and wipe the spare node?", yes)
+    _publish({"bench.network": network_benchmark.measure(cluster, count, print_message)}, report)
+
+
 @command(help=_HELP)
 def failover(
     c: Context,

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
-from fabfile.consul_client.api import Consul
 from fabfile.lab import engine
 from fabfile.lab.compose import container_name
 from fabfile.lab.nodes import STATE_DIRECTORY
@@ -66,9 +65,8 @@ class Bench:
         self._lab.run(self._host, f"port={_PORTS[NEXUS]}\n{bare_caddy.wait_script(services.DOMAIN)}")
 
     def _instances(self) -> list[str]:
-        manager = self._lab.fleet[self._lab.managers[0]]
-        entries = Consul(manager).request("GET", f"/v1/health/service/{services.SERVICE}?passing")
-        return sorted(f"{e['Service'].get('Address') or e['Node']['Address']}:{e['Service']['Port']}" for e in entries)
+        endpoints = self._lab.watcher().service_entry(services.SERVICE).endpoints
+        return sorted(f"{endpoint.address}:{services.PORT}" for endpoint in endpoints if not endpoint.draining)
 
     def change(self) -> None:
         """Scale up, restart all instances, add and remove a route, and scale down again."""

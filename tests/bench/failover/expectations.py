@@ -92,7 +92,7 @@ EXPECTATIONS = (
     Expectation(
         "kill-consul",
         MAIN,
-        "Consul agent killed on a worker: registered again",
+        "Consul agent killed on a worker: connected again",
         "10 s, services keep running",
         "10 s, no service stops",
         10,

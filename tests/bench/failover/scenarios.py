@@ -7,11 +7,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from fabfile.common.errors import NexusError
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import Endpoint
 from tests.bench.failover.expectations import BACK, MAIN, NOTICED
 from tests.bench.lab.cluster import (
     PORT,
     SERVICE,
-    UNIT,
     LabCluster,
     duplicates,
     history_violations,
@@ -42,12 +43,11 @@ class Measurement:
 Scenario = Callable[[LabCluster], Measurement]  # raises NexusError if it is aborted
 
 
-def worker_of_service(lab: LabCluster) -> str:
-    """Return a host that runs the service and is not a manager."""
-    for service in lab.watcher().services_health().services:
-        for instance in service.instances:
-            if service.name == SERVICE and instance.host not in lab.managers:
-                return instance.host
+def target_endpoint(lab: LabCluster) -> Endpoint:
+    """Return an instance of the service on a host that is not a manager."""
+    for endpoint in lab.watcher().service_entry(SERVICE).endpoints:
+        if not endpoint.draining and endpoint.host not in lab.managers:
+            return endpoint
     raise NexusError(f"{SERVICE} is not running on any worker-only host")
 
 
@@ -60,31 +60,32 @@ def hang_service(lab: LabCluster) -> Measurement:
 
 
 def _signal_service(lab: LabCluster, signal: str, limit: float) -> Measurement:
-    """Signal the service's process, and time until a new one responds on the host and its Consul check passes."""
-    host = worker_of_service(lab)
+    """Signal the service's process, and time until a new one responds on the host and its check passes."""
+    endpoint = target_endpoint(lab)
+    host, unit = endpoint.host, keys.unit_name(endpoint.instance)
     watcher = lab.watcher(host)
     # Mark the process as a drill does, so that repeated runs are not a crash loop.
-    pid = lab.run(host, f"systemctl show -P MainPID {UNIT} | tee /run/nexus-worker/{UNIT}.fault").strip()
-    with ProcessWatcher(lab.cluster, host, UNIT, PORT, pid, limit) as process:
+    pid = lab.run(host, f"systemctl show -P MainPID {unit} | tee /run/nexus-worker/{unit}.fault").strip()
+    with ProcessWatcher(lab.cluster, host, unit, f"{endpoint.address}:{PORT}", pid, limit) as process:
         started = time.monotonic()
         try:
             lab.run(host, f"kill -{signal} {pid}")
             seconds = seconds_until(
                 {
-                    NOTICED: lambda: process.gone or not watcher.passing(host, SERVICE),
-                    MAIN: lambda: process.replaced and watcher.passing(host, SERVICE),
+                    NOTICED: lambda: process.gone or not watcher.passing(host, endpoint.instance),
+                    MAIN: lambda: process.replaced and watcher.passing(host, endpoint.instance),
                 },
                 started,
                 limit,
             )
         finally:
-            lab.undo(host, f"systemctl kill -s CONT {UNIT} || true")
+            lab.undo(host, f"systemctl kill -s CONT {unit} || true")
     return Measurement(seconds)
 
 
 def worker_off(lab: LabCluster) -> Measurement:
     """Power off a worker and time the rescheduling. Then power it on and time until it runs only its assignments."""
-    host, watcher = worker_of_service(lab), lab.watcher()
+    host, watcher = target_endpoint(lab).host, lab.watcher()
     desired = {s.name: s.desired for s in watcher.services_health().services}
     started = power_on = time.monotonic()
     try:
@@ -118,16 +119,15 @@ def _has_no_duplicate(watcher: ClusterWatcher, host: str, last_report: int) -> b
 
 
 def kill_consul(lab: LabCluster) -> Measurement:
-    """Kill a worker's Consul agent, and time until the service is passing in both the new agent and the catalog."""
-    host = worker_of_service(lab)
+    """Kill a worker's Consul agent, and time until the host is alive and the new agent returns the instance's health."""
+    endpoint = target_endpoint(lab)
+    host = endpoint.host
     watcher, local, before = lab.watcher(), ClusterWatcher(lab.fleet[host]), lab.pids()
     started = time.monotonic()
     try:  # wait for the old agent to exit, or it might still respond
         lab.run(host, 'p=$(systemctl show -P MainPID consul); kill -KILL "$p"; while kill -0 "$p" 2>/dev/null; do :; done')
-        registered = {
-            MAIN: lambda: local.passing_locally(SERVICE) and watcher.alive(host) and watcher.passing(host, SERVICE)
-        }
-        seconds = seconds_until(registered, started, 60)
+        connected = {MAIN: lambda: local.passing(host, endpoint.instance) and watcher.alive(host)}
+        seconds = seconds_until(connected, started, 60)
     finally:
         lab.undo(host, "systemctl start --no-block consul")
     return Measurement(seconds, late_errors=lambda: process_changes({host: before[host]}, lab.pids()))

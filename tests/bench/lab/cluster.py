@@ -26,7 +26,7 @@ from tests.bench.harness.targets import lab_targets
 from tests.bench.harness.tools import WORK
 from tests.bench.lab.watcher import ClusterWatcher
 
-SERVICE, UNIT, PORT = "hello", "nexus-svc-hello.service", 8080  # from the shipped services.yml
+SERVICE, PORT = "hello", 8080  # from the shipped services.yml
 Pids = Mapping[str, Mapping[str, str]]  # host -> service unit -> main PID
 _PIDS = """systemctl list-units --plain --no-legend 'nexus-svc-*.service' | while read -r unit _; do
   pid=$(systemctl show -P MainPID "$unit"); [ "$pid" = 0 ] || printf '%s %s\\n' "$unit" "$pid"
@@ -179,7 +179,7 @@ def duplicates(pids: Pids, desired: Mapping[str, int | None]) -> list[str]:
     """Return one message per service with more instances than desired. A count of None means one on every host."""
     errors = []
     for name, count in desired.items():
-        hosts = [host for host, units in pids.items() if f"nexus-svc-{name}.service" in units]
+        hosts = [host for host, units in pids.items() for unit in units if unit.startswith(f"nexus-svc-{name}.")]
         if count is not None and len(hosts) > count:
             errors.append(f"{name} runs on {', '.join(hosts)}, but the desired count is {count}")
     return errors

@@ -23,8 +23,8 @@ from fabfile.ssh.remote import Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import from_data, to_data
-from nexus_agents.protocol.keys import INSTANCE_PREFIX
 from nexus_agents.protocol.leadership import PrimaryLock, PromotionRequest
+from nexus_agents.protocol.network import HostHealth, NetworkTable, ServiceEntry
 from nexus_agents.protocol.reports import WorkerReport
 from tests.bench.failover.expectations import MAIN
 
@@ -62,16 +62,14 @@ class ClusterWatcher:
         """Return whether the host's serfHealth check passes in the catalog."""
         return any(c["CheckID"] == "serfHealth" and c["Status"] == "passing" for c in self._checks(host))
 
-    def passing(self, host: str, service: str) -> bool:
-        """Return whether all checks of the service on this host pass."""
-        statuses = [c["Status"] for c in self._checks(host) if c["ServiceID"] == INSTANCE_PREFIX + service]
-        return bool(statuses) and set(statuses) == {"passing"}
+    def passing(self, host: str, instance: str) -> bool:
+        """Return whether the host's worker reports that the instance passes its check."""
+        health = from_data(HostHealth, self._read_key(keys.health_key(host))[1]).instances.get(instance)
+        return health is not None and health.passing
 
-    def passing_locally(self, service: str) -> bool:
-        """Return whether the service is registered and passing in the queried agent itself."""
-        checks: dict[str, Any] = self._consul.request("GET", "/v1/agent/checks")
-        statuses = [c["Status"] for c in checks.values() if c["ServiceID"] == INSTANCE_PREFIX + service]
-        return bool(statuses) and set(statuses) == {"passing"}
+    def service_entry(self, service: str) -> ServiceEntry:
+        """Return the addresses of a service and its instances."""
+        return from_data(NetworkTable, self._read_key(keys.NETWORK_TABLE)[1]).services[service]
 
     def services_health(self) -> ServicesHealth:
         checks = self._consul.request("GET", "/v1/health/state/any?stale")
@@ -132,13 +130,13 @@ def _holds(condition: Callable[[], bool]) -> bool:
         return False
 
 
-# Arguments: $1 is the PID to be replaced, $2 its unit, and $3 its port.
+# Arguments: $1 is the PID to be replaced, $2 its unit, and $3 its ADDRESS:PORT.
 _WATCH = """echo watching
 while kill -0 "$1" 2>/dev/null; do sleep 0.02; done
 echo gone
 while :; do
   pid=$(systemctl show -P MainPID "$2")
-  [ "$pid" != 0 ] && [ "$pid" != "$1" ] && curl -sf -m 1 -o /dev/null "http://127.0.0.1:$3/health" && break
+  [ "$pid" != 0 ] && [ "$pid" != "$1" ] && curl -sf -m 1 -o /dev/null "http://$3/health" && break
   sleep 0.02
 done
 echo replaced
@@ -148,11 +146,11 @@ echo replaced
 class ProcessWatcher(Thread):
     """A watcher of one process, with its own connection. Entering the `with` block waits until it is watching."""
 
-    def __init__(self, cluster: Cluster, host: str, unit: str, port: int, pid: str, limit: float) -> None:
+    def __init__(self, cluster: Cluster, host: str, unit: str, address: str, pid: str, limit: float) -> None:
         super().__init__(name="process-watcher", daemon=True)
         self._remote = Remote(cluster, cluster.host(host))
         self._limit = limit
-        self._argv = ["timeout", f"{limit:.0f}", "sh", "-c", _WATCH, "watch", pid, unit, str(port)]
+        self._argv = ["timeout", f"{limit:.0f}", "sh", "-c", _WATCH, "watch", pid, unit, address]
         self._ready = Event()
         self._events: set[str] = set()
 

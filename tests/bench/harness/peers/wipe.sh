@@ -8,6 +8,7 @@ listed() { cat /var/lib/nexus/generations/*/manifest 2>/dev/null | sed -n "s/^$1
 
 stop() {
   systemctl stop nexus-worker.service 'nexus-svc-*' 2>/dev/null || :
+  systemctl stop 'nexus-netns@*' 2>/dev/null || :
   for unit in consul.service caddy.service nexus-recover.service $(listed unit 1); do
     systemctl kill --signal=KILL "$unit" 2>/dev/null || :
     systemctl disable --now "$unit" 2>/dev/null || :
@@ -27,9 +28,11 @@ remove() {
   done
 }
 
-# Stopping the units leaves the bridge and the range's route in place. The range is only recorded in the unit file.
+# Stopping the units leaves the rules, the bridge and the range's route in place. The range is only recorded in the unit file.
 remove_network() {
   range=$(sed -n 's/^ExecStart=.* bridge [^ ]* //p' /etc/systemd/system/nexus-network.service 2>/dev/null) || :
+  [ ! -e /run/docker.pid ] || docker network rm nexus >/dev/null 2>&1 || :
+  for table in 'inet nexus' 'inet nexus-router' 'bridge nexus-router'; do nft "delete table $table" 2>/dev/null || :; done
   for device in nexus-wg nexus0; do
     ip link delete dev "$device" 2>/dev/null || ! ip link show dev "$device" 2>/dev/null
   done

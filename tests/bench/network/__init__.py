@@ -1,0 +1,1 @@
+"""bench.network: the cost of the mesh, and many instances on one host."""
