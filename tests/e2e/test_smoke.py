@@ -32,13 +32,31 @@ from tests.e2e.support.cluster_state import (
     other_primary,
     primary,
     processes,
-    running_pids,
+    running_instances,
 )
+from tests.e2e.support.instances import http_get, instance, instances, run_in_network, service_address
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, extra_services, service_host, service_hosts
+from tests.e2e.support.security_checks import with_metrics_from
 from tests.e2e.support.ssh_sessions import counting_sessions
 
 pytestmark = pytest.mark.smoke
-HELLO_UNIT = "nexus-svc-hello.service"
+NETWORK_SERVICES = """\
+  pair:
+    command: [sh, -c, "cd /tmp && cat /proc/sys/kernel/random/uuid >id && exec busybox httpd -f -p 8080"]
+    port: 8080
+    check: {tcp: true, interval: 1s, timeout: 1s}
+    replicas: 2
+    labels: {host: w1}
+    networks: [default, back]
+  hidden:
+    command: [busybox, httpd, -f, -p, "8080", -h, /etc]
+    port: 8080
+    check: {tcp: true, interval: 1s, timeout: 1s}
+    labels: {host: w1}
+    networks: [back]
+networks:
+  back: {internal: true}
+"""
 
 
 @contextmanager
@@ -117,6 +135,23 @@ def test_second_deploy_changes_nothing(cluster: Lab) -> None:
     assert all(int(count) - int(logins_before[host]) <= 2 for host, count in on_all_hosts(logins).items())
 
 
+def test_instances_share_a_host_and_port_and_reach_only_their_networks(cluster: Lab) -> None:
+    with extra_services(cluster, NETWORK_SERVICES):
+        pair, hidden = instances(cluster, "pair"), instance(cluster, "hidden")
+        assert [(i.host, i.port) for i in (*pair, hidden)] == [("w1", 8080)] * 3
+        ids = {http_get(cluster, replica, "/id").strip() for replica in pair}
+        assert len(ids) == 2
+        outsiders = [*instances(cluster, "hello"), instance(cluster, "boxed")]
+        for client in (*outsiders, hidden, pair[0]):
+            assert run_in_network(cluster, client, "getent hosts pair").split()[0] == service_address(cluster, "pair")
+            requests = "curl -fsS --max-time 5 'http://pair:8080/id?[1-20]'"
+            eventually(lambda c=client, r=requests: set(run_in_network(cluster, c, r).split()) == ids)
+        for url in ("http://hidden:8080/passwd", hidden.url("/passwd")):
+            request = f"curl -fs --max-time 5 -o /dev/null {url}; echo $?"
+            eventually(lambda r=request: run_in_network(cluster, pair[0], r) == "0\n")
+            assert {run_in_network(cluster, client, request) for client in outsiders} == {"7\n"}  # connection refused
+
+
 def test_rolling_update_and_service_rollback_lose_no_request(cluster: Lab) -> None:
     file = cluster.inventory.with_name("services.yml")
     original = file.read_text()
@@ -133,13 +168,12 @@ def test_rolling_update_and_service_rollback_lose_no_request(cluster: Lab) -> No
 
 
 def test_host_rollback_restores_the_previous_generation(cluster: Lab, tmp_path: Path) -> None:
-    checksum = "sha256sum /etc/consul.d/consul.hcl"
+    checksum = "find /etc/nexus -type f | sort | xargs sha256sum"
     before = cluster.run("w1", checksum)
-    entry = "w1: {ssh: 127.0.7.4, roles: [worker]"
-    changed = cluster.variant(tmp_path, entry, entry + ", labels: {disk: ssd}")
+    changed = with_metrics_from(cluster, tmp_path)
     changed.inv_ok("deploy", "--hosts", "w1", "--yes")
     assert cluster.run("w1", checksum) != before
-    assert "disk" in changed.inv_ok("rollback", "--hosts", "w1", "--yes")
+    assert "metrics" in changed.inv_ok("rollback", "--hosts", "w1", "--yes")
     assert cluster.run("w1", checksum) == before
     cluster.eventually("m1", "consul members | grep '^w1 .*alive'")
 
@@ -162,11 +196,11 @@ def test_add_worker_joins_a_host_and_adds_one_line(cluster: Lab) -> None:
 
 @pytest.mark.parametrize("name", ["hello", "boxed"])
 def test_killed_service_is_restarted(cluster: Lab, name: str) -> None:
-    unit = f"nexus-svc-{name}.service"
-    host, pid = next(iter(running_pids(cluster, unit).items()))
-    cluster.run(host, f"docker kill nexus-svc-{name}" if name == "boxed" else f"kill -KILL {pid}")
-    eventually(lambda: running_pids(cluster, unit).get(host) not in (None, pid))
-    cluster.eventually(host, f"curl --fail --max-time 2 localhost:{8081 if name == 'boxed' else 8080}/health")
+    target = instances(cluster, name)[0]
+    pid = running_instances(cluster, name)[target.host, target.unit]
+    cluster.run(target.host, f"docker kill {target.container}" if name == "boxed" else f"kill -KILL {pid}")
+    eventually(lambda: running_instances(cluster, name)[target.host, target.unit] != pid)
+    cluster.eventually(target.host, f"curl --fail --max-time 2 {target.url('/health')}")
     eventually(lambda: is_settled(cluster))
 
 
@@ -196,8 +230,8 @@ def test_dead_worker_loses_no_request_and_leaves_no_duplicate(cluster: Lab) -> N
     eventually(lambda: demo_services.ensure_demo_image([host]) is None)
     cluster.wait_healthy()
     eventually(lambda: is_settled(cluster))
-    eventually(lambda: host not in running_pids(cluster, HELLO_UNIT))
-    eventually(lambda: len(running_pids(cluster, HELLO_UNIT)) == 2)
+    eventually(lambda: host not in {location for location, _ in running_instances(cluster, "hello")})
+    eventually(lambda: len(running_instances(cluster, "hello")) == 2)
 
 
 def test_volume_moves_with_its_service(cluster: Lab) -> None:
@@ -222,13 +256,13 @@ def test_snapshot_restore_loses_no_request(cluster: Lab, tmp_path: Path) -> None
     cluster.inv_ok("snapshot.save", file)
     cluster.consul("m1", "kv put mine/setting after")
     cluster.consul("m1", "kv put mine/more 1")
-    instances, epoch = processes(cluster), cluster.status()["epoch"]
+    running, epoch = processes(cluster), cluster.status()["epoch"]
     with no_failed_request(samples=100):
         cluster.inv_ok("snapshot.restore", file, "--yes")
     assert cluster.consul("m1", "kv get mine/setting") == "before\n"
     assert cluster.consul("m1", "kv get mine/more", check=False) == ""
     assert cluster.status()["epoch"] > epoch + 99
-    assert instances <= processes(cluster)
+    assert running <= processes(cluster)
     cluster.inv_ok("verify", "--history")
     cluster.wait_healthy()
     cluster.consul("m1", "kv delete -recurse mine")
