@@ -1,7 +1,7 @@
 """An emulated arm64 worker in an amd64 cluster: it gets the right Consul binary and runs a command service.
 
 It takes several minutes and runs with `inv test --full arm64`. The emulator comes from Debian's packages. It does not
-support nftables, so this cluster has no managed firewall.
+support netfilter's netlink protocol, so the node gets the amd64 builds of the network tools.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ import yaml
 
 from fabfile.lab import apt, compose, engine, keys, node_image, nodes
 from fabfile.lab.node_image import bootstrap_image
+from tests.e2e.support.instances import instance
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.namespaces import exec_argv
 
 NODE = compose.Node("arm64", "127.0.7.8", "198.18.7.18", users=("root",))
-IMAGE = f"{compose.PROJECT}-arm64:1"  # a separate repository, because the lab prunes the node image's
+IMAGE = f"{compose.PROJECT}-arm64:2"  # a separate repository, because the lab prunes the node image's
 EMULATOR = ("qemu-user-static", "binfmt-support", "arch-test", "mmdebstrap")
 _SETTLE = Path(nodes.__file__).parent / "node" / "settle.sh"
 
@@ -67,6 +68,14 @@ def start_node(directory: Path) -> None:
     subprocess.run(argv, check=True, capture_output=True, env=engine.docker_environment(nodes.STATE_DIRECTORY))
 
 
+def copy_native_tools() -> None:
+    """Replace the node's network tools with those of w1. Their libraries have other paths than the arm64 ones."""
+    tools = "$(realpath $(which nft conntrack ip wg wireguard-go))"
+    pack = f"tar -ch --hard-dereference {tools} $(ldd {tools} | grep -o '/[^ ]* (' | tr -d '(' | sort -u)"
+    archive = subprocess.run([*exec_argv("w1"), "sh", "-c", pack], capture_output=True, check=True).stdout
+    subprocess.run([*exec_argv(NODE.name), "tar", "-x", "--keep-directory-symlink", "-C", "/"], input=archive, check=True)
+
+
 @pytest.fixture(scope="module")
 def arm64_lab(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     """The lab with an arm64 host that was added with `add-worker`."""
@@ -83,6 +92,7 @@ def arm64_lab(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> It
     try:
         lab.inventory.write_text(f"firewall: false\n{before[lab.inventory]}")
         start_node(directory)
+        copy_native_tools()
         settle = [*exec_argv(NODE.name), "sh", "-s", "--", keys.ensure_key(nodes.STATE_DIRECTORY), "root"]
         output = subprocess.run(settle, input=_SETTLE.read_text(), text=True, capture_output=True, check=True).stdout
         (directory / "key.pub").write_text(output.splitlines()[1])
@@ -117,5 +127,5 @@ def test_arm64_worker_joins_and_runs_a_service(arm64_lab: Lab) -> None:
     services.write_text(services.read_text() + f"\n  on-arm: {{{command}, labels: {{cpu: arm}}}}\n")
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=900)
     eventually(lambda: service_hosts(lab, "on-arm") == ["a1"], 120)
-    assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 http://{lab.mesh_address('a1')}:8092/")
+    assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 {instance(lab, 'on-arm').url()}")
     assert lab.inv("plan", timeout=300).returncode == 0

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from fabfile.common.errors import NexusError
 from fabfile.lab import apt, compose, demo_services, nodes, os_releases
 from fabfile.lab.os_releases import NoMirrorError
+from tests.e2e.support.instances import instance, instances, run_in_network
 from tests.e2e.support.lab import RELEASES, Lab, eventually, service_hosts
 
 WORKER = "w3"  # the name that add-worker gives the spare
@@ -115,11 +117,13 @@ def test_debian_13_journal_is_merged_in_time_order(mixed_lab: Lab) -> None:
 
 
 def test_debian_13_worker_runs_a_command_and_a_container(mixed_lab: Lab) -> None:
-    """Both are placed by label and are reachable from another host."""
+    """Both are placed by label and connect by name to and from another host."""
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0, describe=lambda: mixed_lab.inv("service.list").stdout)
     for name, port, expected in (("on13", 8090, "Directory listing"), ("boxed13", 8091, "hello from a container")):
         assert service_hosts(mixed_lab, name) == [WORKER]
-        assert expected in mixed_lab.run("m1", f"curl -sf -m 5 http://{mixed_lab.mesh_address(WORKER)}:{port}/")
+        assert expected in run_in_network(mixed_lab, instances(mixed_lab, "hello")[0], f"curl -sf -m 5 {name}:{port}")
+        source = replace(instance(mixed_lab, name), host=compose.SPARE)
+        assert "hello from" in run_in_network(mixed_lab, source, "curl -sf -m 5 hello:8080")
 
 
 @pytest.mark.parametrize("service", ["boxed13", "on13"])
@@ -137,7 +141,7 @@ def test_kill_service_drill_passes_on_debian_13(mixed_lab: Lab, service: str) ->
 def test_debian_13_worker_recovers_from_a_reboot(mixed_lab: Lab) -> None:
     """The firewall rules, the mesh, the agents and the command service return without operator action."""
     subprocess.run(["docker", "restart", compose.container_name(compose.SPARE)], check=True, capture_output=True)
-    url = f"http://{mixed_lab.mesh_address(WORKER)}:8090/"
+    url = instance(mixed_lab, "on13").url()
     eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 {url}"))
     demo_services.ensure_demo_image([compose.SPARE])  # Docker does not start at boot on a lab node
     eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)

@@ -1,4 +1,4 @@
-"""Fixtures for the tests that run on the lab's virtual machine. They need no Docker and no container nodes.
+"""Fixtures for the tests that run on the lab's virtual machine. Only the WireGuard tests also need container nodes.
 
 NEXUS_LAB_KEEP=1 leaves the machine running afterwards. A run always begins with a blank machine.
 """
@@ -40,15 +40,18 @@ services:
 class VirtualMachine(Lab):
     """The one-host cluster on the virtual machine."""
 
-    def ssh(self, command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """Run a shell command as root with OpenSSH, independently of the toolkit."""
+    def ssh_argv(self, command: str) -> list[str]:
+        """Return the argv that runs a shell command as root with OpenSSH, independently of the toolkit."""
         options = (
             f"UserKnownHostsFile={keys.known_hosts_file(vm.STATE_DIRECTORY)}",
             "StrictHostKeyChecking=yes",
             "BatchMode=yes",
         )
         argv = ["ssh", "-F", "none", "-i", str(keys.key_file(vm.STATE_DIRECTORY)), "-p", str(vm.SSH_PORT)]
-        argv += [*(f"-o{option}" for option in options), f"root@{vm.ADDRESS}", command]
+        return [*argv, *(f"-o{option}" for option in options), f"root@{vm.ADDRESS}", command]
+
+    def ssh(self, command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        argv = self.ssh_argv(command)
         return subprocess.run(argv, input=stdin, text=True, capture_output=True, timeout=LIMIT, check=False)
 
     def run(self, host: str, command: str, check: bool = True, stdin: str = "") -> str:

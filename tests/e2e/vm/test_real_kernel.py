@@ -9,7 +9,17 @@ from fabfile.lab import vm
 from tests.e2e.support.lab import eventually
 from tests.e2e.vm.conftest import LIMIT, FirstDeploy, VirtualMachine
 
-UNITS = ("consul", "caddy", "nexus-firewall", "nexus-network", "nexus-orchestrator", "nexus-worker", "nexus-balancer")
+UNITS = (
+    "consul",
+    "caddy",
+    "nexus-firewall",
+    "nexus-network",
+    "nexus-orchestrator",
+    "nexus-worker",
+    "nexus-balancer",
+    "nexus-router",
+    "nexus-dns",
+)
 RULES = "nft list table inet nexus"
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 CONTAINER_PID = "docker inspect --format '{{.State.Pid}}' nexus-svc-boxed"
@@ -55,6 +65,13 @@ def test_deploy_installs_apparmor_parser_and_confines_containers(first_deploy: F
     assert cluster.run("vm", f"cat /proc/$({CONTAINER_PID})/attr/current").strip() == "docker-default (enforce)"
 
 
+def test_command_and_container_reach_each_other_by_name(cluster: VirtualMachine) -> None:
+    wget = "/bin/busybox wget -q -O -"
+    assert cluster.run("vm", f"docker exec nexus-svc-boxed {wget} http://plain:8082/hostname") == "vm\n"
+    in_command = f"nsenter --target $({COMMAND_PID}) --net --mount"
+    assert cluster.run("vm", f"{in_command} {wget} http://boxed:8081/") == "hello from a container\n"
+
+
 def test_cgroup_v2_enforces_the_memory_limits(cluster: VirtualMachine) -> None:
     for pid_command, megabytes in ((COMMAND_PID, 48), (CONTAINER_PID, 64)):
         cgroup = cgroup_of(cluster, pid_command)
@@ -96,5 +113,5 @@ def test_destroy_removes_the_cluster(cluster: VirtualMachine) -> None:
     units = cluster.run("vm", "systemctl list-units --no-legend --plain 'nexus-*' 'consul*' 'caddy*'")
     assert units == ""
     assert cluster.run("vm", "find /etc /var/lib /usr/local -name 'nexus*' ! -name 'nexus-lab*' -o -name 'consul*'") == ""
-    assert "nexus" not in cluster.run("vm", "nft list tables; ls /sys/class/net")
+    assert "nexus" not in cluster.run("vm", "nft list tables; ls /sys/class/net; ip netns list; docker network ls")
     assert cluster.run("vm", "docker ps --all --quiet") == ""

@@ -1,0 +1,123 @@
+"""The virtual machine joins a container node's cluster, with the kernel's WireGuard and netem.
+
+QEMU lets the machine send nothing to the outside, so a pair of TUN devices links the two hosts through an SSH session.
+"""
+
+from __future__ import annotations
+
+import shlex
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+import pytest
+import yaml
+
+from fabfile.common.scripts import load_shell_script
+from fabfile.config.model.network import LAB_RANGE, MESH_DEVICE, subnet_of
+from fabfile.lab import keys, vm, vm_image
+from tests.e2e.support.instances import instance, run_in_network
+from tests.e2e.support.lab import Lab, eventually, service_lines
+from tests.e2e.support.namespaces import exec_argv
+from tests.e2e.support.security_checks import ADDRESS
+from tests.e2e.vm.conftest import LIMIT, VirtualMachine
+
+# Arguments: the local and the remote address. Relays IPv4 packets between a TUN device and stdio, until stdin is closed.
+_RELAY = """
+import fcntl, os, struct, subprocess, sys, threading
+TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
+device = os.open("/dev/net/tun", os.O_RDWR)
+fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"lablink", IFF_TUN_NO_PI))
+commands = f"link set dev lablink up\\nroute add {sys.argv[2]} dev lablink src {sys.argv[1]}\\n"
+subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
+def send():
+    while packet := os.read(device, 2048):
+        if packet[0] >> 4 == 4:
+            os.write(1, packet)
+threading.Thread(target=send, daemon=True).start()
+while header := sys.stdin.buffer.read(4):
+    os.write(device, header + sys.stdin.buffer.read(int.from_bytes(header[2:], "big") - 4))
+"""
+_SERVER = {
+    "command": ["busybox", "httpd", "-f", "-p", "8080", "-h", "/usr/bin"],
+    "port": 8080,
+    "check": {"tcp": True, "interval": "10s", "timeout": "10s", "start_period": "5m"},
+}
+
+
+@contextmanager
+def link_to_m1(machine: VirtualMachine) -> Iterator[None]:
+    relay = ["python3", "-c", _RELAY]
+    commands = (
+        [*exec_argv("m1"), *relay, ADDRESS["m1"], vm_image.ADDRESS],
+        machine.ssh_argv(shlex.join([*relay, vm_image.ADDRESS, ADDRESS["m1"]])),
+    )
+    with ExitStack() as stack:
+        for argv, end in zip(commands, socket.socketpair(), strict=True):
+            stack.enter_context(end)
+            stack.enter_context(subprocess.Popen(argv, stdin=end.fileno(), stdout=end.fileno()))
+            stack.callback(end.shutdown, socket.SHUT_RDWR)
+        machine.eventually(vm.NAME, f"busybox ping -c 1 -W 2 {ADDRESS['m1']}")
+        yield
+
+
+@pytest.fixture(scope="module")
+def joined(fresh_lab: Lab, machine: VirtualMachine) -> Iterator[Lab]:
+    """A cluster of m1 and the machine, with the services on-m1 and on-vm."""
+    lab = fresh_lab
+    if machine.ssh("test -e /etc/nexus").returncode == 0:
+        machine.inv_ok("destroy", "--cluster", vm.NAME, "--volumes", "--yes", timeout=LIMIT)
+    inventory = yaml.safe_load(lab.inventory.read_text())
+    inventory |= {"network_range": LAB_RANGE, "hosts": {"m1": inventory["hosts"]["m1"]}}
+    lab.inventory.write_text(yaml.safe_dump(inventory))
+    lab.deploy()
+
+    key = str(keys.key_file(vm.STATE_DIRECTORY))
+    inventory["hosts"][vm.NAME] = {"ssh": vm.ADDRESS, "port": vm.SSH_PORT, "key": key, "roles": ["worker"]}
+    lab.inventory.write_text(yaml.safe_dump(inventory))
+    with lab.inventory.with_name("known_hosts").open("a") as known_hosts:
+        known_hosts.write(keys.known_hosts_file(vm.STATE_DIRECTORY).read_text())
+    services = {f"on-{host}": {**_SERVER, "labels": {"host": host}} for host in inventory["hosts"]}
+    lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines(services)}")
+    with link_to_m1(machine):
+        lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
+        lab.wait_healthy(LIMIT)
+        yield lab
+
+
+def test_machine_uses_the_kernel_module(joined: Lab, machine: VirtualMachine) -> None:
+    assert MESH_DEVICE in machine.run(vm.NAME, "ip -o link show type wireguard")
+    assert machine.run(vm.NAME, "pgrep -x wireguard-go", check=False) == ""
+    assert joined.inv("plan", timeout=LIMIT).returncode == 0
+
+
+def test_instances_download_a_large_file_from_each_other_by_name(joined: Lab, machine: VirtualMachine) -> None:
+    hosts = {"m1": joined, vm.NAME: machine}
+    for client, server in (("m1", vm.NAME), (vm.NAME, "m1")):
+        download = f"curl -fsS --max-time 120 --retry 5 --retry-all-errors http://on-{server}:8080/curl | sha256sum"
+        checksum = run_in_network(hosts[client], instance(joined, f"on-{client}"), download)
+        assert checksum == hosts[server].run(server, "sha256sum </usr/bin/curl")
+
+
+def test_latency_fault_applies_to_the_packets_of_instances(joined: Lab, machine: VirtualMachine) -> None:
+    """The hosts' own traffic is far smaller than the download, which must pass through the netem queue."""
+    fault = "sh /run/fault-test.sh ''"
+    machine.run(vm.NAME, "cat >/run/fault-test.sh", stdin=load_shell_script("fault"))
+    machine.run(vm.NAME, f"{fault} arm t1 latency 600 20 {subnet_of(joined.mesh_address('m1'))} && {fault} inject t1")
+    try:
+        size = int(run_in_network(joined, instance(joined, "on-m1"), "curl -fsS -m 120 http://on-vm:8080/python3 | wc -c"))
+        statistics = machine.run(vm.NAME, f"tc -s qdisc show dev {MESH_DEVICE}").partition("qdisc netem")[2].split()
+        assert int(statistics[statistics.index("Sent") + 1]) > size > 1_000_000
+    finally:
+        machine.run(vm.NAME, f"{fault} revert t1")
+
+
+def test_mesh_returns_after_its_unit_is_killed(joined: Lab, machine: VirtualMachine) -> None:
+    main_pid = "systemctl show -P MainPID nexus-mesh"
+    before = machine.run(vm.NAME, main_pid)
+    assert before != "0\n"
+    machine.run(vm.NAME, f"kill -KILL {before}")
+    eventually(lambda: machine.run(vm.NAME, main_pid) not in (before, "0\n"), LIMIT)
+    joined.eventually("m1", f"curl -fsS -m 10 -o /dev/null {instance(joined, 'on-vm').url('/curl')}", LIMIT)
+    joined.wait_healthy(LIMIT)
