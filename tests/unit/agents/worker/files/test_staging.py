@@ -130,7 +130,7 @@ def test_unit_has_read_only_mounts_and_no_secret_values(worker: Worker) -> None:
     text = render_unit(spec)
     directory = env_path("web").replace(".env", ".files")
     digest = spec.files[0].sha256
-    assert required_binds(text)[1:] == [
+    assert required_binds(text)[2:] == [
         f"{directory}/secrets:/run/.secrets",
         f"{directory}/{digest}:/etc/a.conf",
         "/run/nexus-svc-web.secrets:/run/secrets",

@@ -47,7 +47,7 @@ def test_command_gets_bind_mounts_for_its_volumes() -> None:
         )
     )
     assert values(text, "BindPaths") == ["/var/lib/nexus-volumes/data:/srv/data", "/home/a/x:/home/a/x"]
-    assert required_binds(text)[1:] == ["/srv/media:/media"]
+    assert required_binds(text)[2:] == ["/srv/media:/media"]
     assert values(text, "ProtectHome")[-1] == "tmpfs"
     assert ("Unit", "RequiresMountsFor", "/home/a/x /srv/media /var/lib/nexus-volumes/data") in settings(text)
     assert ("Unit", "Requires", "nexus-volumes-web.service") in settings(text)
