@@ -52,8 +52,6 @@ def version_failure_reason(current: ServiceHealth, baseline: ServiceHealth) -> s
 
 def replaced_instances(current: ServiceHealth, baseline: ServiceHealth) -> tuple[str, ...]:
     """Return the hosts whose passing old instance is gone or was replaced by a new one that does not serve."""
-    by_host = {i.host: i for i in current.instances}
-    served = [i.host for i in baseline.instances if i.passing]
-    return tuple(
-        h for h in served if h not in by_host or (by_host[h].current and by_host[h].state in (*_FAILED_STATES, "starting"))
-    )
+    replaced_states = (*_FAILED_STATES, "starting")
+    remaining = {(i.host, i.slot) for i in current.instances if not (i.current and i.state in replaced_states)}
+    return tuple(i.host for i in baseline.instances if i.passing and (i.host, i.slot) not in remaining)

@@ -48,7 +48,7 @@ def refusal_reasons(
         for service in services_health.services:
             affected = service.name == target.service if fault.targets_instance else service.name not in stopped_services
             if affected:
-                reasons += _check_service(fault, targeted, service, cluster)
+                reasons += _check_service(fault, target, service, cluster)
     return tuple(reasons)
 
 
@@ -73,14 +73,15 @@ def _check_balancers(fault: Fault, targeted: frozenset[str], remaining: frozense
     yield f"No load balancer would remain without {', '.join(lost)}: requests would get no response."
 
 
-def _check_service(fault: Fault, targeted: frozenset[str], service: ServiceHealth, cluster: Cluster) -> Iterator[str]:
+def _check_service(fault: Fault, target: Target, service: ServiceHealth, cluster: Cluster) -> Iterator[str]:
     """Check that the service keeps a passing instance. A `desired` count of None means one per worker."""
-    passing = {i.host for i in service.instances if i.passing}
+    passing = [i for i in service.instances if i.passing]
+    lost = [i for i in passing if i.host in target.hosts and (i.slot == target.slot or not fault.targets_instance)]
     desired = len(cluster.hosts_with_role("worker")) if service.desired is None else service.desired
-    if not passing & targeted or passing - targeted or (fault.recovers_in_place and desired <= 1):
+    if not lost or len(lost) < len(passing) or (fault.recovers_in_place and desired <= 1):
         return
-    hosts = ", ".join(sorted(passing))
-    if fault.recovers_in_place:
+    hosts = ", ".join(sorted({i.host for i in passing}))
+    if fault.recovers_in_place and len(passing) == 1:
         yield f"Of {desired} instances of {service.name}, only the one on {hosts} is passing: fix the others first."
     else:
         yield f"No instance of {service.name} would remain: all passing instances are on {hosts}."

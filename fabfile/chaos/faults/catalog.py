@@ -64,10 +64,10 @@ def required_role(fault: Fault, values: Mapping[str, str]) -> Role | None:
     return fault.role_by_value.get(first, fault.role)
 
 
-def affected_unit(fault: Fault, values: Mapping[str, str], service: str | None = None) -> str | None:
+def affected_unit(fault: Fault, values: Mapping[str, str], instance: str | None = None) -> str | None:
     """Return the systemd unit that the fault affects, or None if it affects no particular unit."""
     unit = fault.unit_by_value.get(next(iter(values.values()), ""), fault.unit)
-    return None if unit is None else unit.format_map({**values, "service": service})
+    return None if unit is None else unit.format_map({**values, "instance": instance})
 
 
 def affected_file(fault: Fault, values: Mapping[str, str]) -> str | None:
@@ -76,12 +76,13 @@ def affected_file(fault: Fault, values: Mapping[str, str]) -> str | None:
 
 
 def script_arguments(
-    fault: Fault, values: Mapping[str, str], service: str | None = None, peers: Sequence[str] = ()
+    fault: Fault, values: Mapping[str, str], instance: str | None = None, peers: Sequence[str] = ()
 ) -> tuple[str, ...]:
     """Return the WORD arguments of `fault.sh ROOT arm ID FAULT SECONDS WORD...`.
 
     Args:
+        instance: The name of the target instance, or of the service if the fault applies to all its instances.
         peers: The result of `targets.peer_addresses`.
     """
-    services = (service,) if fault.targets_instance and service else ()
-    return (*services, *values.values(), *peers)
+    instances = (instance,) if fault.targets_instance and instance else ()
+    return (*instances, *values.values(), *peers)

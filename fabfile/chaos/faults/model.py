@@ -45,7 +45,7 @@ TARGET_FORMS: Mapping[str, str] = {
 # A host requirement. The fault script checks it before it changes anything.
 Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "way-back", "prlimit"]
 # How a drill detects that the fault took effect:
-#   instance_not_passing: the target instance fails its check in Consul or is deregistered.
+#   instance_not_passing: the target instance is not reported as passing.
 #   member_failed: Consul reports every target host as failed.
 #   primary_changed: a newer epoch has a primary.
 #   unit_restarted: the unit's main PID changed, or systemd counted another restart.
@@ -164,7 +164,7 @@ class Fault:
         stops_containers: The fault stops all containers on the host, including unmanaged ones.
         stateful_only: Only services that store data in a volume can be targets.
         publishes_version: The target host is a manager, which publishes a new version of a service.
-        unit: The affected systemd unit. `{service}` and `{ARGUMENT}` are substituted.
+        unit: The affected systemd unit. `{instance}` and `{ARGUMENT}` are substituted.
         unit_by_value: Overrides `unit`, keyed by the value of the first argument.
         file: The affected file. `{ARGUMENT}` is substituted.
         peers: The hosts that a target host is partitioned from.
@@ -172,6 +172,8 @@ class Fault:
         no_power_switch_hint: The alternative to suggest outside the lab.
         losses: What is unavailable during the fault.
         recovers_in_place: By design, what is lost restarts immediately on the same host.
+        checks_dns: Recovery also requires that a lookup on the target succeeds with the instances' resolver.
+        no_moves_for: No instance may move, and the drill observes that for at least this many seconds. 0 allows moves.
         commands_before: Like `commands`, but run before the fault.
         commands: Operator commands to run in order while the fault is active. They repair a fault that no script
             undoes. `{hosts}` is the target, `{file}` a new file, and `{snapshot}` the newest snapshot stored elsewhere.
@@ -208,6 +210,8 @@ class Fault:
     no_power_switch_hint: str = ""
     losses: frozenset[Loss] = frozenset()
     recovers_in_place: bool = False
+    checks_dns: bool = False
+    no_moves_for: int = 0
     injected_by: Injection = "script"
     commands_before: tuple[tuple[str, ...], ...] = ()
     commands: tuple[tuple[str, ...], ...] = ()

@@ -98,7 +98,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="lose-dependency",
-        description="Drops or throttles the responses that a host receives from a dependency, such as an external database.",
+        description="Drops or throttles the responses that a host and its instances receive from a dependency.",
         measures="Whether the cluster stays up, the impact on requests, and how quickly it is steady afterwards.",
         target_kinds=ANY_TARGET,
         default_target="one",
@@ -108,7 +108,7 @@ NETWORK_FAULTS = (
                 "443",
                 "the dependency, where 443 means all outbound HTTPS",
                 pattern=_ENDPOINT_PATTERN,
-                pattern_description="a port, a host name or address, or both, such as db.example.com:5432",
+                pattern_description="a port, a name or address, or both, such as db.example.com:5432",
             ),
             FaultArgument("how", "cut", "drop all responses, or allow a few packets per second", ("cut", "slow")),
         ),
@@ -123,7 +123,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="break-dns",
-        description="Makes a host's DNS queries time out or return NXDOMAIN.",
+        description="Makes DNS queries for external names time out or return NXDOMAIN, on a host and in its instances.",
         measures="Whether services still find each other, and how quickly the cluster is steady once DNS works again.",
         target_kinds=ANY_TARGET,
         default_target="one",

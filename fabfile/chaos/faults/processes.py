@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS, DrillGuarantee
 
 from ...config.model.cluster import Role
-from ...facts.paths import MESH_UNIT
+from ...facts.paths import DNS_UNIT, MESH_UNIT
 from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun, steady_after_undo
 
 _ORCHESTRATOR_UNIT = "nexus-orchestrator.service"
@@ -15,6 +15,7 @@ _AGENT_ROLES: Mapping[str, Role] = {
     "nexus-worker": "worker",
     "nexus-orchestrator": "manager",
     "nexus-balancer": "loadbalancer",
+    "nexus-router": "worker",
 }
 
 PROCESS_FAULTS = (
@@ -25,7 +26,7 @@ PROCESS_FAULTS = (
         target_kinds=("service", "one", "host"),
         default_target="one",
         targets_instance=SCHEDULED_FAULTS["kill-service"].on_service,
-        unit="nexus-svc-{service}.service",
+        unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
         recovers_in_place=True,
         ttl=SCHEDULED_FAULTS["kill-service"].ttl,
@@ -41,7 +42,7 @@ PROCESS_FAULTS = (
         target_kinds=("service", "one", "host"),
         default_target="one",
         targets_instance=True,
-        unit="nexus-svc-{service}.service",
+        unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
         ttl=90,
         detection="instance_not_passing",
@@ -58,7 +59,7 @@ PROCESS_FAULTS = (
         arguments=(FaultArgument("what", "files", "resource to exhaust", ("files", "processes")),),
         capabilities=("prlimit",),
         targets_instance=True,
-        unit="nexus-svc-{service}.service",
+        unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
         ttl=120,
         hold=30,
@@ -77,7 +78,7 @@ PROCESS_FAULTS = (
             FaultArgument("kb", "200", "bandwidth limit for reads and for writes", low=1, high=1000000, unit="kB/s"),
         ),
         targets_instance=True,
-        unit="nexus-svc-{service}.service",
+        unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
         ttl=120,
         hold=30,
@@ -145,8 +146,24 @@ PROCESS_FAULTS = (
         ttl=60,
         detection="unit_restarted",
         recovery="steady",
-        guarantee=DrillGuarantee("the mesh is back within 10 s", 10, failed_requests=0),
+        no_moves_for=15,  # longer than gossip and the primary together take to declare a host dead
+        guarantee=DrillGuarantee("no service moves; the mesh is back within 10 s", 10, failed_requests=0),
         gameday_position=55,
+    ),
+    Fault(
+        name="kill-dns",
+        description="Kills the DNS server that the instances on a worker use (SIGKILL).",
+        measures="Whether requests succeed, and how quickly names resolve again.",
+        target_kinds=("host", "one", "service"),
+        default_target="one",
+        role="worker",
+        unit=DNS_UNIT,
+        checks_dns=True,
+        ttl=60,
+        detection="unit_restarted",
+        recovery="steady",
+        guarantee=DrillGuarantee("names resolve again within 5 s", 5, failed_requests=0),
+        gameday_position=57,
     ),
     Fault(
         name="stop-primary",

@@ -6,9 +6,12 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
+from nexus_agents.protocol import keys
+
 from ...common.errors import InputError
 from ...common.formatting import pluralize, quote_value
 from ...config.model.cluster import ROLES, Cluster, Host, Role
+from ...config.model.network import subnet_of
 from ...config.yaml.schema import did_you_mean
 from ...facts.addresses import HostAddress
 from ...health.services import ServicesHealth
@@ -26,11 +29,18 @@ class Target:
         hosts: The host names in inventory order. Never empty.
         service: The service whose instance is targeted, if any.
         text: A description of the target and why it was chosen.
+        slot: Which of the service's instances on the host is targeted.
     """
 
     hosts: tuple[str, ...]
     service: str | None
     text: str
+    slot: int = 1
+
+    @property
+    def instance(self) -> str | None:
+        """The name of the target instance, such as `web.2`, if a service is targeted."""
+        return None if self.service is None else keys.instance_name(self.service, self.slot)
 
 
 def resolve_target(
@@ -60,11 +70,15 @@ def resolve_target(
 def peer_addresses(
     fault: Fault, host: str, target: Target, cluster: Cluster, addresses: Mapping[str, HostAddress]
 ) -> tuple[str, ...]:
-    """Return the addresses that the fault partitions `host`, one of the target hosts, from. May be empty."""
+    """Return the peers that the fault partitions `host`, one of the target hosts, from. May be empty.
+
+    A peer in the mesh is given as its subnet, which includes its instances.
+    """
     if fault.peers == "none":
         return ()
     same_side = {host, *(target.hosts if fault.peers == "outside" else ())}
-    return tuple(addresses[h.name].cluster for h in cluster.hosts if h.name not in same_side and h.name in addresses)
+    peers = (addresses[h.name] for h in cluster.hosts if h.name not in same_side and h.name in addresses)
+    return tuple(subnet_of(peer.mesh) if peer.mesh else peer.cluster for peer in peers)
 
 
 def affects_managers(fault: Fault, target: Target, cluster: Cluster) -> bool:
@@ -158,7 +172,7 @@ class _TargetResolver:
         if name not in services:
             known = f"services: {', '.join(services) or 'none'}"
             self._reject("service not found", did_you_mean(name, services), choices=known)
-        passing = {i.host for i in services[name].instances if i.passing}
+        passing = [i.host for i in services[name].instances if i.passing]
         if self.fault.publishes_version:
             return self._pick_publisher(name, len(passing), host)
         eligible = [
@@ -169,12 +183,13 @@ class _TargetResolver:
         if not eligible:
             self._reject(
                 f"{name} has no passing instance {f'on {host}' if host else 'on an eligible host'}",
-                f"it is passing on {', '.join(sorted(passing))}" if passing else "it is not passing on any host",
+                f"it is passing on {', '.join(sorted(set(passing)))}" if passing else "it is not passing on any host",
             )
         chosen = self._sort_by_risk(eligible)[0].name
         detail = f"one of {len(passing)} passing instances" if len(passing) > 1 else "its only passing instance"
-        text = f"{name} on {chosen}, {detail}"
-        return Target((chosen,), name, text if self.fault.targets_instance else f"{chosen}, where {name} runs")
+        slot = min(i.slot for i in services[name].instances if i.passing and i.host == chosen)
+        text = f"{keys.instance_name(name, slot)} on {chosen}, {detail}"
+        return Target((chosen,), name, text if self.fault.targets_instance else f"{chosen}, where {name} runs", slot)
 
     def _pick_publisher(self, name: str, passing: int, host: str | None) -> Target:
         """Pick the manager that is least likely to be lost, because the automatic undo runs there."""

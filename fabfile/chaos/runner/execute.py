@@ -139,7 +139,7 @@ def _arm(run: DrillRun, driver: FaultDriver, target_remotes: Sequence[Remote]) -
 
     def arm(remote: Remote) -> None:
         peers = targets.peer_addresses(plan.fault, remote.host.name, plan.target, run.cluster, plan.addresses)
-        driver.arm(remote, catalog.script_arguments(plan.fault, plan.values, plan.target.service, peers))
+        driver.arm(remote, catalog.script_arguments(plan.fault, plan.values, plan.target.instance, peers))
 
     _, errors = for_each_host(target_remotes, arm)
     if errors:

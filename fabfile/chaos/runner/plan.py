@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from nexus_agents.common.router_files import RESOLV_CONF
 from nexus_agents.protocol.drills import DrillGuarantee
+from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
+from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
-from ...config.model.service import Services
+from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
 from ...health.services import ServicesHealth
 from ..faults import bad_version, blast_radius, catalog, targets
@@ -72,7 +75,7 @@ class DrillPlan:
 
     Attributes:
         load_target: Where to send requests, or None if no load is generated, as explained by `no_load_reason`.
-        capacity_elsewhere: For each service, the number of hosts outside the target that can run it.
+        capacity_elsewhere: For each service, the number of instances that the hosts outside the target can run.
         refusal_reasons: What the fault takes down. If not empty, `force_reason` explains why the drill runs anyway.
         unmanaged_containers: Containers not managed by Nexus Ops that the drill stops and later restarts.
         stopped_services: Services that are down during the drill, because their data is on the target.
@@ -109,9 +112,13 @@ class DrillPlan:
     @property
     def watch_command(self) -> tuple[str, ...]:
         """The command whose output must change on the target hosts. Empty if the fault is detected in another way."""
-        unit = str(catalog.affected_unit(self.fault, self.values, self.target.service))
+        unit = str(catalog.affected_unit(self.fault, self.values, self.target.instance))
+        unit_state = ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
+        if self.fault.checks_dns:
+            lookup = ("sh", "-c", load_shell_script("lookup"), "lookup", RESOLV_CONF, HOST_NAMES[0])
+            return ("unshare", "--mount", *lookup, *unit_state)
         if self.expectation.detection == "unit_restarted":
-            return ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
+            return unit_state
         if self.expectation.detection == "config_differs":
             script = 'sha256sum "$1" && systemctl show -p MainPID "$2"'
             return ("sh", "-c", script, "look", str(self.watched_file), unit)
@@ -282,4 +289,9 @@ def _select_load_target(target: Target, state: ClusterState, excluded: Sequence[
 
 def _capacity_elsewhere(target: Target, state: ClusterState) -> dict[str, int]:
     elsewhere = [h for h in state.cluster.hosts if h.name not in target.hosts and state.alive.get(h.name, False)]
-    return {s.name: sum(s.can_run_on(h) for h in elsewhere) for s in state.services}
+    return {s.name: sum(s.can_run_on(h) for h in elsewhere) * _instances_per_host(s) for s in state.services}
+
+
+def _instances_per_host(service: Service) -> int:
+    only_one = service.replicas.all or service.uses_host_ports or blast_radius.is_stateful(service)
+    return 1 if only_one else len(INSTANCE_OCTETS)

@@ -79,6 +79,7 @@ class DrillRun:
             return
         self._track_stateful_services(observation, received_s)
         self._track_old_version(observation, received_s)
+        self._track_moves(observation, received_s)
         if self.detected_s is None and self._is_detected(observation):
             self.detected_s = round(received_s - self.fault_at_s, 2)
             self.error_s = round(max(self.error_s, gap), 2)
@@ -116,6 +117,34 @@ class DrillRun:
             ):
                 self._add_problem(at_s, f"the old instance of {self.plan.target.service} on {host} stopped serving")
 
+    def _track_moves(self, observation: Observation, at_s: float) -> None:
+        """Record a problem if an instance leaves its host although the guarantee excludes that."""
+        if not self.plan.fault.no_moves_for:
+            return
+        for before, now in self._compare_services(observation):
+            left = {(i.host, i.slot) for i in before.instances} - {(i.host, i.slot) for i in now.instances}
+            for host, _ in sorted(left):
+                self._add_problem(at_s, f"an instance of {now.name} was moved off {host}")
+
+    def unspread_services(self, observation: Observation) -> list[str]:
+        """Return the services that run on fewer hosts than before the fault."""
+        return [
+            now.name
+            for before, now in self._compare_services(observation)
+            if len({i.host for i in now.instances}) < len({i.host for i in before.instances})
+        ]
+
+    def _compare_services(self, observation: Observation) -> list[tuple[ServiceHealth, ServiceHealth]]:
+        """Return each service's health before the fault and now, unless the autoscaler has changed its count."""
+        before = {s.name: s for s in (self.baseline or observation).services_health.services}
+        services = observation.services_health.services
+        return [(before[s.name], s) for s in services if s.name in before and s.desired == before[s.name].desired]
+
+    def failed_lookups(self, observation: Observation) -> list[str]:
+        """Return one clause per target host on which names do not resolve, if the drill checks that."""
+        hosts = self.plan.target.hosts if self.plan.fault.checks_dns else ()
+        return [f"names do not resolve on {h}" for h in hosts if "Lookup=ok" not in observation.watch_output.get(h, "")]
+
     def _add_problem(self, at_s: float, problem: str) -> None:
         """Record a problem unless it is already recorded."""
         if problem not in self.problems:
@@ -136,7 +165,7 @@ class DrillRun:
             case "member_failed":
                 return bool(observation.members) and all(not observation.members.get(h, False) for h in hosts)
             case "instance_not_passing":
-                instances = [i for s in health.services if s.name == self.plan.target.service for i in s.instances]
+                instances = [i for i in self._target_service(observation).instances if i.slot == self.plan.target.slot]
                 return observation.complete and not any(i.host in hosts and i.passing for i in instances)
             case "version_failed":
                 reason = bad_version.version_failure_reason(
@@ -177,13 +206,13 @@ class DrillRun:
         services = (
             self._missing_replacements(observation) if rescheduled else unsettled_services(observation.services_health)
         )
-        return (*missing, *services)
+        return (*missing, *self.failed_lookups(observation), *services)
 
     def _missing_replacements(self, observation: Observation) -> list[str]:
         """Return one clause per service with too few passing instances outside the target.
 
-        If fewer hosts remain than instances are desired, one instance per remaining host is enough. Stateful services that
-        wait for their data are not expected elsewhere.
+        Replicas share the remaining hosts, unless a host can run only one. Stateful services that wait for their data are
+        not expected elsewhere.
         """
         missing = []
         for service in observation.services_health.services:

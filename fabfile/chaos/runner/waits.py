@@ -23,6 +23,7 @@ from .state import DrillRun
 STEADY_TIMEOUT = 15.0  # seconds to wait for the steady state before the fault
 SETTLE_TIMEOUT = 120.0  # seconds to wait for the steady state after the undo
 REJOIN_GRACE_PERIOD = 3.0  # seconds for a resumed or rejoined manager to misbehave before the history is read
+SPREAD_TIMEOUT = 30.0  # seconds to wait for replicas to spread again; the primary avoids a host that failed repeatedly
 LOAD_WARMUP = 2.0  # seconds of load before the fault
 POLL_INTERVAL = 0.1  # seconds between checks of the prober's observations
 RequestsCallback = Callable[[int, int, float | None], None]  # requests sent, requests failed, median latency in ms
@@ -63,7 +64,9 @@ def await_steady_state(run: DrillRun, interrupts: DeferredSignals) -> None:
         last = run.observations[-1] if run.observations else None
         problems = steady_state_problems(last, run.cluster) if last else ("no probe has completed yet",)
         command = run.plan.watch_command
-        if command and last and len(last.watch_output) < len(run.plan.target.hosts):
+        if last and (failed_lookups := run.failed_lookups(last)):
+            problems = (*problems, *failed_lookups)
+        elif command and last and len(last.watch_output) < len(run.plan.target.hosts):
             problems = (*problems, f"`{' '.join(command)}` failed on a target host")
         if interrupts.cause:
             raise RefusedError(Refusal.INTERRUPTED, f"{interrupts.cause}; nothing was injected")
@@ -129,13 +132,17 @@ def await_steady_state_again(
     run.add_event(elapsed_seconds(run), "phase", "steady again")
     started_s, interrupts_before = elapsed_seconds(run), interrupts.count
     affects_managers = targets.affects_managers(run.plan.fault, run.plan.target, run.cluster)
+    min_wait = max(run.plan.fault.no_moves_for, REJOIN_GRACE_PERIOD if affects_managers else 0.0)
     for now in _ticks(run, load, on_requests):
         healed_at_s = run.healed_at_s
         after_undo = [
             o for o in run.observations[-2:] if healed_at_s is not None and o.requested_at - run.started_at > healed_at_s
         ]
         steady = len(after_undo) == 2 and not any(run.recovery_blockers(o) for o in after_undo)
-        if steady and now - started_s > (REJOIN_GRACE_PERIOD if affects_managers else 0.0):
+        unspread = run.unspread_services(run.observations[-1])
+        if steady and now - started_s > (SPREAD_TIMEOUT if unspread else min_wait):
+            if unspread:
+                run.add_event(now, "note", f"still on fewer hosts than before the drill: {', '.join(unspread)}")
             return
         timed_out = now - started_s > SETTLE_TIMEOUT
         if healed_at_s is None or prober.error or interrupts.count > interrupts_before or timed_out:

@@ -30,6 +30,7 @@ from fabfile.facts.addresses import HostAddress
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.hosts_file import load_hosts_file
 from nexus_agents.protocol import keys
+from tests.e2e.support.instances import instances, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
 from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
 from tests.e2e.support.timings import Timings
@@ -37,10 +38,10 @@ from tests.e2e.support.timings import Timings
 ADDRESSES = {host: HostAddress(ADDRESS[host], ADDRESS[host], MESH_ADDRESS[host]) for host in HOSTS}
 
 # Everything that a fault could leave behind: nftables rules, qdiscs, units and timers, files and processes.
-# The rules are sorted because Docker reorders its own when it starts.
+# The rules are sorted because Docker reorders its own when it starts. The router's rules follow other hosts' health.
 _STATE = r"""
-nft list ruleset | sed -E 's/packets [0-9]+ bytes [0-9]+//; s/# handle [0-9]+//' | sort
-tc qdisc show | sed 's/veth[0-9a-f]*/veth/'  # a restarted container gets a new interface
+nft list ruleset | sed -E '/^table inet nexus-router/,/^}/d; s/packets [0-9]+ bytes [0-9]+//; s/# handle [0-9]+//' | sort
+tc qdisc show | sed 's/veth[0-9a-f]*/veth/' | sort  # a restarted container gets a new interface
 systemctl list-units --all --plain --no-legend 'nexus*' 'consul*' 'caddy*' 'docker*' 'run-*.timer' | awk '{print $1, $3}'
 find /etc/nexus /etc/consul.d /etc/systemd /run/systemd/system* /run/systemd/transient -type f -printf '%p %s %m\n' | sort
 find /var/lib/nexus/faults -mindepth 1 -maxdepth 1
@@ -177,6 +178,7 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("kill-agent", {}, "w2", ""),
     ("kill-balancer", {}, "lb1", ""),
     ("kill-consul", {}, "w1", ""),
+    ("kill-dns", {}, "w2", ""),
     ("stop-primary", {}, "m2", "! systemctl is-active -q nexus-orchestrator"),
     ("kill-primary", {}, "m3", ""),
     ("freeze-primary", {}, "m2", "ps -o stat= -p $(systemctl show -P MainPID nexus-orchestrator) | grep -q ^T"),
@@ -267,6 +269,48 @@ def test_fault_takes_effect_and_is_undone_completely(case_errors: dict[str, Base
     """After the undo, the host's rules, units, files and processes are the same as before."""
     if error := case_errors[case]:
         raise error
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "blocks"),
+    [
+        ("partition", {"way": "in"}, True),
+        ("partition", {"way": "out"}, True),
+        ("packet-loss", {"percent": "100"}, True),
+        ("lose-dependency", {"to": "boxed:8081"}, True),
+        ("lose-dependency", {"to": "8081"}, True),
+        ("break-dns", {}, False),
+    ],
+)
+def test_network_fault_between_instances(steady_lab: Lab, name: str, arguments: dict[str, str], blocks: bool) -> None:
+    lab, fault = steady_lab, catalog.GAMEDAY_FAULTS[name]
+    client = next(i for i in reversed(instances(lab, "hello")) if i.host not in service_hosts(lab, "boxed"))
+    cluster, _ = load_hosts_file(str(lab.inventory), os.environ, Path.cwd())
+    peers = targets.peer_addresses(fault, client.host, Target((client.host,), None, ""), cluster, ADDRESSES)
+
+    def responds() -> bool:
+        return "container" in run_in_network(lab, client, "curl -s --max-time 1 boxed:8081", check=False)
+
+    eventually(responds)
+    driver = AutoRevertDriver(secrets.token_hex(6), name, 600)
+    with Fleet(cluster, [cluster.host(client.host)]) as fleet:
+        remote = fleet[client.host]
+        driver.arm(remote, catalog.script_arguments(fault, catalog.resolve_arguments(fault, arguments), None, peers))
+        try:
+            driver.inject(remote)
+            if blocks:
+                assert not responds()
+            else:
+                eventually(responds)
+        finally:
+            driver.revert(remote)
+    eventually(responds)
+
+
+@pytest.mark.parametrize("drill", ["kill-dns", "kill-mesh", "kill-agent --agent nexus-router"])
+def test_drill_of_the_cluster_network_passes(steady_lab: Lab, drill: str) -> None:
+    record = run_drill(steady_lab, *drill.split())
+    assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record["why"]
 
 
 def test_faults_unsafe_in_a_container_are_refused(steady_lab: Lab) -> None:

@@ -18,7 +18,10 @@ ALIVE = {h.name: True for h in CLUSTER.hosts}
 
 def service(name: str, desired: int | None, *hosts: str) -> ServiceHealth:
     """Return a service's health. In `hosts`, `w1` is a passing instance and `-w1` a running one that fails its check."""
-    instances = (InstanceHealth(h.removeprefix("-"), "running", not h.startswith("-"), True) for h in hosts)
+    names = [host.removeprefix("-") for host in hosts]
+    instances = (
+        InstanceHealth(h, "running", h == hosts[n], True, slot=names[: n + 1].count(h)) for n, h in enumerate(names)
+    )
     return ServiceHealth(name, desired, tuple(instances))
 
 

@@ -29,6 +29,7 @@ def expectation_for(fault: str, *hosts: str, primary: str | None = "m1") -> tupl
         ("stop-host-primary", 15, 30, 0),
         ("kill-consul", None, 10, 0),
         ("kill-mesh", None, 10, 0),
+        ("kill-dns", None, 5, 0),
         ("kill-agent", None, 10, 0),
     ],
 )

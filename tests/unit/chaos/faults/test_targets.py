@@ -202,13 +202,13 @@ def peers(fault: str, host: str, spec: str) -> tuple[str, ...]:
 
 
 def test_partition_separates_targets_only_from_other_hosts() -> None:
-    assert peers("partition", "m2", "majority") == ("10.77.3.1", "10.77.4.1", "10.77.5.1", "10.77.6.1")
-    assert peers("partition", "w1", "w1")[:3] == ("10.77.1.1", "10.77.2.1", "10.77.3.1")
+    assert peers("partition", "m2", "majority") == ("10.77.3.0/24", "10.77.4.0/24", "10.77.5.0/24", "10.77.6.0/24")
+    assert peers("partition", "w1", "w1")[:3] == ("10.77.1.0/24", "10.77.2.0/24", "10.77.3.0/24")
 
 
 def test_packet_loss_also_applies_between_targets() -> None:
-    assert "10.77.2.1" in peers("packet-loss", "m1", "majority")
-    assert "10.77.1.1" not in peers("packet-loss", "m1", "majority")
+    assert "10.77.2.0/24" in peers("packet-loss", "m1", "majority")
+    assert "10.77.1.0/24" not in peers("packet-loss", "m1", "majority")
     assert peers("kill-consul", "m1", "majority") == ()
 
 

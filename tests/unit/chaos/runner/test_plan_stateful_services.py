@@ -52,7 +52,7 @@ def test_load_avoids_stopped_service() -> None:
 
 
 def test_recovery_from_lost_host_ignores_stateful_service() -> None:
-    degraded = services_health(service("api", 1, "w2"), service("web", 3, "m1", "w2"), service("db", 1, "-w1"))
+    degraded = services_health(service("api", 1, "w2"), service("web", 3, "m1", "m1", "w2"), service("db", 1, "-w1"))
     run = injected_run(
         plan("stop-host", "w1", WITH_VOLUMES), observation(8, degraded, w1=False), baseline=observation(1, ALL_PASSING)
     )
@@ -108,7 +108,7 @@ def test_global_service_shared_volume_and_bind_mount_are_not_stateful() -> None:
         "services:\n"
         "  every: {command: [a], replicas: all, volumes: ['every:/srv/a']}\n"
         "  shared: {command: [a], replicas: 2, volumes: [{source: media, target: /media, shared: true}]}\n"
-        "  host: {command: [a], volumes: ['/srv/media:/media']}\n"
+        "  bind: {command: [a], volumes: ['/srv/media:/media']}\n"
         "  db: {command: [a], volumes: ['db:/srv/a']}\n"
     )
     assert stateful_services(parse_services(text, WITH_VOLUMES.cluster.source)) == {"db"}

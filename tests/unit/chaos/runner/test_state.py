@@ -67,7 +67,7 @@ def test_plan_has_target_load_target_and_watch_command() -> None:
     assert drill_plan.load_target is not None
     assert (drill_plan.load_target.address, drill_plan.load_target.domain) == (CLUSTER.host("lb1").ssh, "web.test")
     assert drill_plan.watch_command[-1] == "nexus-svc-web.service"
-    assert drill_plan.capacity_elsewhere == {"api": 2, "web": 2}
+    assert drill_plan.capacity_elsewhere == {"api": 2 * 229, "web": 2 * 229}
     other = plan("kill-service", "service:api")
     assert other.load_target is not None
     assert other.load_target.domain == "web.test"
@@ -140,10 +140,9 @@ def test_healthy_state_before_detection_is_not_a_recovery() -> None:
     assert run.recovered_s == 7.0
 
 
-def test_lost_host_recovery_is_capped_by_remaining_capacity() -> None:
-    """With three desired instances and two remaining workers, two instances are enough."""
+def test_lost_host_recovery_requires_all_replicas_elsewhere() -> None:
     degraded = services_health(service("api", 1), service("web", 3, "m1", "-w2", "w1"))
-    rescheduled = services_health(service("api", 1, "w1"), service("web", 3, "m1", "w1"))
+    rescheduled = services_health(service("api", 1, "w1"), service("web", 3, "m1", "m1", "w1"))
     run = injected_run(
         plan("stop-host", "w2", force="x"), observation(4, degraded, w2=False), observation(6, rescheduled, w2=False)
     )
@@ -286,6 +285,7 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
         "kill-consul",
         "kill-consul on raft-leader",
         "kill-mesh",
+        "kill-dns",
         "corrupt-config",
         "expire-certificate",
         "burn-cpu",
