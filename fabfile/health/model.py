@@ -11,10 +11,10 @@ from nexus_agents.protocol.monitoring import ConsulAccess
 from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, expected_units
+from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, expected_units
 from .drift import detect_drift, drift_report_lines
 from .problems import Problem, ProblemKind
-from .services import ServiceHealth, ServicesHealth, maintenance_lines
+from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,12 +129,7 @@ class ClusterHealth:
         }
         return (
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
-            *(
-                _instance_problem(service.name, i.host, i.restarts.text)
-                for service in services.services
-                for i in service.instances
-                if i.restarts and not i.restarts.loop
-            ),
+            *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
             *(Problem.plain(ProblemKind.OTHER, line) for line in drift_report_lines(reports)),
             *(note for host in self.hosts for note in _drill_notes(host)),
             *(note for host in self.hosts for note in _firewall_notes(host)),
@@ -213,6 +208,8 @@ def _host_health(
         unit_names = tuple(name for name in unit_names if name != METRICS_UNIT)
     if NETWORK_UNIT not in known:
         unit_names = tuple(name for name in unit_names if name not in (NETWORK_UNIT, MESH_UNIT))
+    if ROUTER_UNIT not in known:
+        unit_names = tuple(name for name in unit_names if name not in (ROUTER_UNIT, DNS_UNIT))
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
     agent_errors = {name: facts.status_texts.get(name, "") for name in unit_names if name in failures}
@@ -330,7 +327,7 @@ def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
         yield Problem(
             ProblemKind.JOB_FAILED, f"job {name}: {service.job.problem}", {"name": name, "why": service.job.problem}
         )
-    yield from (_instance_problem(name, i.host, i.note) for i in service.instances if i.note)
+    yield from (_instance_problem(name, note) for note in service.notes())
 
 
 def _missing_instances(name: str, passing: int, expected: int) -> Problem:
@@ -348,5 +345,6 @@ def _waiting_problem(service: ServiceHealth) -> Problem:
     return Problem(ProblemKind.SERVICE_WAITING, text, {"name": service.name, "why": service.waiting_reason})
 
 
-def _instance_problem(name: str, host: str, note: str) -> Problem:
-    return Problem(ProblemKind.INSTANCE, f"service {name} on {host}: {note}", {"name": name, "where": host, "note": note})
+def _instance_problem(name: str, note: InstanceNote) -> Problem:
+    values = {"name": name, "where": note.host, "note": note.text}
+    return Problem(ProblemKind.INSTANCE, f"service {name} on {note.places}: {note.text}", values)

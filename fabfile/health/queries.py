@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.protocol.keys import INSTANCE_PREFIX
+from nexus_agents.protocol.keys import CATALOG_NODE, INSTANCE_PREFIX
 
 from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
@@ -91,7 +91,11 @@ def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, t
     live = live_hosts(checks)
     for check in checks:
         name = check["ServiceName"]
-        if name and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator")):
+        if (
+            name
+            and check["Node"] != CATALOG_NODE
+            and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator"))
+        ):
             passing, count = services.get(name, (0, 0))
             services[name] = (passing + (check["Status"] == "passing" and check["Node"] in live), count + 1)
     return services

@@ -1,10 +1,11 @@
-"""Evaluate the health of services and jobs from Consul's KV store and health checks."""
+"""Evaluate the health of services and jobs from the assignments, the workers' reports and Consul's gossip checks."""
 
 from __future__ import annotations
 
 import base64
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys, legacy
@@ -13,17 +14,18 @@ from nexus_agents.protocol.codec import parse_json, try_from_data, valid_entries
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
-from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
-from ..common.formatting import sanitize_line
+from ..common.formatting import join_truncated, sanitize_line
 from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
+from .network import NetworkHealth, parse_network_health
 
 T = TypeVar("T")
 # States in which an instance may be serving. While a worker pulls an image or waits for secrets, the previous version keeps
-# running and stays registered in Consul.
+# running and receives traffic.
 SERVING_STATES = (InstanceState.RUNNING, InstanceState.PULLING, InstanceState.PULL_FAILED, InstanceState.WAITING)
 KV_PREFIXES = (
     keys.DESIRED,
@@ -42,8 +44,14 @@ KV_PREFIXES = (
     keys.DRILL_HOLD,
     keys.DRIFT_REPORTS,
     keys.ANONYMOUS_VOLUMES,
+    keys.STALE_REPORTS,
+    keys.NETWORK,
+    keys.CONFIRMATIONS,
+    keys.ADDRESS_LEDGER,
 )
 HOST_DOWN_LABEL = "host-down"
+_STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
+_MAX_PLACES_SHOWN = 3  # instances that are named in one line
 _INCONCLUSIVE_RESULTS = (JobResult.SKIPPED, JobResult.STOPPED)  # neither a failure nor proof that the job works again
 
 
@@ -192,13 +200,16 @@ class InstanceHealth:
     """The health of one instance of a service.
 
     Attributes:
-        state: The state that its worker reports, or `unknown` if there is no report yet or its host is down.
-        passing: Whether its worker reports it as serving and all its Consul checks pass.
+        state: The state that its worker reports, or `unknown` if there is no recent report or its host is down.
+        passing: Whether its worker reports it as serving and its check as passing.
         current: Whether it runs the desired revision.
         note: The worker's human-readable explanation. Often empty.
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
         host_down: Whether its host has failed or left in Consul.
+        slot: Distinguishes the service's instances on one host; see `keys.instance_name`.
+        address: Its own address, as assigned by the primary. None on the host's network, and without a network.
+        check_output: Why its check fails, or empty.
     """
 
     host: str
@@ -211,6 +222,14 @@ class InstanceHealth:
     wait_reason: WaitReason | None = None
     layers: tuple[int, int] | None = None
     host_down: bool = False
+    slot: int = 1
+    address: str | None = None
+    check_output: str = ""
+
+    @property
+    def place(self) -> str:
+        """Its name among the service's instances, such as `w1` or `w1/2`."""
+        return keys.instance_place(self.host, self.slot)
 
     @property
     def label(self) -> str:
@@ -224,6 +243,27 @@ class InstanceHealth:
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
         return blocked and self.wait_reason is not WaitReason.VOLUME_IN_USE
+
+
+def summarize_places(labels: Iterable[str]) -> list[str]:
+    """Merge equal labels and add their number: `w1`, `w1`, `w2` becomes `w1(2)`, `w2`."""
+    return [label if count == 1 else f"{label}({count})" for label, count in Counter(labels).items()]
+
+
+def _merge_by_host(texts: Iterable[tuple[InstanceHealth, str]]) -> list[InstanceNote]:
+    places: dict[tuple[str, str], list[str]] = {}
+    for instance, text in texts:
+        places.setdefault((instance.host, text), []).append(instance.place)
+    return [InstanceNote(host, join_truncated(names, _MAX_PLACES_SHOWN), text) for (host, text), names in places.items()]
+
+
+@dataclass(frozen=True, slots=True)
+class InstanceNote:
+    """A text about some of a service's instances on one host. `places` names them, such as `w1, w1/2`."""
+
+    host: str
+    places: str
+    text: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +288,7 @@ class ServiceHealth:
         shortfall: How many desired instances cannot be placed while hosts are drained.
         anonymous_volumes: The directories that its image declares as volumes and no configured volume covers.
         held_volume: The first of its volumes that has a hold, if the hold names its command.
+        address: The service address, to which its name resolves. None if it has none.
     """
 
     name: str
@@ -261,6 +302,7 @@ class ServiceHealth:
     shortfall: int = 0
     anonymous_volumes: tuple[str, ...] = ()
     held_volume: HeldVolume | None = None
+    address: str | None = None
 
     @property
     def passing(self) -> int:
@@ -286,17 +328,30 @@ class ServiceHealth:
             and all(i.state == InstanceState.RUNNING and i.passing and not i.current for i in self.instances)
         )
 
+    def notes(self) -> list[InstanceNote]:
+        """Return the workers' notes on the instances."""
+        return _merge_by_host((i, sanitize_line(i.note)) for i in self.instances if i.note)
+
+    def restart_notes(self) -> list[InstanceNote]:
+        """Return the recent restarts of the instances whose note does not already include them."""
+        return _merge_by_host((i, i.restarts.text) for i in self.instances if i.restarts and not i.restarts.loop)
+
     def restart_lines(self) -> list[str]:
-        """Describe the recent restarts of each instance whose note does not already include them."""
-        return [f"{i.host}: {i.restarts.text}" for i in self.instances if i.restarts and not i.restarts.loop]
+        """Return `restart_notes` as lines of text."""
+        return [f"{note.places}: {note.text}" for note in self.restart_notes()]
+
+    def explanations(self) -> list[InstanceNote]:
+        """Return the notes, and the output of the first failing check that has none. Outputs differ mostly by address."""
+        failing = [(i, i.check_output) for i in self.instances if i.check_output and not i.note]
+        return self.notes() + _merge_by_host(failing[:1])
 
     def reasons(self) -> list[str]:
         """Return the known reasons why the service has not converged, one line each."""
-        by_host = dict(self.backoff_hosts) | {i.host: sanitize_line(i.note) for i in self.instances if i.note}
-        outdated_hosts = ", ".join(i.host for i in self.instances if i.passing and not i.current)
+        by_place = dict(self.backoff_hosts) | {note.places: note.text for note in self.explanations()}
+        outdated_hosts = ", ".join(summarize_places(i.host for i in self.instances if i.passing and not i.current))
         return [
             *[f"{self.name} {self.waiting_reason}"] * bool(self.waiting_reason),
-            *(f"{self.name} on {host}: {reason}" for host, reason in by_host.items()),
+            *(f"{self.name} on {place}: {reason}" for place, reason in by_place.items()),
             *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
         ]
 
@@ -304,11 +359,14 @@ class ServiceHealth:
         """Return the stable `--json` representation."""
         return {
             "name": self.name,
+            "address": self.address,
             "wanted": "all" if self.desired is None else self.desired,
             "passing": self.passing,
             "hosts": [i.host for i in self.instances if i.passing],
             "instances": [
                 {"host": i.host, "state": str(i.state), "passing": i.passing, "note": i.note}
+                | {"instance": keys.instance_name(self.name, i.slot), "address": i.address}
+                | ({"check_output": i.check_output} if i.check_output else {})
                 | ({"restarts": asdict(i.restarts)} if i.restarts else {})
                 | ({"host_down": True} if i.host_down else {})
                 for i in self.instances
@@ -343,6 +401,7 @@ class ServicesHealth:
     paused: Mapping[str, str] = field(default_factory=dict)
     drill_hold: str = ""
     drift_reports: Mapping[str, DriftReport] = field(default_factory=dict)
+    network: NetworkHealth = field(default_factory=NetworkHealth)
 
 
 class CrashDetector:
@@ -356,12 +415,12 @@ class CrashDetector:
         self._names, self._new = names, new
         self._counts: dict[tuple[str, str], int] = {}
         self._has_baseline = False
-        self.crashed: dict[tuple[str, str], RecentRestarts] = {}  # by (service, host)
+        self.crashed: dict[tuple[str, str], RecentRestarts] = {}  # by (service, `InstanceHealth.place`)
 
     def observe(self, health: ServicesHealth) -> None:
         """Compare a reading with the previous one. Restarts in the first reading count only for new services."""
         watched = (s for s in health.services if self._names is None or s.name in self._names)
-        current = {(s.name, i.host): i.restarts for s in watched for i in s.instances if i.current}
+        current = {(s.name, i.place): i.restarts for s in watched for i in s.instances if i.current}
         for key, restarts in current.items():
             has_baseline = self._has_baseline or key[0] in self._new
             if has_baseline and restarts and restarts.unplanned > self._counts.get(key, 0):
@@ -379,9 +438,11 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     """
     entries = list(entries)
     values = {str(e["Key"]): _decode_value(e) for e in entries}
-    assignments = {host: _names(message) for host, message in _by_host(Assignment, keys.assignment_key, values).items()}
-    reports = {host: message.services for host, message in _by_host(WorkerReport, keys.report_key, values).items()}
-    passing, live = _passing_instances(checks), live_hosts(checks)
+    assignments = _by_host(Assignment, keys.assignment_key, values)
+    reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
+    network = parse_network_health(values, live)
+    if network.table is None:
+        reports = legacy.with_catalog_checks(reports, checks)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
@@ -393,26 +454,33 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         if key.startswith(keys.VOLUMES)
     }
     services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
-    for name in sorted(_names(desired).union(*assignments.values())):
-        spec = desired.services.get(name)
-        instances = tuple(
-            _instance_health(
+    stale = stale_hosts(reports, valid_entries(float, values.get(keys.STALE_REPORTS)))
+    instances: dict[str, list[InstanceHealth]] = {}
+    for host, assignment in sorted(assignments.items()):
+        for instance in sorted(_names(assignment), key=keys.slot_of):
+            name, assigned = keys.service_of(instance), assignment.services.get(instance)
+            unobserved = InstanceHealth(
                 host,
-                spec,
-                reports.get(host, {}).get(name),
-                checks_pass=(host, name) in passing,
+                InstanceState.UNKNOWN,
+                passing=False,
+                current=False,
                 paused=host in paused,
                 host_down=host not in live,
+                slot=keys.slot_of(instance),
+                address=sanitize_line(assigned.address) if assigned and assigned.address else None,
             )
-            for host in sorted(assignments)
-            if name in assignments[host] and name not in jobs
-        )
+            report = reports.get(host, WorkerReport()).services.get(instance, InstanceReport())
+            instances.setdefault(name, []).append(
+                _with_report(unobserved, desired.services.get(name), report, host in stale)
+            )
+    for name in sorted({*_names(desired), *instances}):
+        spec = desired.services.get(name)
         count = _desired_count(spec, replica_counts.get(name))
         services.append(
             ServiceHealth(
                 name,
                 count,
-                instances,
+                () if name in jobs else tuple(instances.get(name, ())),
                 backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
                 waiting_reason=sanitize_line(waiting.get(name, "")),
                 release_command_host=_release_command_host(
@@ -423,16 +491,28 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 shortfall=min(_as_count(requests.missing_replicas.get(name)), count or 0),
                 anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
                 held_volume=_held_volume(spec, volumes),
+                address=network.service_address(name),
             )
         )
     restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
-    alive = {str(c["Node"]) for c in checks if c["CheckID"] == "serfHealth" and c["Status"] != "critical"}
-    live_reports = {host: report for host, report in reports.items() if host in alive}
-    drained = parse_drained_hosts(values, requests, assignments, live_reports)
+    drained = parse_drained_hosts(
+        values,
+        requests,
+        {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
+        {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
+    )
     epoch = _as_count(try_from_data(int, values.get(keys.EPOCH)))
     drill_hold, drift_reports = parse_drill_hold(values), parse_drift_reports(values)
     return ServicesHealth(
-        tuple(services), _parse_primary(entries), epoch, tuple(restoring), drained, paused, drill_hold, drift_reports
+        tuple(services),
+        _parse_primary(entries),
+        epoch,
+        tuple(restoring),
+        drained,
+        paused,
+        drill_hold,
+        drift_reports,
+        network,
     )
 
 
@@ -460,7 +540,7 @@ def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mappin
 
 
 def _names(message: Assignment | DesiredServices) -> set[str]:
-    """Return the names of the services, including those with an unreadable spec."""
+    """Return the names of the services or instances, including those with an unreadable spec."""
     return {*message.services, *(entry.key for entry in message.rejected)}
 
 
@@ -480,22 +560,30 @@ def _desired_count(spec: ServiceSpec | None, scaled: int | None) -> int | None:
     return _as_count(scaled if scaled is not None and spec.replicas.cpu is not None else spec.replicas.min)
 
 
-def _instance_health(
-    host: str, spec: ServiceSpec | None, report: InstanceReport | None, *, checks_pass: bool, paused: bool, host_down: bool
+def _with_report(
+    instance: InstanceHealth, spec: ServiceSpec | None, report: InstanceReport, is_stale: bool
 ) -> InstanceHealth:
-    report = report or InstanceReport()
-    current = spec is not None and report.revision == spec.revision
+    """Add a worker's report to an assigned instance. `spec` is the desired version."""
     state, note, restarts = report.state, report.note, _recent_restarts(report)
-    if host_down:  # the worker's last report stays in the KV store, but no longer describes the present
-        return InstanceHealth(host, InstanceState.UNKNOWN, False, current, paused=paused, restarts=restarts, host_down=True)
+    current = spec is not None and (report.revision, report.address) == (spec.revision, instance.address)
+    instance = replace(instance, current=current, restarts=restarts)
+    if instance.host_down or is_stale:  # the last report stays in the KV store, but no longer describes the present
+        return replace(instance, note="" if instance.host_down else _STALE_NOTE)
     wait_reason = legacy.wait_reason(report)
     loop = restarts is not None and restarts.loop
     if restarts and loop:
         note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
         state = InstanceState.CRASH_LOOP if state in (InstanceState.RUNNING, InstanceState.STARTING) else state
         wait_reason = None  # the end of the wait does not end the crash loop
-    passing = checks_pass and state in SERVING_STATES and not loop
-    return InstanceHealth(host, state, passing, current, note, paused, restarts, wait_reason, legacy.pull_progress(report))
+    return replace(
+        instance,
+        state=state,
+        passing=bool(report.passing) and state in SERVING_STATES and not loop,
+        note=note,
+        wait_reason=wait_reason,
+        layers=legacy.pull_progress(report),
+        check_output="" if report.passing else sanitize_line(report.check_output),
+    )
 
 
 def _recent_restarts(report: InstanceReport) -> RecentRestarts | None:
@@ -526,23 +614,8 @@ def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement
 
 
 def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
-    """Return the hosts that are up, given all health checks.
-
-    A host that left Consul has no checks. On a failed host only `serfHealth` changes: the others keep their last status.
-    """
-    failed = {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] != "passing"}
-    return {c["Node"] for c in checks} - failed
-
-
-def _passing_instances(checks: Sequence[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return (host, service) for each instance that has checks and passes all of them."""
-    passing: set[tuple[str, str]] = set()
-    failing: set[tuple[str, str]] = set()
-    for check in checks:
-        if check["ServiceID"].startswith(keys.INSTANCE_PREFIX):
-            instance = (check["Node"], check["ServiceID"].removeprefix(keys.INSTANCE_PREFIX))
-            (passing if check["Status"] == "passing" else failing).add(instance)
-    return passing - failing
+    """Return the hosts that pass Consul's gossip check, given all health checks."""
+    return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
 
 
 def _decode_value(entry: Mapping[str, Any]) -> Any:

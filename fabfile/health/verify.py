@@ -66,9 +66,8 @@ def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     yield from run_read_only_checks(fleet, health)
     reachable = [fleet[h.host.name] for h in health.hosts if h.reachable]
     managers = [r for r in reachable if r.host.has_role("manager")]
-    workers = [r for r in reachable if r.host.has_role("worker")] or managers
     name = "a test service registers, passes its check and deregisters"
-    yield _run_check(name, lambda: _check_service_registration(workers, managers))
+    yield _run_check(name, lambda: _check_service_registration(managers))
 
 
 def run_read_only_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
@@ -237,23 +236,26 @@ def _check_certificates(health: ClusterHealth) -> tuple[bool, str]:
     return days >= WARN_DAYS, f"{days} days left ({name})" + ("" if days >= WARN_DAYS else ": inv secrets.rotate certs")
 
 
-def _check_service_registration(workers: Sequence[Remote], managers: Sequence[Remote]) -> tuple[bool, str]:
-    """Register and remove a test service. Its TCP check targets Consul's DNS port, which is always listening."""
+def _check_service_registration(managers: Sequence[Remote]) -> tuple[bool, str]:
+    """Register and remove a test service. Its TCP check targets Consul's DNS port, which is always listening.
+
+    It runs on a manager, because no token of another host may write the catalog.
+    """
     if not managers:
         return False, "all managers are unreachable"
     name = f"nexus-verify-{secrets.token_hex(3)}"
-    worker, manager = Consul(workers[0], workers[0].tokens.select("worker")), Consul(managers[0])
+    registrar, manager = Consul(managers[-1]), Consul(managers[0])
     if not manager.status.leader():  # the agent would sync the service later, possibly after its removal
         return False, "there is no Raft leader, so nothing was registered"
     started_at = time.monotonic()
     registration = {"Name": name, "Port": 8600, "Check": {"TCP": "127.0.0.1:8600", "Interval": "1s", "Timeout": "1s"}}
     try:
-        worker.request("PUT", "/v1/agent/service/register", registration)
+        registrar.request("PUT", "/v1/agent/service/register", registration)
         passed = _wait_until(lambda: bool(manager.request("GET", f"/v1/health/service/{name}?passing")))
     finally:
-        worker.agent.service.deregister(name)
+        registrar.agent.service.deregister(name)
     removed = _wait_until(lambda: not manager.request("GET", f"/v1/health/service/{name}"))
-    summary = f"on {workers[0].host.name}, seen from {managers[0].host.name}, took {time.monotonic() - started_at:.1f} s"
+    summary = f"on {managers[-1].host.name}, seen from {managers[0].host.name}, took {time.monotonic() - started_at:.1f} s"
     return (
         passed and removed,
         summary if passed and removed else "its check never passed" if not passed else "still listed after its removal",

@@ -8,7 +8,7 @@ from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
-from .services import HOST_DOWN_LABEL, JobHealth, ServicesHealth
+from .services import HOST_DOWN_LABEL, JobHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -96,7 +96,7 @@ def print_service_table(services_health: ServicesHealth) -> None:
                 s.name,
                 "all" if s.desired is None else str(s.desired),
                 str(s.passing),
-                " ".join(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances) or "-",
+                " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances)) or "-",
             ]
             if s.job is None and not s.is_static
             else [s.name, "job", "-", describe_job_schedule(s.job)]

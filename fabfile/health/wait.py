@@ -6,19 +6,24 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import InstanceState
 
 from ..common.errors import HostError
+from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
 from ..ssh.fleet import Fleet
-from .queries import fetch_service_health, fetch_services_health, manager_remotes
-from .services import ServiceHealth, ServicesHealth
+from .queries import fetch_services_health, manager_remotes
+from .services import InstanceHealth, ServiceHealth, ServicesHealth
 
 T = TypeVar("T")
 SERVICE_READY_TIMEOUT = 120.0  # seconds for services to become ready, in addition to their start_period
 POLL_INTERVAL = 0.5  # seconds
 CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services are stuck
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
+ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
+_ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 
 
 def poll(read: Callable[[], T]) -> Iterator[T]:
@@ -44,7 +49,7 @@ def wait_until_converged(
     is_current: Callable[[ServicesHealth], bool],
     observe: Callable[[ServicesHealth], None] = lambda _: None,
 ) -> bool:
-    """Wait until the services have converged.
+    """Wait until the services have converged, and the routers and balancers of all live hosts lead to them.
 
     Args:
         fleet: The connections to the hosts.
@@ -59,17 +64,29 @@ def wait_until_converged(
     """
     deadline, reported = time.monotonic() + seconds, ""
     stuck_since, most_ready = float("inf"), None
+    converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
     readings = poll(lambda: fetch_services_health(manager_remotes(fleet)))
     while True:
         health = next(readings)
         observe(health)
         services = [s for s in health.services if names is None or s.name in names]
+        is_converged = is_current(health) and all(s.is_converged for s in services)
+        converged = (converged or (time.monotonic(), health.network.version)) if is_converged else None
+        pending = _pending_routing(health, services, converged[1]) if converged else ""
+        waited = time.monotonic() - converged[0] if converged else 0.0
         text = ", ".join(map(_describe_progress, services))
+        if pending and waited > _ROUTING_NOTICE_DELAY:
+            text = f"waiting for {pending}"
         if text != reported:
             report(text)
             reported = text
-        if is_current(health) and all(s.is_converged for s in services):
-            return True
+        if converged:
+            if not pending:
+                return True
+            if waited > ROUTING_TIMEOUT:
+                report(f"timed out waiting for {pending}: inv doctor")
+                return False
+            continue
         if "all" in health.paused:
             report(f"{health.paused['all']}: changes are applied when the pause ends, or after: inv resume")
             return False
@@ -85,6 +102,15 @@ def wait_until_converged(
             return False
 
 
+def _pending_routing(health: ServicesHealth, services: list[ServiceHealth], version: TableVersion) -> str:
+    """Describe what must still happen before traffic reaches the passing instances. Empty if it reaches them."""
+    network = health.network
+    if agents := [c.text for c in network.unconfirmed(version) if not c.host_down]:
+        return f"{join_truncated(agents, 5)} to confirm the network table"
+    hosts = {i.host for s in services for i in s.instances if i.passing and not network.is_routed(s.name, i.host, i.slot)}
+    return f"nexus-worker on {join_truncated(sorted(hosts), 5)} to publish its check results" if hosts else ""
+
+
 def _describe_progress(service: ServiceHealth) -> str:
     pulling = [
         " ".join(filter(None, (i.host, _pull_progress(i.layers))))
@@ -94,7 +120,7 @@ def _describe_progress(service: ServiceHealth) -> str:
     counts = f"{service.name} {service.passing}/{'all' if service.desired is None else service.desired}"
     if service.release_command_host:
         return f"{counts} (release command running on {service.release_command_host})"
-    return f"{counts} (pulling image on {', '.join(pulling)})" if pulling else counts
+    return f"{counts} (pulling image on {', '.join(dict.fromkeys(pulling))})" if pulling else counts
 
 
 def _pull_progress(layers: tuple[int, int] | None) -> str:
@@ -107,16 +133,19 @@ def _are_all_stuck(services: list[ServiceHealth]) -> bool:
     return bool(pending) and all(s.waiting_reason or s.rollout_failed or any(i.stuck for i in s.instances) for s in pending)
 
 
-def restart_instance(fleet: Fleet, name: str, host: str, seconds: float) -> None:
+def restart_instance(fleet: Fleet, name: str, instance: InstanceHealth, seconds: float) -> None:
     """Restart one instance and wait for it to pass its checks. Raises HostError if that takes more than `seconds`."""
-    result = fleet[host].run_script(load_shell_script("restart"), "", name, timeout=600)
+    host, instance_name = instance.host, keys.instance_name(name, instance.slot)
+    result = fleet[host].run_script(load_shell_script("restart"), "", instance_name, timeout=600)
     if result.code != 0:
-        raise HostError(host, f"{name} failed to restart: {result.stderr.strip()}", f"inv service.logs {name}")
+        raise HostError(host, f"{instance_name} failed to restart: {result.stderr.strip()}", f"inv service.logs {name}")
     deadline = time.monotonic() + seconds
     time.sleep(1.0)  # otherwise the first reading could still show the state before the restart
-    readings = poll(lambda: fetch_service_health(fleet, name))
+    readings = poll(lambda: fetch_services_health(manager_remotes(fleet)))
     while time.monotonic() < deadline:
-        if any(i.host == host and i.passing for i in next(readings).instances):
+        health = next(readings)
+        passing = {i.place for s in health.services if s.name == name for i in s.instances if i.passing}
+        if instance.place in passing and health.network.is_routed(name, host, instance.slot):
             return
-    message = f"{name} is not healthy {seconds:.0f} s after its restart; the remaining instances were not restarted"
+    message = f"{instance_name} is not healthy {seconds:.0f} s after its restart; the remaining instances were not restarted"
     raise HostError(host, message, f"inv service.logs {name}")

@@ -43,9 +43,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     else:
         print_service_table(health)
         for service in health.services:
-            for instance in service.instances:
-                if instance.note:
-                    print_message(f"{service.name} on {instance.host}: {instance.note}")
+            for note in service.explanations():
+                print_message(f"{service.name} on {note.places}: {note.text}")
         for line in restart_notes(health):
             print_message(line)
         for line in (
@@ -70,7 +69,7 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
     _wait_and_finish(cluster, services, {name} if name else None, pending)
 
 
-@command(positional=["name", "count"], help={"name": "service name", "count": "number of instances, at most one per host"})
+@command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
 def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Set a service's replicas in services.yml, apply the change, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
@@ -155,18 +154,20 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
     """Restart a service's instances one at a time, draining each first and waiting until it is healthy again."""
     from ..config.model.service import startup_allowance
     from ..health.queries import fetch_service_health
+    from ..health.services import summarize_places
     from ..health.wait import restart_instance
     from ..ssh.fleet import Fleet
 
     cluster, services = load_with_services(inventory_)
     seconds = 60.0 + startup_allowance([s for s in services if s.name == name], 1)
     with Fleet(cluster) as fleet:
-        hosts = [instance.host for instance in fetch_service_health(fleet, name).instances]
-        confirm(f"Restart {name} on {', '.join(hosts) or 'no host'}, one at a time?", yes)
-        for host in hosts:
-            restart_instance(fleet, name, host, seconds)
-            print_message(f"{name} on {host}: restarted, passing")
-    print_message(f"{name}: {len(hosts)} of {len(hosts)} restarted")
+        instances = fetch_service_health(fleet, name).instances
+        hosts = ", ".join(summarize_places(instance.host for instance in instances))
+        confirm(f"Restart {name} on {hosts or 'no host'}, one at a time?", yes)
+        for instance in instances:
+            restart_instance(fleet, name, instance, seconds)
+            print_message(f"{name} on {instance.place}: restarted, passing")
+    print_message(f"{name}: {len(instances)} of {len(instances)} restarted")
 
 
 @command(

@@ -16,7 +16,6 @@ from ..protocol import keys
 from ..protocol.network import AddressLedger, DesiredHosts, ServiceEntry, TableVersion
 
 MAX_NAMED_HOSTS = 5  # in a reason
-_AGENTS_BY_ROLE = {"worker": ("router",), "loadbalancer": ("router", "balancer")}
 
 
 def listed_addresses(services: Mapping[str, ServiceEntry]) -> dict[str, str]:
@@ -39,7 +38,7 @@ class AddressPool:
         self._confirmed = {
             name: min(valid.get(keys.confirmation_key(name, agent), TableVersion()) for agent in agents)
             for name, host in hosts.hosts.items()
-            if (agents := [agent for role in host.roles for agent in _AGENTS_BY_ROLE.get(role, ())])
+            if (agents := host.confirming_agents)
         }
         oldest = min(self._confirmed.values(), default=ledger.version)
         self._owners = {

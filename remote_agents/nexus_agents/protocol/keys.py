@@ -28,6 +28,7 @@ BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display 
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
+STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
 ANONYMOUS_VOLUMES = "nexus/unkept"  # service -> volumes.AnonymousVolumes
 
 HOST_REQUESTS = "nexus/hosts/"  # hosts.Drain and Pause
@@ -188,6 +189,11 @@ def confirmation_key(host: str, agent: str) -> str:
 def instance_name(service: str, slot: int) -> str:
     """Return the name that identifies an instance on its host: `web` for slot 1, then `web.2`, `web.3` and so on."""
     return service if slot == 1 else f"{service}.{slot}"
+
+
+def instance_place(host: str, slot: int) -> str:
+    """Return the name of an instance among those of its service, for the operator: `w1` for slot 1, then `w1/2`."""
+    return host if slot == 1 else f"{host}/{slot}"
 
 
 def service_of(instance: str) -> str:

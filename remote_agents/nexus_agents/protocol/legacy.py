@@ -6,12 +6,16 @@ No other module may read a sentence. Delete this one when upgrades from 0.2.0 ar
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
 
+from . import keys
 from .drift import DAILY_CHECK_ONLY
 from .drills import DrillRun
 from .hosts import Drain, DrainPurpose
 from .monitoring import ConsulAccess, DriftReport
-from .reports import InstanceReport, WaitReason
+from .reports import InstanceReport, WaitReason, WorkerReport
 from .volumes import VolumeHold
 
 
@@ -75,3 +79,24 @@ def daily_check_only(report: DriftReport) -> tuple[str, ...]:
 def undo_failed(run: DrillRun) -> bool:
     """Return whether a scheduled drill could not revert its fault."""
     return run.undo_failed or "undo failed" in run.why
+
+
+def with_catalog_checks(reports: Mapping[str, WorkerReport], checks: Iterable[Mapping[str, Any]]) -> dict[str, WorkerReport]:
+    """Set `passing` in the reports of release 0.2.0, whose checks Consul runs. Only for a cluster without a network table.
+
+    Args:
+        reports: The reports by host.
+        checks: The response of /v1/health/state/any.
+    """
+    passing: dict[tuple[str, str], bool] = {}
+    for check in checks:
+        key = (check["Node"], check.get("ServiceID", ""))
+        passing[key] = passing.get(key, True) and check["Status"] == "passing"
+
+    def complete(host: str, name: str, report: InstanceReport) -> InstanceReport:
+        return replace(report, passing=passing.get((host, keys.instance_id(name)))) if report.passing is None else report
+
+    return {
+        host: replace(report, services={name: complete(host, name, entry) for name, entry in report.services.items()})
+        for host, report in reports.items()
+    }

@@ -32,6 +32,13 @@ class ClusterHost:
     external_addresses: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     ssh_ports: tuple[int, ...] = field(default=(22,), metadata=OPTIONAL)
 
+    @property
+    def confirming_agents(self) -> tuple[str, ...]:
+        """Its agents that apply the network table; see `keys.confirmation_key`."""
+        if "loadbalancer" in self.roles:
+            return ("router", "balancer")
+        return ("router",) if "worker" in self.roles else ()
+
     def instance_addresses(self) -> list[str]:
         """Return the addresses that the primary can assign on this host, lowest first."""
         prefix = self.address.rpartition(".")[0]

@@ -117,3 +117,8 @@ class WorkerReport:
     releases: Mapping[str, ReleaseReport] = field(
         default_factory=dict, metadata=wire(omit=True, lenient=True, skip_invalid=True)
     )
+
+
+def stale_hosts(reports: Mapping[str, WorkerReport], marked: Mapping[str, float]) -> set[str]:
+    """Return the hosts whose report the primary has `marked` in `keys.STALE_REPORTS`, and that have not replaced it."""
+    return {host for host, report in reports.items() if marked.get(host) == report.at}
