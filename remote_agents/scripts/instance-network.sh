@@ -2,7 +2,7 @@
 # Connect instances to the cluster network's bridge, and configure the host for them.
 #
 # usage: instance-network.sh attach ID                         create a command's network namespace, nexus-ID
-#        instance-network.sh detach ID                         remove it
+#        instance-network.sh detach ID                         disconnect it, after its process has been stopped
 #        instance-network.sh docker-run ID|- RESOLVER ARG...   become `docker run ARG...`; with `-`, only set its DNS server
 #        instance-network.sh release ID                        free the address of a one-off run
 #        instance-network.sh configure-host 0|1                set routes and sysctls; 1 if the host has published ports
@@ -104,30 +104,36 @@ bind_commands() {
 }
 
 attach() {
-  [ ! -e "/run/netns/nexus-$1" ] || detach "$1"
+  [ ! -L "/run/netns/nexus-$1" ] || detach "$1"
   acquire "$1"
   read -r mtu <"/sys/class/net/$bridge/mtu"
+  [ -d /run/netns ] || mkdir -p /run/netns
+  [ -p "$runtime/idle" ] || mkfifo -m 0600 "$runtime/idle" 2>/dev/null || [ -p "$runtime/idle" ]
+  unshare --net sh "$0" hold-namespace "$1" "$address" "$mac" "$mtu"
+  disable_ipv6 "vethnx$octet"
   ip -batch - <<END
-netns add nexus-$1
-link add name vethnx$octet mtu $mtu master $bridge type veth peer name eth0 address $mac mtu $mtu netns nexus-$1
+link set dev vethnx$octet master $bridge
 $(bind_commands "vethnx$octet")
 END
-  disable_ipv6 "vethnx$octet"
-  nsenter "--net=/run/netns/nexus-$1" sh "$0" configure-namespace "$address"
 }
 
 disable_ipv6() {
   [ ! -d "/proc/sys/net/ipv6/conf/$1" ] || echo 1 >"/proc/sys/net/ipv6/conf/$1/disable_ipv6"
 }
 
-# As in Docker, any user may listen on a low port and send pings.
-configure_namespace() {
+# `hold_namespace ID ADDRESS MAC MTU`: configure the current namespace, and leave an idle process in it, which systemd stops.
+# `ip netns add` would hold it with a mount. Each mount slows down every sandbox: 100 commands started three times slower.
+hold_namespace() {
+  (exec <>"$runtime/idle" >/dev/null 2>&1 && read -r _) &
+  ln -s "/proc/$!/ns/net" "/run/netns/nexus-$1"
+  # As in Docker, any user may listen on a low port and send pings.
   echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start
   echo '0 65535' >/proc/sys/net/ipv4/ping_group_range
-  disable_ipv6 eth0
+  disable_ipv6 default
   exec ip -batch - <<END
+link add name eth0 address $3 mtu $4 type veth peer name vethnx${2##*.} mtu $4 netns $PPID
 link set dev lo up
-address add $1/24 dev eth0
+address add $2/24 dev eth0
 link set dev eth0 up
 route add default via $gateway
 END
@@ -136,7 +142,7 @@ END
 # The kernel removes a namespace's interfaces asynchronously, and the next holder of the address needs the same name.
 detach() {
   if find_address "$1"; then ip link delete dev "vethnx${address##*.}" 2>/dev/null || :; fi
-  ip netns delete "nexus-$1" 2>/dev/null || :
+  rm -f "/run/netns/nexus-$1"
   release "$1"
 }
 
@@ -255,7 +261,7 @@ main() {
   read_settings
   case "$verb" in
     attach) attach "$1" ;;
-    configure-namespace) configure_namespace "$1" ;;
+    hold-namespace) hold_namespace "$@" ;;
     detach) detach "$1" ;;
     docker-run) docker_run "$@" ;;
     release) release "$1" ;;

@@ -24,7 +24,7 @@ def unit_lines(spec: ServiceSpec) -> list[str]:
     if spec.network is not NetworkMode.CLUSTER or spec.image is not None:
         return []
     unit = f"nexus-netns@{_attachment(spec)}.service"
-    return [f"Requires={unit}", f"After={unit}"]
+    return [f"BindsTo={unit}", f"After={unit}"]
 
 
 def service_lines(spec: ServiceSpec, targets: Collection[str] = ()) -> list[str]:

@@ -27,7 +27,6 @@ stop_units() {
     for unit; do rm -f "$root/run/systemd/system/$unit"; done
     say "step stop $*"
   fi
-  if is_managed_unit nexus-netns@.service; then live systemctl stop 'nexus-netns@*.service' 2>/dev/null || :; fi
   disable_units nexus-dns.service nexus-router.service consul.service caddy.service
 }
 

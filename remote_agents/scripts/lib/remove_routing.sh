@@ -1,7 +1,7 @@
 # Remove what the stopped router and instance-network.sh have set in the kernel. The rules go last, because they isolate.
 remove_routing() {
+  systemctl stop 'nexus-netns@*.service' || :
   for routing_item in /sys/class/net/nexus0/brif/*; do ip link delete dev "${routing_item##*/}" || :; done
-  for routing_item in /run/netns/nexus-*.*; do ip netns delete "${routing_item##*/}" || :; done
   for routing_item in /proc/sys/net/ipv4/conf/nexus0 /proc/sys/net/ipv4/conf/nexus-wg; do
     [ ! -d "$routing_item" ] || echo 0 >"$routing_item/route_localnet"
   done
@@ -13,5 +13,5 @@ remove_routing() {
     echo 0 >/proc/sys/net/ipv4/ip_forward
   fi
   for routing_item in inet bridge; do nft delete table "$routing_item" nexus-router || :; done
-  rm -rf /run/nexus-router /var/lib/nexus-router
+  rm -rf /run/netns/nexus-*.* /run/nexus-router /var/lib/nexus-router
 }

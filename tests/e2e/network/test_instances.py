@@ -188,6 +188,12 @@ def test_crashed_instances_return_without_the_router(network_lab: Lab, timings: 
     assert lab.run(HOST, _FOOTPRINT) == before
 
 
+def test_command_returns_after_its_namespace_is_lost(network_lab: Lab) -> None:
+    reply = get(network_lab, "app", "db")
+    network_lab.run(HOST, f"systemctl kill -s KILL nexus-netns@{instance_address(network_lab, 'db')}.service")
+    eventually(lambda: get(network_lab, "app", "db") not in ("", reply))
+
+
 def test_names_survive_a_replaced_resolv_conf(network_lab: Lab) -> None:
     """DHCP clients rename a new file over it. On a lab node it starts as a mount point, which cannot be replaced."""
     network_lab.run(HOST, "cd /etc; cp resolv.conf resolv.new; umount resolv.conf; mv resolv.new resolv.conf")

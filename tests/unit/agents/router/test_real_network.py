@@ -338,6 +338,11 @@ def test_idle_router_does_not_reload_its_rules(cluster: Cluster) -> None:
     assert cluster.h1.namespace.run("nft --handle list ruleset") == before
 
 
+def test_namespaces_add_no_mounts(cluster: Cluster) -> None:
+    """Each mount on the host slows down the start of every command."""
+    assert "/run/netns/nexus-" not in cluster.h1.namespace.run("cat /proc/self/mountinfo")
+
+
 def test_older_table_is_ignored(cluster: Cluster) -> None:
     error, confirmed = cluster.h1.tick(network_state({}, cluster.serial - 1))
     assert (bool(error), confirmed) == (True, cluster.serial)

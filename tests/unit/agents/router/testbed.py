@@ -154,7 +154,9 @@ class RouterHost(Machine):
 
     def attach(self, name: str) -> Node:
         self.namespace.run(f"sh {SCRIPT} attach {name}")
-        return Node(f"{self.root}/run/netns/nexus-{name}")
+        path = (self.root / f"run/netns/nexus-{name}").readlink()  # /proc/PID/ns/net
+        self.stack.callback(os.kill, int(path.parts[2]), signal.SIGKILL)
+        return Node(str(path))
 
 
 class Cluster:
