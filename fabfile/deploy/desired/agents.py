@@ -107,6 +107,7 @@ def _agent_settings(
     if agent == "worker":
         return {"host": host.name, "address": address.mesh, "state": "/var/lib/nexus-worker"}
     return {
+        "host": host.name,
         "state": "/var/lib/nexus-balancer",
         "runtime": "/run/nexus-balancer",
         "stream_close_delay": "300s" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,

@@ -14,6 +14,7 @@ from typing import Any
 
 from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
+from ..common.network_state import WATCHED_PATHS, Confirmation, fetch_network_state
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Event, now
 from ..common.stats import StatsExporter
@@ -21,11 +22,12 @@ from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
+from ..protocol.network import TableVersion
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .publisher import BalancerInput, Publisher
 from .traffic import TrafficCounter
-from .upstreams import drop_unsupported_check, parse_instances
+from .upstreams import drop_unsupported_check, parse_instances, with_target_port
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
 DEBOUNCE_DELAY = 0.1  # seconds to wait for more changes, which come in bursts
@@ -33,29 +35,27 @@ REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a chan
 
 
 class NoRoutesError(Exception):
-    """Consul responded, but has no readable route table."""
+    """Consul responded, but has no readable route table or network table."""
 
 
-def fetch_input(consul: Consul) -> BalancerInput:
-    """Fetch the routes and their instances with consistent reads.
+def fetch_input(consul: Consul) -> tuple[BalancerInput, TableVersion]:
+    """Fetch the routes, their instances and the network table's version with consistent reads.
 
     Raises:
         ConsulError: A request failed or its response was malformed.
-        NoRoutesError: The route table is missing or unreadable.
+        NoRoutesError: The route table or the network table is missing or unreadable.
     """
     _, value = consul.read(keys.ROUTES, consistent=True)
     if (table := try_from_data(RouteTable, value)) is None:
         raise NoRoutesError("the route table is missing or unreadable")
-    routes, instances = list(table.routes), {}
-    for service in BalancerInput.services(routes):
-        notify("WATCHDOG=1")
-        _, entries = consul.get(f"/v1/health/service/{service}?consistent")
-        try:
-            instances[service] = parse_instances(entries)
-            routes = [drop_unsupported_check(route, service, entries) for route in routes]
-        except (KeyError, TypeError, ValueError, AttributeError) as error:
-            raise ConsulError(f"/v1/health/service/{service}: malformed response ({error!r})") from error
-    return BalancerInput(routes, instances, table.rejected)
+    if (network := fetch_network_state(consul)) is None:
+        raise NoRoutesError("the network table is missing or unreadable")
+    routes = []
+    for route in table.routes:
+        endpoints = network.endpoints(route.service)
+        routes.append(with_target_port(drop_unsupported_check(route, endpoints), endpoints))
+    instances = {service: parse_instances(network.endpoints(service)) for service in BalancerInput.services(routes)}
+    return BalancerInput(routes, instances, table.rejected), network.table.version
 
 
 class LastGoodInput:
@@ -75,24 +75,27 @@ class LastGoodInput:
             log(f"Ignoring corrupt file {self._file}: {error!r}")
             return None
 
-    def save(self, good: BalancerInput) -> None:
-        """Write the input if it has changed. A failure is logged, not raised."""
+    def save(self, good: BalancerInput) -> bool:
+        """Write the input if it has changed, and return whether it is on disk. A failure is logged, not raised."""
         text = json.dumps(good.to_json(), sort_keys=True)
         if text == self._text:
-            return
+            return True
         try:
             write_atomically(self._file, text, 0o600)
             self._text = text
         except OSError as error:
             log(f"Failed to save the last good input to {self._file}: {error}")
+        return text == self._text
 
 
 class BalancerAgent:
     """The agent of one load balancer. Its ticks never raise and never block for long."""
 
-    def __init__(self, consul: Consul, publisher: Publisher, last_good: LastGoodInput) -> None:
+    def __init__(self, consul: Consul, publisher: Publisher, last_good: LastGoodInput, host: str) -> None:
         self._consul, self._publisher, self._last_good = consul, publisher, last_good
         self._input: BalancerInput | None = None
+        self._version: TableVersion | None = None  # of the network table in the input; None if restored from disk
+        self._confirmation = Confirmation(consul, host, "balancer")
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._last_error: str | None = None  # the type of the last fetch's error; None if it succeeded
 
@@ -108,8 +111,9 @@ class BalancerAgent:
         at = now()
         if changed or at >= self._fetch_at:
             self._fetch(at)
-        if self._input is not None and (good := self._publisher.publish(self._input, at)) is not None:
-            self._last_good.save(good)
+        good = None if self._input is None else self._publisher.publish(self._input, at)
+        if good is not None and self._last_good.save(good) and self._version is not None:
+            self._confirmation.confirm(self._version)
 
     def routes(self) -> Sequence[Route]:
         """Return the most recently fetched routes, which are not validated."""
@@ -117,7 +121,7 @@ class BalancerAgent:
 
     def _fetch(self, at: float) -> None:
         try:
-            self._input = fetch_input(self._consul)
+            self._input, self._version = fetch_input(self._consul)
         except (ConsulError, NoRoutesError) as error:
             self._fetch_at = at  # retry on the next tick
             text = str(error) if isinstance(error, NoRoutesError) else f"request failed: {error}"
@@ -143,14 +147,14 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     """Run the agent forever.
 
     Args:
-        settings: The settings of `Publisher`, plus "state" (the state directory) and "admin" (Caddy's admin socket).
+        settings: The settings of `Publisher`, plus "host", "state" (the state directory) and "admin" (Caddy's admin socket).
             Optional: "caddy" (the binary), "consul" (its address) and "told" (the directory for exported statistics).
     """
     consul = Consul(token, settings.get("consul", SOCKET))
     caddy = CaddyAdmin(settings["admin"], **({"binary": settings["caddy"]} if "caddy" in settings else {}))
     derived = {"listen": f"unix/{settings['admin']}", "static": f"{settings['state']}/static"}
     publisher = Publisher(caddy, {**settings, **derived})
-    balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])))
+    balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])), settings["host"])
     balancer.restore()
     if settings.get("told"):
         traffic = TrafficCounter(settings["access_log"], balancer.routes)
@@ -159,7 +163,7 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
             lambda: BalancerStats(traffic=valid_entries(TrafficStats, traffic.stats()), caddy=caddy_metrics(caddy)),
         ).start()
     changed = Event()
-    for path in ("/v1/health/state/any", f"/v1/kv/{keys.ROUTES}"):
+    for path in (*WATCHED_PATHS, f"/v1/kv/{keys.ROUTES}"):
         Watch(consul, path, lambda _: changed.set()).start()
     notify("READY=1")
     pause = Event()

@@ -1,62 +1,45 @@
-"""Choose a service's upstreams from Consul's health checks."""
+"""Choose a service's upstreams from the endpoints in the network table."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 from ..common.check_paths import check_path_digest
-from ..protocol import keys
+from ..protocol.network import Endpoint, EndpointState
 from ..protocol.routes import Route
 
 Instance = tuple[str, int]  # IP address, port
+Endpoints = Sequence[tuple[Endpoint, EndpointState]]
 
 FAILING_GRACE = 60.0  # seconds that a failing instance remains an upstream while another one passes
 ALL_FAILING_GRACE = 5.0  # seconds that instances remain upstreams when all of them fail; see `choose_upstreams`
 
 
-def parse_instances(entries: Any) -> dict[Instance, bool | None]:
-    """Parse a response of /v1/health/service/NAME. Instances in maintenance mode are omitted.
+def parse_instances(endpoints: Endpoints) -> dict[Instance, bool | None]:
+    """Return whether each started endpoint passes its check, by its address and the target of its main port."""
+    return {(e.address, e.target_port(e.port)): state is EndpointState.PASSING for e, state in endpoints if e.port}
 
-    Returns:
-        Whether each instance passes all its checks, or None if the only failing checks have not run yet. A Consul agent
-        that has just started reports a check as critical, with no output, until its first run. TTL checks are excepted:
-        Consul restores their state, so a critical one without output was set by the worker.
 
-    Raises:
-        TypeError, KeyError, ValueError, AttributeError: The response is malformed.
+def drop_unsupported_check(route: Route, endpoints: Endpoints) -> Route:
+    """Disable Caddy's health check on a route unless every serving endpoint of its service has its path.
+
+    Routes change before instances do, so the old version would fail a check at the new path.
     """
-    if not isinstance(entries, list):
-        raise TypeError("expected a list of instances")
-    instances: dict[Instance, bool | None] = {}
-    for entry in entries:
-        checks = entry.get("Checks") or []
-        if any(str(c.get("CheckID", "")).startswith(("_node_maintenance", "_service_maintenance")) for c in checks):
-            continue
-        service = entry["Service"]
-        instance = (str(service.get("Address") or entry["Node"]["Address"]), int(service["Port"]))
-        failing = [c for c in checks if c.get("Status") != "passing"]
-        instances[instance] = not failing or (None if all(map(_has_not_run, failing)) else False)
-    return instances
-
-
-def drop_unsupported_check(route: Route, service: str, entries: list[Any]) -> Route:
-    """Disable Caddy's health check on a route of `service` unless every serving instance is known to have its path.
-
-    Routes change before instances do, so the old version would fail a check at the new path. Older worker agents do not
-    register the path. Failing instances count only if all instances fail, because a dead host's registration remains for
-    days.
-    """
-    if route.service != service or route.check_path is None:
+    if route.check_path is None or {e.check_path for e in _serving(endpoints)} <= {check_path_digest(route.check_path)}:
         return route
-    serving = [e for e in entries if any(passes is not False for passes in parse_instances([e]).values())]
-    digests = {(entry["Service"].get("Meta") or {}).get(keys.SERVICE_META_CHECK_PATH) for entry in serving or entries}
-    return route if digests <= {check_path_digest(route.check_path)} else replace(route, check_path=None)
+    return replace(route, check_path=None)
 
 
-def _has_not_run(check: Mapping[str, Any]) -> bool:
-    return check.get("Status") == "critical" and not check.get("Output") and check.get("Type") != "ttl"
+def with_target_port(route: Route, endpoints: Endpoints) -> Route:
+    """Replace a route's own port with the one on which most serving endpoints listen. Caddy retries after a refused dial."""
+    ports = [endpoint.target_port(route.port) for endpoint in _serving(endpoints)] if route.port else []
+    return replace(route, port=max(ports, key=ports.count)) if ports else route
+
+
+def _serving(endpoints: Endpoints) -> list[Endpoint]:
+    """Return the passing endpoints, or all of them if none passes."""
+    return [e for e, state in endpoints if state is EndpointState.PASSING] or [e for e, _ in endpoints]
 
 
 def choose_upstreams(
