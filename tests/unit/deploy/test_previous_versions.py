@@ -61,7 +61,7 @@ class FakeConsul:
 
     def request(self, _method: str, path: str, body: Any = None) -> Any:
         if path == "/v1/health/state/any":
-            return [{"Node": "w1", "CheckID": "", "ServiceID": "nexus-svc-web", "Status": self.status}]
+            return [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": "passing"}]
         if not path.startswith("/v1/txn"):
             return self.put(path.removeprefix("/v1/kv/"), json.dumps(body).encode())
         writes = [entry["KV"] for entry in body]
@@ -89,7 +89,10 @@ class FakeConsul:
     def run(self) -> None:
         """Record that the worker runs the desired services. `status` determines whether they are healthy."""
         specs = self.desired().services
-        reports = {name: make_instance_report(revision=spec.revision) for name, spec in specs.items()}
+        reports = {
+            name: make_instance_report(revision=spec.revision, passing=self.status == "passing")
+            for name, spec in specs.items()
+        }
         for key, services in {keys.assignment_key("w1"): specs, keys.report_key("w1"): reports}.items():
             self.put(key, encode({"epoch": 1, "services": services}))
 

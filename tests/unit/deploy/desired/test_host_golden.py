@@ -66,7 +66,7 @@ def test_label_order_does_not_change_manifest(name: str) -> None:
 
 def test_changed_input_changes_manifest_id() -> None:
     base = desired_manifest("m1").id
-    hosts = tuple(replace(h, labels={"zone": "z"}) if h.name == "m1" else h for h in CLUSTER.hosts)
+    hosts = tuple(replace(h, port=2222) if h.name == "m1" else h for h in CLUSTER.hosts)
     ids = {
         base,
         desired_manifest("m1", "1.17.0").id,
