@@ -120,6 +120,10 @@ class ClusterView:
         """Return the instance reports by host and instance."""
         return {host: report.services for host, report in self._raw_reports().items()}
 
+    def report_timestamps(self) -> dict[str, float]:
+        """Return the `at` of each report that has one, by host."""
+        return {host: report.at for host, report in self._raw_reports().items() if report.at}
+
     def _raw_reports(self) -> dict[str, WorkerReport]:
         """Return each worker's report by host. A damaged report counts as an empty one."""
         return self._decode(self._read_reports, self._values.get("reports"))

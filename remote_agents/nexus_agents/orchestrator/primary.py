@@ -10,7 +10,7 @@ from ..common.consul import Consul, ConsulError, decode_entry, set_operation
 from ..common.runtime import now, wall_time
 from ..protocol import keys
 from ..protocol.assignments import Assignment
-from ..protocol.codec import to_data, try_from_data
+from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, RemainingService
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import DesiredHosts
@@ -41,6 +41,7 @@ from .notices import Notices, collect_anonymous_volumes, read_notices, service_e
 from .placement.backoff import BackoffTracker
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
 from .release_commands import IndexedRelease, next_release_step, ready_specs
+from .stale_reports import ReportAges
 from .volume_store import backfill_operations, find_volume_copies, limit_actions, placement_operations
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
@@ -60,6 +61,8 @@ class PrimaryLoop:
         self._assignments: Assignments | None = None  # None if they must be reloaded
         self._unreadable: Unreadable = {}
         self._notices = Notices()
+        self._report_ages = ReportAges()
+        self._stale_reports: Mapping[str, float] = {}  # as stored
         self._network = NetworkStore(consul, lock)
         self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
         self.catalog: Mapping[str, CatalogEntry] | None = None  # read by the mirror's thread, so replaced and never modified
@@ -99,6 +102,7 @@ class PrimaryLoop:
         self._lock.prune_events()
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
+        self._mark_stale_reports()
         published, reports = self._view.desired_specs(), self._relevant_reports(hosts, self._assignments)
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
@@ -175,10 +179,17 @@ class PrimaryLoop:
         self._autoscaler.load(self._consul.read(keys.REPLICA_COUNTS, consistent=True)[1])
         self._backoffs.load(self._consul.read(keys.PLACEMENT_FAILURES, consistent=True)[1])
         self._notices = read_notices(self._consul)
+        self._stale_reports = valid_entries(float, self._consul.read(keys.STALE_REPORTS, consistent=True)[1])
         for entry in self._network.table.services.values() if self._network.table else ():
             for endpoint in entry.endpoints:
                 self._known.setdefault(endpoint.host, set()).add(endpoint.instance)
         return assignments
+
+    def _mark_stale_reports(self) -> None:
+        stale = self._report_ages.stale(self._view.report_timestamps(), self._stale_reports, now())
+        if stale != self._stale_reports:
+            self._lock.write([set_operation(keys.STALE_REPORTS, stale)], [])
+            self._stale_reports = stale
 
     def _relevant_reports(self, hosts: DesiredHosts, assignments: Assignments) -> InstanceReports:
         """Return the listed hosts' reports on instances that they have been assigned. Any other claim is ignored."""

@@ -22,6 +22,7 @@ from nexus_agents.orchestrator.admission import MAX_INSTANCES
 from nexus_agents.orchestrator.catalog import CatalogEntry, CatalogMirror, sync_catalog
 from nexus_agents.orchestrator.election.lock import FencedLock
 from nexus_agents.orchestrator.primary import PrimaryLoop
+from nexus_agents.orchestrator.stale_reports import STALE_AFTER
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode, from_data, to_data
@@ -429,3 +430,19 @@ def test_the_mirror_continues_after_an_error_and_leaves_the_catalog_alone_on_a_s
         CatalogMirror(primary.consul, lambda: next(states)).run()
     assert "413" in capsys.readouterr().out
     assert [s["ServiceAddress"] for s in primary.consul.get("/v1/catalog/service/web")[1]] == [FIRST]
+
+
+def test_unchanged_report_is_marked_stale_until_it_is_renewed(primary: Primary, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The worker's clock is decades behind, which does not matter."""
+
+    def marked_at(seconds: float) -> object:
+        monkeypatch.setattr("nexus_agents.orchestrator.primary.now", lambda: seconds)
+        primary.run()
+        return primary.get(keys.STALE_REPORTS)
+
+    primary.put(keys.report_key("m1"), WorkerReport(at=5.5))
+    assert [marked_at(seconds) for seconds in (0, STALE_AFTER, STALE_AFTER + 1)] == [None, None, {"m1": 5.5}]
+    primary.fail_over()
+    assert marked_at(100) == {"m1": 5.5}
+    primary.put(keys.report_key("m1"), WorkerReport(at=4.5))
+    assert marked_at(101) == {}
