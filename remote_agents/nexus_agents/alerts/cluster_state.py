@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from ..common.consul import Consul, KvSnapshot
-from ..protocol import keys
+from ..protocol import keys, legacy
+from ..protocol.assignments import Assignment
 from ..protocol.leadership import PrimaryLock
+from ..protocol.reports import WorkerReport, stale_hosts
 from ..protocol.spec import DesiredServices
 from .certificates import ServedCertificates
 
@@ -18,7 +21,10 @@ _KV_PREFIXES = (
     keys.REPLICA_COUNTS,
     keys.BLOCKED_SERVICES,
     keys.HOST_REQUEST_STATUS,
+    keys.ASSIGNMENTS,
     keys.REPORTS,
+    keys.STALE_REPORTS,
+    keys.DESIRED_HOSTS,
     keys.RELEASES,
     keys.HOST_REQUESTS,
     keys.ALERTS,
@@ -35,7 +41,7 @@ class ClusterState:
     Attributes:
         values: The relevant part of the KV store.
         alive: For each host in the catalog, whether Consul considers it alive.
-        passing: For each service, the number of instances that pass all their checks.
+        passing: For each service, the number of assigned instances that a live worker reports as passing.
         primary: The holder of the primary lock (host and epoch only), or None if the lock is free.
         certificates: The certificates that the load balancers serve.
     """
@@ -69,20 +75,30 @@ def read_cluster_state(consul: Consul, certificates: ServedCertificates, previou
     lock = values.primary()
     primary = PrimaryLock(host=lock.host, epoch=lock.epoch) if lock else None
     return ClusterState(
-        values=values, alive=alive, passing=_count_passing(checks, alive), primary=primary, certificates=certificates
+        values=values, alive=alive, passing=_count_passing(values, checks, alive), primary=primary, certificates=certificates
     )
 
 
-def _count_passing(checks: list[Mapping[str, Any]], alive: Mapping[str, bool]) -> dict[str, int]:
-    """Count the passing instances of each service in the same way as the load balancers."""
-    instances: dict[tuple[str, str], bool] = {}
-    for check in checks:
-        service, host = str(check.get("ServiceID") or ""), str(check["Node"])
-        if service.startswith(keys.INSTANCE_PREFIX):
-            healthy = check["Status"] == "passing" and alive.get(host, False)
-            instances[service, host] = instances.get((service, host), True) and healthy
-    counts: dict[str, int] = {}
-    for (service, _), passes in instances.items():
-        name = service.removeprefix(keys.INSTANCE_PREFIX)
-        counts[name] = counts.get(name, 0) + passes
-    return counts
+def assigned_instances(values: KvSnapshot, host: str) -> set[str]:
+    """Return the names of a host's instances, including those with an unreadable spec."""
+    assignment = values.get(Assignment, keys.assignment_key(host))
+    return {*assignment.services, *(entry.key for entry in assignment.rejected)} if assignment else set()
+
+
+def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, WorkerReport]:
+    """Return the reports by host, without those of dead hosts and of workers that have stopped reporting."""
+    reports = values.below(WorkerReport, keys.REPORTS, keys.REPORT_SUFFIX)
+    stale = stale_hosts(reports, values.mapping(float, keys.STALE_REPORTS))
+    return {host: report for host, report in reports.items() if alive.get(host) and host not in stale}
+
+
+def _count_passing(values: KvSnapshot, checks: list[Mapping[str, Any]], alive: Mapping[str, bool]) -> dict[str, int]:
+    reports = current_reports(values, alive)
+    if keys.DESIRED_HOSTS not in values:  # the upgrade from release 0.2.0 has not reached all workers
+        reports = legacy.with_catalog_checks(reports, checks)
+    return Counter(
+        keys.service_of(name)
+        for host, report in reports.items()
+        for name in assigned_instances(values, host) & report.services.keys()
+        if report.services[name].passing
+    )

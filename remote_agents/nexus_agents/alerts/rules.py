@@ -17,10 +17,10 @@ from ..protocol.hosts import HostRequestStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import DriftReport
-from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WorkerReport
+from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
 from ..protocol.spec import ServiceSpec
 from .certificates import Certificate
-from .cluster_state import ClusterState
+from .cluster_state import ClusterState, assigned_instances, current_reports
 from .incidents import Incidents
 from .messages import format_duration, single_line
 
@@ -33,6 +33,10 @@ DISK_HYSTERESIS_PERCENT = 3  # how far usage must fall below the threshold to re
 _RENEWAL_OVERDUE_DIVISOR = 6
 _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a domain's first certificate
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
+_UNIT_IMPACT = {
+    "nexus-dns": "instances on the host cannot resolve names",
+    "nexus-router": "the host may send traffic to instances that have stopped, and new instances on it cannot start",
+}
 
 # `alerts.rules` from hosts.yml with defaults applied: rule -> threshold in seconds or percent. Absent rules are disabled.
 Rules = Mapping[str, float]
@@ -134,7 +138,6 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
     """
     for name, (passing, desired) in _replica_counts(cluster).items():
         if passing < desired and "service_short" in rules:
-            reason = single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, ""))
             down = f"service {name} is down: 0 of {desired} instances are healthy"
             is_new = name not in once_ready
             yield Condition(
@@ -142,7 +145,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
                 rule="service_short",
                 text=f"service {name}: {passing} of {desired} instances are healthy" if passing else down,
                 resolved_text=f"service {name} has all its instances again",
-                action=f"{name} {reason}" if reason else "workers restart failed instances; the primary tries other hosts",
+                action=_shortage_action(cluster, name),
                 next_command=f"inv service.logs {name}",
                 min_duration=max(rules["service_short"], NEW_SERVICE_GRACE if is_new else 0),
                 level=0 if passing else 1,
@@ -227,19 +230,19 @@ def _desired_replicas(cluster: ClusterState, name: str, spec: ServiceSpec) -> in
 
 
 def _desired_global_replicas(cluster: ClusterState, name: str) -> int:
-    """Count the live workers that report the service.
+    """Count the live workers that are assigned the service.
 
     The result is at least 1, so that a service without instances counts as down, unless a drain removed the last one.
     """
-    hosts = [host for host, report in _worker_reports(cluster) if name in report.services]
+    hosts = _assigned_hosts(cluster, name)
     is_draining = any(key.endswith(f"/{keys.DRAINED}") for key in cluster.values.names(keys.HOST_REQUESTS))
     return sum(cluster.alive.get(host, False) for host in hosts) or len(hosts) or int(not is_draining)
 
 
 def _crash_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
-    for host, report in _worker_reports(cluster):
+    for host, report in current_reports(cluster.values, cluster.alive).items():
         for name, instance in sorted(report.services.items()):
-            if cluster.alive.get(host) and (condition := _crash_condition(name, host, instance, min_duration)):
+            if condition := _crash_condition(name, host, instance, min_duration):
                 yield condition
 
 
@@ -260,15 +263,24 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
         text=f"{name} on {host} {'is in a crash loop' if loop else 'crashed'}: {details}".rstrip(": "),
         resolved_text=f"{name} on {host} has stopped crashing",
         action="the worker restarts it with increasing delays" if paused else "systemd restarts it",
-        next_command=f"inv service.logs {name}; inv service.rollback {name}",
+        next_command=f"inv service.logs {keys.service_of(name)}; inv service.rollback {keys.service_of(name)}",
         host=host,
         min_duration=min_duration,
         level=int(loop),
     )
 
 
-def _worker_reports(cluster: ClusterState) -> list[tuple[str, WorkerReport]]:
-    return list(cluster.values.below(WorkerReport, keys.REPORTS, keys.REPORT_SUFFIX).items())
+def _assigned_hosts(cluster: ClusterState, name: str) -> list[str]:
+    return [host for host in sorted(cluster.alive) if name in map(keys.service_of, assigned_instances(cluster.values, host))]
+
+
+def _shortage_action(cluster: ClusterState, name: str) -> str:
+    if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
+        return f"{name} {reason}"
+    reports = current_reports(cluster.values, cluster.alive)
+    if hosts := [host for host in _assigned_hosts(cluster, name) if cluster.alive[host] and host not in reports]:
+        return f"no recent report from {', '.join(hosts)}; the instances there may still be serving"
+    return "workers restart failed instances; the primary tries other hosts"
 
 
 def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:
@@ -333,7 +345,7 @@ def _agent_conditions(host: str, facts: HostFacts, rules: Rules, now: float) -> 
             rule="agent",
             text=f"{unit} on {host} {reason}",
             resolved_text=f"{unit} on {host} is healthy again",
-            action="services on the host keep running, but it receives no changes",
+            action=_UNIT_IMPACT.get(unit, "services on the host keep running, but it receives no changes"),
             next_command=f"inv doctor; inv deploy --hosts {host}",
             host=host,
             min_duration=rules["agent"],

@@ -10,22 +10,22 @@ from nexus_agents.alerts.certificates import Certificate
 from nexus_agents.alerts.cluster_state import ClusterState
 from nexus_agents.alerts.rules import host_conditions, service_conditions
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.hosts import Drain
-from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
-from tests.support.messages import make_instance_report, make_spec
+from tests.support.messages import make_spec
 
 DAY = 86400
-REPORTS = {keys.report_key(host): WorkerReport(services={"web": make_instance_report()}) for host in ("w1", "w2")}
+ASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={"web": make_spec()}) for host in ("w1", "w2")}
 
 
 @pytest.mark.parametrize(
     ("values", "passing", "expected"),
     [
-        (REPORTS, 1, []),
-        (REPORTS, 0, ["service web is down: 0 of 2 instances are healthy"]),
+        (ASSIGNED, 1, []),
+        (ASSIGNED, 0, ["service web is down: 0 of 2 instances are healthy"]),
         ({}, 0, ["service web is down: 0 of 1 instances are healthy"]),
         ({keys.drain_key("w1"): Drain()}, 0, []),
     ],
