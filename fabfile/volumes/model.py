@@ -298,7 +298,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
         services: The services that are known to use the volume. Their units count regardless of the host's assignment.
         lines: The output of `volume.sh users`.
     """
-    units = {keys.unit_name(service) for service in services}
+    prefixes = tuple(f"{keys.instance_id(service)}." for service in services)  # of the units in all slots
     users = []
     for kind, _, rest in (line.partition(" ") for line in lines):
         if kind == "orders":
@@ -309,7 +309,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
             users += [f"{service} is still assigned" for service, spec in assigned if name in named_volumes(spec)]
         elif kind == "unit":
             unit, _, state = rest.partition(" ")
-            users += [f"{unit} is {state}"] if unit in units and state not in _STOPPED_STATES else []
+            users += [f"{unit} is {state}"] if unit.startswith(prefixes) and state not in _STOPPED_STATES else []
         elif kind == "process":
             pid, _, command = rest.partition(" ")
             users.append(f"{sanitize_line(command)} has it open (process {pid})")

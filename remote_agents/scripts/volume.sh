@@ -438,7 +438,7 @@ discard() {
 }
 
 dump() {
-  container=nexus-svc-$1
+  container=$(container_of "$1")
   shift
   exec 3>&1
   # Exit with the program's exit code, not gzip's.
@@ -446,8 +446,14 @@ dump() {
   exit "$code"
 }
 
+# Print the container of a service's only instance. It is not in slot 1 if the service once had several on this host.
+container_of() {
+  systemctl list-units --state=active --plain --no-legend --full "nexus-svc-$1.[0-9]*.service" |
+    awk -v name="nexus-svc-$1" 'NR == 1 { name = $1; sub(/\.service$/, "", name) } END { print name }'
+}
+
 load() {
-  container=nexus-svc-$1
+  container=$(container_of "$1")
   shift
   gzip -dc | docker exec -i "$container" "$@" >/dev/null
   printf 'loaded\n'

@@ -211,6 +211,10 @@ def test_dump_and_load_pass_arguments_data_and_exit_code(shell: str, tmp_path: P
     assert subprocess.run(load, input=result.stdout, capture_output=True, check=True).stdout == b"loaded\n"
     assert (tmp_path / "in").read_bytes() == b"a b|$(x)|"
     assert (tmp_path / "log").read_text().splitlines()[-1] == "exec -i nexus-svc-db psql a b"
+    (programs / "systemctl").write_text("#!/bin/sh\necho nexus-svc-db.2.service loaded active running\n")
+    (programs / "systemctl").chmod(0o755)
+    subprocess.run([*dump, "true"], capture_output=True, check=True)
+    assert (tmp_path / "log").read_text().splitlines()[-1] == "exec nexus-svc-db.2 true"
 
 
 @pytest.mark.parametrize("name", ["../lib", ".lock", "a/b", "."])

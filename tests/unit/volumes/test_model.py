@@ -229,6 +229,11 @@ def test_assignments_units_and_processes_count_as_users() -> None:
         describe_volume_users("data", [], ['orders {"epoch": 1, "services": {"db": {"name": "db"}}}'])
 
 
+def test_units_in_all_slots_use_the_volume() -> None:
+    lines = ["unit nexus-svc-db.2.service active", "unit nexus-svc-db-2.service active"]
+    assert describe_volume_users("data", ["db"], lines) == "nexus-svc-db.2.service is active"
+
+
 def test_placement_survives_encoding_round_trip() -> None:
     for placement in (
         Placement("data", "w1", "why", 12.5, 3),
