@@ -84,6 +84,11 @@ def join_truncated(items: Iterable[str], limit: int) -> str:
     return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 
+def with_count(label: str, count: int) -> str:
+    """Return `w1` for one item and `w1(3)` for three. It has no space, so that tables do not wrap it."""
+    return label if count == 1 else f"{label}({count})"
+
+
 def format_utc(timestamp: float) -> str:
     """Format a Unix time as `2026-11-23 20:15:04 UTC`."""
     return _format_timestamp(timestamp, "%Y-%m-%d %H:%M:%S UTC")

@@ -267,7 +267,7 @@ def _status_fingerprint(status: ConsulStatus) -> tuple[object, ...]:
         status.leader,
         dict(status.members),
         services.primary,
-        [(s.name, s.desired, [(i.host, i.passing) for i in s.instances]) for s in services.services],
+        [(s.name, s.desired, [(i.place, i.passing) for i in s.instances]) for s in services.services],
     )
 
 

@@ -23,6 +23,8 @@ SELECTABLE_UNITS = (
     "nexus-orchestrator",
     "nexus-worker",
     "nexus-balancer",
+    "nexus-router",
+    "nexus-dns",
     "nexus-alerts",
     "nexus-metrics",
     "nexus-firewall",
@@ -52,7 +54,7 @@ def resolve_log_source(fleet: Fleet, health: ServicesHealth, kind: str, name: st
         raise InputError([f"{name}: log source not found"], "reload the page")
     if service.is_static:
         return fleet.select(fleet.cluster.hosts_with_role("loadbalancer")), _BALANCER_UNITS
-    placed = [fleet[i.host] for i in service.instances if i.host in fleet.remotes]
+    placed = [fleet[host] for host in dict.fromkeys(i.host for i in service.instances) if host in fleet.remotes]
     return placed or fleet.select(fleet.cluster.hosts_with_role("worker")), service_units(name)
 
 

@@ -342,12 +342,17 @@ def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None =
 def _report_not_ready(fleet: Fleet, health: ServicesHealth, names: set[str] | None, desired: set[str]) -> None:
     """Print the services that are not ready, and the rollbacks that could help."""
     from ..health.queries import manager_remotes
+    from ..health.routing import find_loopback_listeners, probe_routers
     from .previous_versions import can_roll_back
 
     pending = [s for s in health.services if not s.is_converged and (names is None or s.name in names)]
     not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))
     print_message("error: not all services are ready" + (f": {', '.join(not_ready)}" if not_ready else ""))
     print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
+    failing = {i.host for service in pending for i in service.instances if i.check_output}
+    probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
+    for problem in find_loopback_listeners(health.network, probes):
+        print_message(f"hint: {problem.text}")
     if "all" in health.paused:
         return
     for service in pending:

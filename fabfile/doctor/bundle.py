@@ -35,6 +35,8 @@ _SPEC_FIELDS = (
     "image",
     "port",
     "ports",
+    "network",
+    "networks",
     "check",
     "replicas",
     "labels",

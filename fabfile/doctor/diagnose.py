@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .checks import certificates, cluster, hosts, mesh, risks, status
+from .checks import addresses, certificates, cluster, hosts, mesh, risks, status
 from .model import SEVERITY_DESCRIPTIONS, Check, Diagnosis, Diagnostics, Issue, group_findings
 
 ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
@@ -12,6 +12,7 @@ ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
     *mesh.MESH_CHECKS,
     *status.STATUS_CHECKS,
     *cluster.CLUSTER_CHECKS,
+    *addresses.ADDRESS_CHECKS,
     *certificates.CERTIFICATE_CHECKS,
     *risks.RISK_CHECKS,
 )

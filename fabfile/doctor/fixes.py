@@ -12,12 +12,12 @@ from contextlib import contextmanager
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client.lock import cluster_lock
-from ..facts.paths import MESH_UNIT, NETWORK_UNIT
+from ..facts.paths import MESH_UNIT, NETWORK_UNIT, ROUTER_UNIT
 from ..ssh.fleet import Fleet
 from ..ssh.queries import UNIT_START_TIMEOUT
 from .model import Finding
 
-_START_ORDER = {NETWORK_UNIT: 0, MESH_UNIT: 1, "consul.service": 2}  # each depends on those before it, and the agents on all
+_START_ORDER = {NETWORK_UNIT: 0, MESH_UNIT: 1, "consul.service": 2, ROUTER_UNIT: 3}  # the other units depend on these
 
 
 @contextmanager

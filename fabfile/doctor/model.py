@@ -16,7 +16,6 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.formatting import sanitize_line
 from ..consul_client.unknown_credentials import UnknownCredential
-from ..facts.addresses import HostAddress
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
 from ..health.model import ClusterHealth
@@ -73,7 +72,6 @@ class Diagnostics:
         members: Consul's members, or None if no server responds.
         specs: The published services by name, or those in services.yml if Consul is unreachable.
         domains: The domains that the load balancers serve.
-        addresses: The hosts' cluster addresses, as recorded by the last deploy.
         stale_locks: The IDs of locks whose holder is known to be dead.
         versions: (installed version, the toolkit's default version) by program.
         agents_checksum: The SHA-256 of the toolkit's agent zipapp, or empty if unknown.
@@ -96,7 +94,6 @@ class Diagnostics:
     members: tuple[ConsulMember, ...] | None = None
     specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
     domains: Collection[str] = ()
-    addresses: Mapping[str, HostAddress] = field(default_factory=dict)
     certificates: tuple[Certificate, ...] = ()
     stale_locks: Collection[str] = ()
     versions: Mapping[str, tuple[str, str]] = field(default_factory=dict)

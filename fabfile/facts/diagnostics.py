@@ -70,7 +70,6 @@ class HostDiagnostics:
         units: The state and the time of the last state change, for each managed or failed unit.
         reboot_required_since: When an update first required a reboot.
         reboot_packages: The packages that require it.
-        resolved_names: For each group of instances, such as `web db`, the addresses that each service name resolves to.
         certificates: The PEM certificates that Caddy obtained for the services' domains, by path.
         snapshot: On a manager, the time of the latest snapshot (0 if none) and the time its timer was started.
         pending_kernel: An installed kernel that is newer than the running one.
@@ -88,7 +87,6 @@ class HostDiagnostics:
     units: Mapping[str, tuple[str, float | None]] = field(default_factory=dict)
     reboot_required_since: float | None = None
     reboot_packages: str = ""
-    resolved_names: Mapping[str, Mapping[str, frozenset[str]]] = field(default_factory=dict)
     certificates: Mapping[str, bytes] = field(default_factory=dict)
     snapshot: tuple[float, float] | None = None
     pending_kernel: str = ""
@@ -144,7 +142,6 @@ def _parse_lines(lines: list[str], files: Mapping[str, bytes]) -> HostDiagnostic
         dict(_parse_units(lines)),
         float(reboot[0]) if reboot else None,
         sanitize_line(" ".join(reboot[1:])[:_MAX_TEXT_LENGTH]),
-        {fields[0].replace(",", " "): _parse_resolved_names(fields[1:]) for fields in _rows("names", lines)},
         files,
         (float(snapshot[0]), float(snapshot[1])) if snapshot else None,
         sanitize_line(find_newer_kernel(kernels[0], kernels[1:])[:_MAX_TEXT_LENGTH]),
@@ -177,15 +174,6 @@ def _parse_disk(fields: list[str]) -> Disk:
         free_inodes,
         fields[4] == "ro",
     )
-
-
-def _parse_resolved_names(pairs: Iterable[str]) -> dict[str, frozenset[str]]:
-    """Group pairs such as `web=10.0.0.1 web=10.0.0.2 db=10.0.0.1` by service."""
-    by_service: dict[str, set[str]] = {}
-    for pair in pairs:
-        service, _, address = pair.partition("=")
-        by_service.setdefault(service, set()).add(address)
-    return {service: frozenset(addresses) for service, addresses in by_service.items()}
 
 
 def _parse_units(lines: Iterable[str]) -> Iterator[tuple[str, tuple[str, float | None]]]:

@@ -27,7 +27,12 @@ def manager_remotes(fleet: Fleet) -> list[Remote]:
 
 def fetch_service_health(fleet: Fleet, name: str) -> ServiceHealth:
     """Fetch the health of one service. Raises InputError if the cluster has no such service."""
-    services = {s.name: s for s in fetch_services_health(manager_remotes(fleet)).services}
+    return find_service(fetch_services_health(manager_remotes(fleet)), name)
+
+
+def find_service(health: ServicesHealth, name: str) -> ServiceHealth:
+    """Return the health of one service. Raises InputError if there is no such service."""
+    services = {s.name: s for s in health.services}
     if name not in services:
         raise InputError([f"{name}: service not found (deployed: {', '.join(services) or 'none'})"], "inv service.list")
     return services[name]

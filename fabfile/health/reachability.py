@@ -1,25 +1,29 @@
-"""Choose the ports that hosts must reach on each other, and explain failures.
+"""Probe the ports that hosts must reach on each other, and explain failures.
 
-Consul runs its health checks on the host itself, so they do not detect another firewall or a network problem. Only a
+A worker runs health checks on its own host, so they do not detect another firewall or a network problem. Only a
 connection from another host does.
 """
 
 from __future__ import annotations
 
-import ipaddress
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from ..common.errors import parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
-from ..config.model.network import MESH_DEVICE, MESH_PORT
+from ..common.scripts import load_python_script
+from ..config.model.network import MESH_DEVICE, MESH_PORT, ROUTER_MARK
 from ..facts.firewalls import FIREWALLD_NAME, firewalld_commands
 from ..facts.model import UnmanagedFirewall
+from ..ssh.remote import Remote
 from .model import ClusterHealth, HostHealth
+from .network import NetworkHealth
 
 _GOSSIP_PORT = 8301
 CONSUL_PORTS = {8300: "Consul RPC", _GOSSIP_PORT: "Consul gossip"}
 _NEIGHBOUR_COUNT = 5  # non-managers that each host probes; a full mesh of 1,000 hosts would need a million probes
+_PARALLEL_CONNECTIONS = 200  # per host; must match check_ports.py
 _MAX_REASON_LENGTH = 80  # characters
 _MAX_ITEMS_SHOWN = 5  # sources or ports per line
 _SOURCE_SIDE_ERRORS = ("Network is unreachable", "Operation not permitted", "Permission denied")  # caused by the source
@@ -77,19 +81,31 @@ def _neighbours(ring: Sequence[Endpoint], name: str) -> Sequence[Endpoint]:
     return [endpoint for endpoint in (*ring[position:], *ring[:position]) if endpoint.host != name][:_NEIGHBOUR_COUNT]
 
 
-def parse_passing_endpoints(service: str, entries: Sequence[Mapping[str, Mapping[str, object]]]) -> list[Endpoint]:
-    """Parse a response of Consul's /v1/health/service/NAME?passing. Instances without a port are skipped.
+def passing_endpoints(network: NetworkHealth, services: Iterable[str]) -> list[Endpoint]:
+    """Return the main port of each passing instance of the services, at the instance's address."""
+    return [
+        Endpoint(e.host, e.address, e.target_port(e.port), f"service {name}")
+        for name in services
+        for e in network.passing.get(name, ())
+        if e.port
+    ]
 
-    A malformed response raises TypeError, LookupError, ValueError or AttributeError.
-    """
-    endpoints = []
-    for entry in entries:
-        instance, node = entry["Service"], entry["Node"]
-        address = str(ipaddress.ip_address(str(instance.get("Address") or node["Address"])))
-        port_number = int(str(instance["Port"]))
-        if 0 < port_number < 65536:
-            endpoints.append(Endpoint(str(node["Node"]), address, port_number, f"service {service}"))
-    return endpoints
+
+def run_probe(remote: Remote, program: str, arguments: tuple[object, ...], timeout: float) -> bytes:
+    """Call `main` of a program in `scripts/python` on the host, and return its output. Raises ValueError if it fails."""
+    script = f"{load_python_script(program)}\nmain{arguments!r}\n"
+    result = remote.run(["python3", "-I", "-"], [script.encode()], timeout=timeout, repeat=True)
+    if result.code != 0:
+        raise ValueError(result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}")
+    return result.stdout
+
+
+def probe_endpoints(remote: Remote, endpoints: Sequence[Endpoint]) -> tuple[str, ...]:
+    """Return the connection error for each endpoint, or "" if it is reachable. Raises HostError if the probe fails."""
+    targets = [(endpoint.address, endpoint.port) for endpoint in endpoints]
+    with parsing_host_data(remote.host.name, "the port probe results"):
+        output = run_probe(remote, "check_ports", (targets,), timeout=30 + 5 * len(targets) / _PARALLEL_CONNECTIONS)
+        return parse_probe_results(output, len(endpoints))
 
 
 def parse_probe_results(output: bytes, count: int) -> tuple[str, ...]:
@@ -151,7 +167,7 @@ def _likely_cause(host: HostHealth | None, endpoint: Endpoint, reason: str) -> s
         names = ", ".join(f.name for f in firewalls)
         return f"a rule of {names} may be blocking it: nft list ruleset"
     if reason == "Connection refused":
-        return f"nothing is listening on {endpoint.address}, or a firewall rejects it: ss -lnt 'sport = :{endpoint.port}'"
+        return f"nothing is listening on {endpoint.address}:{endpoint.port}, or a firewall rejects it"
     return (
         f"no other firewall detected: run inv deploy, then check the network between them (UDP port {MESH_PORT}): inv doctor"
     )
@@ -162,12 +178,15 @@ def _firewall_hint(firewall: UnmanagedFirewall, endpoint: Endpoint) -> str:
     name = firewall.name
     if name.startswith("iptables"):
         command = f"{name} -I INPUT -p udp --dport {MESH_PORT} -j ACCEPT; {name} -I INPUT -i {MESH_DEVICE} -j ACCEPT"
+        command += f"; and in INPUT and FORWARD: -m mark --mark {ROUTER_MARK}/{ROUTER_MARK} -j ACCEPT"
     elif name == FIREWALLD_NAME:
         command = f"{firewalld_commands()}; firewall-cmd --reload"
     elif name == "ufw":
         return f"inv deploy --hosts {endpoint.host}"
     else:
         table = name.removeprefix("nftables ")
-        command = f"nft list {table}, then allow UDP port {MESH_PORT} and the interface {MESH_DEVICE}"
+        command = (
+            f"nft list {table}, then allow UDP port {MESH_PORT}, the interface {MESH_DEVICE} and the mark {ROUTER_MARK}"
+        )
     alternative = "" if name == FIREWALLD_NAME else ", or set firewall_coexist: true in hosts.yml"
     return f"{command} (see docs/RUNBOOK.md, Another firewall on a host){alternative}"

@@ -18,7 +18,7 @@ from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitRea
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
-from ..common.formatting import join_truncated, sanitize_line
+from ..common.formatting import join_truncated, sanitize_line, with_count
 from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
@@ -247,7 +247,7 @@ class InstanceHealth:
 
 def summarize_places(labels: Iterable[str]) -> list[str]:
     """Merge equal labels and add their number: `w1`, `w1`, `w2` becomes `w1(2)`, `w2`."""
-    return [label if count == 1 else f"{label}({count})" for label, count in Counter(labels).items()]
+    return [with_count(label, count) for label, count in Counter(labels).items()]
 
 
 def _merge_by_host(texts: Iterable[tuple[InstanceHealth, str]]) -> list[InstanceNote]:

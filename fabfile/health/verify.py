@@ -1,6 +1,6 @@
 """Run the checks of `verify` against a running cluster.
 
-The checks cover Consul, units, drift, logs, certificates, service registration, and TCP connections between the hosts.
+The checks cover Consul, units, drift, logs, certificates, service registration, DNS, and TCP connections between the hosts.
 For `verify --history`, this module fetches the events from Consul and the leadership log from each manager.
 """
 
@@ -17,8 +17,9 @@ from nexus_agents.protocol.routes import RouteTable
 
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
-from ..common.scripts import load_python_script, load_shell_script
+from ..common.scripts import load_shell_script
 from ..consul_client.api import Consul, query_first_server
+from ..facts.paths import ROUTER_UNIT
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
@@ -40,21 +41,21 @@ from .model import ClusterHealth
 from .primary import fetch_events
 from .problems import Problem, ProblemKind
 from .queries import manager_remotes
-from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, parse_passing_endpoints, parse_probe_results
+from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, passing_endpoints, probe_endpoints
+from .routing import check_routing
 
 _REGISTRATION_TIMEOUT = 15.0  # seconds for the test service to appear or disappear
-_PARALLEL_CONNECTIONS = 200  # per host; must match check_ports.py
 _ERROR_PATTERN = r"\[ERR\]|\[ERROR\]|\[FATAL\]|\"level\":\"(error|fatal|panic)\"|^panic:"
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One line of `inv verify`. `problem` is the failure for `inv doctor`, unless `inv status` reports it already."""
+    """One line of `inv verify`. `problems` has the failures for `inv doctor` that `inv status` does not report."""
 
     name: str
     passed: bool
     detail: str
-    problem: Problem | None = None
+    problems: tuple[Problem, ...] = ()
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
@@ -84,6 +85,7 @@ def run_read_only_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckR
     unreachable = [h.host.name for h in health.hosts if not h.reachable and h.host.has_role("manager")]
     yield _check_api(managers, unreachable)
     yield _check_ports(fleet, health)
+    yield _check_routing(fleet, health)
     yield _check_logs(fleet, health)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
 
@@ -135,7 +137,7 @@ def _check_no_leftover_faults(health: ClusterHealth) -> CheckResult:
 
 
 def _failed(name: str, kind: ProblemKind, detail: str) -> CheckResult:
-    return CheckResult(name, False, detail, Problem.plain(kind, detail))
+    return CheckResult(name, False, detail, (Problem.plain(kind, detail),))
 
 
 def _check_api(managers: Sequence[Remote], unreachable: Sequence[str]) -> CheckResult:
@@ -145,14 +147,14 @@ def _check_api(managers: Sequence[Remote], unreachable: Sequence[str]) -> CheckR
             Consul(remote).agent.self()
     except NexusError as error:
         values = {"what": error.first_line, "manager": error.host if isinstance(error, HostError) else ""}
-        return CheckResult(name, False, error.first_line, Problem(ProblemKind.API_FAILING, error.first_line, values))
+        return CheckResult(name, False, error.first_line, (Problem(ProblemKind.API_FAILING, error.first_line, values),))
     return CheckResult(
         name, not unreachable, _describe_unreachable_hosts(unreachable) or ", ".join(r.host.name for r in managers)
     )
 
 
 def _check_ports(fleet: Fleet, health: ClusterHealth) -> CheckResult:
-    """Test connections between hosts. Consul's checks are local, so they pass even behind a firewall that blocks all."""
+    """Test connections between hosts. Health checks are local, so they pass even behind a firewall that blocks all."""
     name = "the hosts reach each other's ports"
     try:
         report = check_reachability({h.host.name: fleet[h.host.name] for h in health.hosts if h.reachable}, health)
@@ -167,7 +169,24 @@ def _check_ports(fleet: Fleet, health: ClusterHealth) -> CheckResult:
         )
     else:
         problem = Problem.plain(ProblemKind.PORTS_BLOCKED, report.detail)
-    return CheckResult(name, False, "; ".join([*skipped, report.detail]), problem)
+    return CheckResult(name, False, "; ".join([*skipped, report.detail]), (problem,))
+
+
+def _check_routing(fleet: Fleet, health: ClusterHealth) -> CheckResult:
+    name, network = "service names resolve and connect", health.consul.services_health.network
+    if health.consul.leader is None:
+        return CheckResult(name, False, "the network table cannot be read without a Raft leader")
+    if not any(h.units.get(ROUTER_UNIT) for h in health.hosts if h.reachable):
+        skipped = _skipped_hosts_note(health)
+        return CheckResult(name, not skipped, "".join(skipped) or "not tested: no host has a router")
+    if network.table is None or network.hosts is None:
+        return _failed(name, ProblemKind.ROUTING_UNKNOWN, "there is no network table yet: inv deploy --hosts all")
+    try:
+        problems, summary = check_routing(fleet, [h.host.name for h in health.hosts if h.reachable], network)
+    except NexusError as error:
+        return _failed(name, ProblemKind.ROUTING_UNKNOWN, error.first_line)
+    errors = [*_skipped_hosts_note(health), *(problem.line for problem in problems)]
+    return CheckResult(name, not errors, "; ".join(errors) or summary, tuple(problems))
 
 
 def _skipped_hosts_note(health: ClusterHealth) -> list[str]:
@@ -297,12 +316,13 @@ def check_reachability(remotes: Mapping[str, Remote], health: ClusterHealth) -> 
     if health.cluster.hosts_with_role("loadbalancer"):
         try:
             managers = [h.name for h in health.cluster.hosts_with_role("manager") if h.name in remotes]
-            instances = query_first_server([remotes[name] for name in managers], _routed_instances)
+            routed = query_first_server([remotes[name] for name in managers], _routed_services)
+            instances = passing_endpoints(health.consul.services_health.network, routed)
         except HostError as error:
             errors.append(f"cannot list the passing instances: {error.first_line}")
     probes = endpoints_to_probe(health, addresses, instances)
     results, probe_errors = for_each_host(
-        [remotes[name] for name in probes], lambda r: _probe_endpoints(r, probes[r.host.name])
+        [remotes[name] for name in probes], lambda r: probe_endpoints(r, probes[r.host.name])
     )
     errors += [probe_error.first_line for probe_error in probe_errors] + describe_unreachable(health, probes, results)
     count = sum(map(len, probes.values()))
@@ -310,29 +330,12 @@ def check_reachability(remotes: Mapping[str, Remote], health: ClusterHealth) -> 
     return PortReport(not errors, detail, tuple(unknown) if len(errors) == 1 else ())
 
 
-def _routed_instances(consul: Consul) -> list[Endpoint]:
-    """Return the passing instances of all services that the load balancers route to or use for forward authentication."""
+def _routed_services(consul: Consul) -> list[str]:
+    """Return the services that the load balancers route to or use for forward authentication."""
     _, entry = consul.kv.get(keys.ROUTES, consistency="stale")  # None: nothing was ever published
     routes = decode(RouteTable, entry["Value"]).routes if entry else ()
     auth_services = {route.forward_auth.service for route in routes if route.forward_auth}
-    names = sorted({route.service for route in routes} | auth_services)
-    return [
-        endpoint
-        for name in names
-        for endpoint in parse_passing_endpoints(name, consul.request("GET", f"/v1/health/service/{name}?passing&stale"))
-    ]
-
-
-def _probe_endpoints(remote: Remote, endpoints: Sequence[Endpoint]) -> tuple[str, ...]:
-    """Return the connection error for each endpoint, or "" if it is reachable. Raises HostError if the probe fails."""
-    targets = [(endpoint.address, endpoint.port) for endpoint in endpoints]
-    script = f"{load_python_script('check_ports')}\nmain({targets!r})\n"
-    timeout = 30 + 5 * len(targets) / _PARALLEL_CONNECTIONS
-    result = remote.run(["python3", "-I", "-"], [script.encode()], timeout=timeout, repeat=True)
-    with parsing_host_data(remote.host.name, "the port probe results"):
-        if result.code != 0:
-            raise ValueError(result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}")
-        return parse_probe_results(result.stdout, len(endpoints))
+    return sorted({route.service for route in routes} | auth_services)
 
 
 def fetch_trace(fleet: Fleet) -> Trace:

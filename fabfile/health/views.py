@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 
+from nexus_agents.protocol import keys
+
 from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
-from .services import HOST_DOWN_LABEL, JobHealth, ServicesHealth, summarize_places
+from .services import HOST_DOWN_LABEL, JobHealth, ServiceHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -105,3 +107,22 @@ def print_service_table(services_health: ServicesHealth) -> None:
             for s in services_health.services
         ],
     )
+
+
+def print_instance_table(service: ServiceHealth) -> None:
+    """Print a service's address, and one row for each instance."""
+    if service.address:
+        print(f"\nservice address: {service.address}")
+    rows = [
+        [
+            f"{i.host}/{i.slot}",
+            keys.instance_name(service.name, i.slot),
+            i.address or "-",
+            i.label + " (previous version)" * (i.passing and not i.current),
+            "yes" if i.passing else "no",
+        ]
+        for i in service.instances
+    ]
+    if rows:
+        print()
+        print_table(["host/slot", "instance", "address", "state", "passing"], rows)

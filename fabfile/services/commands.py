@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol import keys
+
 from ..common.errors import HostError, InputError, MultipleErrors
-from ..common.formatting import quote_value
+from ..common.formatting import join_truncated, quote_value
 from ..config.model.cluster import Cluster
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
@@ -22,26 +25,39 @@ if TYPE_CHECKING:
     from ..ssh.fleet import Fleet
 
 
-_INSTANCE_HELP = {"name": "service name", "host": "host to run on (default: one with a healthy instance)"}
+_INSTANCE_HELP = {
+    "name": "service name",
+    "host": "host, or HOST/SLOT for one of its instances, such as w1/2 (default: a healthy instance)",
+}
 
 
-@command(name="list")
-def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+@command(name="list", help={"name": "list the instances of this service, with their addresses"})
+def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List the services with their desired and passing instances and hosts. Exit code 1 if an instance is missing."""
     from ..consul_client.secrets_version import check_vault_present
-    from ..health.queries import fetch_services_health, manager_remotes
+    from ..health.queries import fetch_services_health, find_service, manager_remotes
     from ..health.services import maintenance_lines, restart_notes
-    from ..health.views import job_run_lines, placement_backoff_lines, print_service_table, waiting_lines
+    from ..health.views import (
+        job_run_lines,
+        placement_backoff_lines,
+        print_instance_table,
+        print_service_table,
+        waiting_lines,
+    )
     from ..ssh.fleet import Fleet
 
     cluster, _ = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
         check_vault_present(fleet)
         health = fetch_services_health(manager_remotes(fleet))
+    if name:
+        health = replace(health, services=(find_service(health, name),))
     if json:
         print_json([s.json() for s in health.services])
     else:
         print_service_table(health)
+        if name:
+            print_instance_table(health.services[0])
         for service in health.services:
             for note in service.explanations():
                 print_message(f"{service.name} on {note.places}: {note.text}")
@@ -267,15 +283,15 @@ def _run_program(verb: str, cluster: Cluster, name: str, host: str) -> None:
     program = trailing_command(f"service.{verb} {name} -- sh")
     terminal = AttachedTerminal()
     with Fleet(cluster) as fleet:
-        instance_host = _select_instance_host(fleet, name, host)
+        instance_host, slot = _select_instance(fleet, name, host)
         if terminal.has_terminal:
-            print_message(f"{name} on {instance_host}")
-        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, name, *terminal.arguments, *program]
+            print_message(f"{name} on {keys.instance_place(instance_host, slot)}")
+        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, keys.instance_name(name, slot), *terminal.arguments, *program]
         run_attached(terminal, fleet[instance_host], argv, f"inv service.{verb} {name} -- …")
 
 
-def _select_instance_host(fleet: Fleet, name: str, host: str) -> str:
-    """Choose a host that runs an instance of the service, preferring a healthy one.
+def _select_instance(fleet: Fleet, name: str, place: str) -> tuple[str, int]:
+    """Return the host and slot of an instance, preferring a healthy one. `place` is empty, `HOST` or `HOST/SLOT`.
 
     An explicitly specified worker is accepted even if no manager responds, because it knows its own assignments.
 
@@ -284,21 +300,25 @@ def _select_instance_host(fleet: Fleet, name: str, host: str) -> str:
     """
     from ..health.queries import fetch_service_health
 
+    host, separator, slot = place.partition("/")
+    if separator and not (host and re.fullmatch(r"[1-9][0-9]{0,3}", slot)):
+        raise InputError(
+            [f"--host {quote_value(place)}: must be HOST or HOST/SLOT, such as w1/2"], f"inv service.list --name {name}"
+        )
     try:
-        hosts = [
-            instance.host
-            for instance in sorted(fetch_service_health(fleet, name).instances, key=lambda instance: not instance.passing)
-        ]
+        instances = fetch_service_health(fleet, name).instances
     except (HostError, MultipleErrors) as error:
         workers = [worker.name for worker in fleet.cluster.hosts_with_role("worker")]
         if host in workers:
-            return host
+            return host, int(slot or 1)
         message = f"no manager can report where {name} runs ({error.first_line})"
         raise InputError([message], f"specify its worker with --host: {', '.join(workers)}") from error
-    if not hosts or host not in ("", *hosts):
-        hint = f"it runs on {', '.join(hosts)}" if hosts else "inv service.list"
-        raise InputError([f"{name} has no instance{f' on {host}' if host else ''}"], hint)
-    return host or hosts[0]
+    matching = [i for i in instances if host in ("", i.host) and slot in ("", str(i.slot))]
+    if not matching:
+        hint = f"it runs on {join_truncated((i.place for i in instances), 10)}" if instances else "inv service.list"
+        raise InputError([f"{name} has no instance{f' on {place}' if place else ''}"], hint)
+    chosen = min(matching, key=lambda i: (not i.passing, i.host_down))
+    return chosen.host, chosen.slot
 
 
 @command(
@@ -323,7 +343,7 @@ def logs(
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
-    """Show a service's logs from all hosts, merged by time. Each line starts with its host."""
+    """Show a service's logs from all instances, merged by time. Each line names its host and instance."""
     from ..console.logs import build_journal_query, print_journal
     from ..ssh.fleet import Fleet
     from ..ssh.journal import service_units

@@ -21,6 +21,8 @@ from queue import Empty, Queue
 from threading import Thread
 from typing import Any, Generic, TypeVar
 
+from nexus_agents.protocol import keys
+
 from ..common.errors import HostError, InputError, parsing_host_data
 from .execute import INTERACTIVE_LIMITS, CommandLimits, CommandResult
 from .fleet import for_each_host
@@ -120,8 +122,13 @@ JournalEvent = JournalLine | HostError | HostReconnected
 
 
 def service_units(name: str) -> list[str]:
-    """Return the units that run a service's instances and its release commands."""
-    return [f"nexus-svc-{name}.service", f"nexus-release-{name}.service"]
+    """Return the units that run a service's instances and its release commands.
+
+    journalctl expands a pattern only when it starts. The first slots are listed by name, so that `--follow` includes
+    instances that start later.
+    """
+    instances = [*(keys.instance_name(name, slot) for slot in range(1, 10)), f"{name}.[1-9][0-9]*"]
+    return [*map(keys.unit_name, instances), f"nexus-release-{name}.service"]
 
 
 def parse_time_option(text: str, name: str = "--since") -> str:

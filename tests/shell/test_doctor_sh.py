@@ -60,12 +60,7 @@ def test_undeployed_host_reports_resources_and_is_unchanged(shell: str, root: Pa
     [disk] = diagnostics.disks
     assert 0 < disk.free < disk.size
     assert not disk.read_only
-    assert (diagnostics.units, diagnostics.reboot_required_since, diagnostics.resolved_names, diagnostics.certificates) == (
-        {},
-        None,
-        {},
-        {},
-    )
+    assert (diagnostics.units, diagnostics.reboot_required_since, diagnostics.certificates) == ({}, None, {})
 
 
 def test_failed_and_managed_units_are_queried_together_in_utc(shell: str, root: Path) -> None:
@@ -98,15 +93,6 @@ def test_newest_complete_snapshot_is_reported(shell: str, root: Path) -> None:
         put(root, f"var/lib/nexus-snapshots/{name}", "x")
         os.utime(root / f"var/lib/nexus-snapshots/{name}", (number, number))
     assert (diagnose(shell, root).snapshot or (0.0,))[0] == 6.0
-
-
-def test_service_names_are_read_from_instance_hosts_files(shell: str, root: Path) -> None:
-    """Only service entries count. Instances with identical entries are grouped."""
-    lines = "127.0.0.1\tlocalhost\n10.0.0.1\tweb web.service.consul\n10.0.0.2\tweb web.service.consul\n   \n"
-    put(root, "run/nexus-worker/api.hosts", lines)
-    put(root, "run/nexus-worker/job.hosts", lines)
-    put(root, "run/nexus-worker/old.hosts", "10.0.0.1\tother.test other\n")
-    assert diagnose(shell, root).resolved_names == {"api job": {"web": frozenset({"10.0.0.1", "10.0.0.2"})}, "old": {}}
 
 
 def test_udp_probe_failures_in_consul_log_are_reported(shell: str, root: Path) -> None:

@@ -13,6 +13,7 @@ MIN_RANGE_PREFIX, MAX_RANGE_PREFIX = 8, 20
 SUBNET_PREFIX = 24
 # Not WireGuard's usual 51820, which a VPN on the same host is likely to use. No service can have this port.
 MESH_PORT = 8302
+ROUTER_MARK = "0x00100000"  # the bit of the packet mark that the router sets on the packets that it permits
 MESH_DEVICE = "nexus-wg"
 BRIDGE_DEVICE = "nexus0"
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from typing import Literal
 
-from ...common.formatting import format_bytes, format_exact_seconds
+from ...common.formatting import format_bytes, format_exact_seconds, with_count
 from ...config.model.cluster import Host
 from ...doctor.model import Diagnostics, Finding, Severity
 from ...facts.diagnostics import Disk, HostDiagnostics
@@ -103,6 +104,7 @@ def _build_card(evaluated: EvaluatedState, host: Host) -> HostCard:
     vitals = diagnostics.vitals.get(name) if diagnostics and health and health.reachable else None
     level, state = _host_status(evaluated, name, health, findings, drained is not None)
     marks = (("primary", consul.services_health.primary), ("Raft leader", consul.leader))
+    chips = Counter((s.name, i.passing, i.label) for s in services.services for i in s.instances if i.host == name)
     return HostCard(
         name,
         level,
@@ -111,7 +113,7 @@ def _build_card(evaluated: EvaluatedState, host: Host) -> HostCard:
         tuple(mark for mark, holder in marks if holder == name),
         tuple(f.text for f in findings if f.severity is not Severity.RISK and f.check != "deployed"),
         tuple(_build_meters(diagnostics, name, vitals)),
-        tuple(ServiceChip(s.name, i.passing, i.label) for s in services.services for i in s.instances if i.host == name),
+        tuple(ServiceChip(with_count(service, count), passing, label) for (service, passing, label), count in chips.items()),
         tuple(_host_details(evaluated, host, health)),
         drained is not None,
         evaluated.state.cpu_history.get(name, ()),

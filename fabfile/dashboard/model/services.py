@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum
 
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.formatting import format_local_time
+from ...common.formatting import format_local_time, with_count
 from ...health.services import InstanceHealth, JobHealth, ServiceHealth
 from .hosts import Level
 from .state import EvaluatedState, Traffic
@@ -35,7 +36,7 @@ class ServiceRow:
 
     Attributes:
         count: Passing and expected instances, such as `2 of 2`. For a job, its schedule.
-        places: (host, whether its check passes, state) for each instance.
+        places: (host, whether its check passes, state) for each instance. Equal ones are merged, as in `w1(3)`.
         notes: One line per problem or detail.
         restarts: Whether to offer the Restart button.
         scales: Whether to offer the Scale button.
@@ -89,9 +90,10 @@ def _service_row(
             service.name, "ok", ServiceState.STATIC, "on load balancers", version=short_version(spec), traffic=traffic
         )
     level, state = _service_status(service)
-    places = tuple(
+    counts = Counter(
         (i.host, i.passing, "is down" if i.host_down or i.host in dead else _instance_status(i)) for i in service.instances
     )
+    places = tuple((with_count(host, count), passing, text) for (host, passing, text), count in counts.items())
     return ServiceRow(
         service.name,
         level,
@@ -128,7 +130,7 @@ def _service_notes(service: ServiceHealth) -> Iterator[str]:
         yield service.waiting_reason
     if service.release_command_host:
         yield f"release command is running on {service.release_command_host}"
-    yield from (f"{i.host}: {i.note}" for i in service.instances if i.note)
+    yield from (f"{note.places}: {note.text}" for note in service.explanations())
     yield from service.restart_lines()
     yield from (f"temporarily excluded from {host}: {reason}" for host, reason in service.backoff_hosts)
     if service.shortfall:

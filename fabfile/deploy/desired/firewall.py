@@ -21,7 +21,7 @@ from nexus_agents.protocol.spec import PortProtocol
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
-from ...config.model.network import MESH_PORT
+from ...config.model.network import MESH_PORT, ROUTER_MARK
 from ...config.model.ports import port_ranges_by_protocol
 from ...facts.addresses import HostAddress
 from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, text_file
@@ -38,7 +38,6 @@ from ...facts.paths import (
     XTABLES_DROP_INS,
 )
 
-ROUTER_MARK = "0x00100000"  # the bit of the packet mark
 # Traffic that enters through these bridges comes from local containers. It reaches other hosts from the host's address.
 _CONTAINER_BRIDGES = ("docker0", "br-*")
 # Matches a line rendered from templates/firewall.

@@ -108,8 +108,8 @@ def refuse_orphans_and_duplicates(fleet: Fleet, facts: Mapping[str, Facts], sele
     if workers:
         services_by_host: dict[str, list[str]] = {}
         for service in fetch_services_health(servers).services:
-            for instance in service.instances:
-                services_by_host.setdefault(instance.host, []).append(service.name)
+            for name in {instance.host for instance in service.instances}:
+                services_by_host.setdefault(name, []).append(service.name)
         checks.check_former_workers(workers, services_by_host)
     if new_hosts:
         with suppress(HostError):  # during the first start, the managers cannot answer queries yet

@@ -57,25 +57,6 @@ def _check_held_locks(diagnostics: Diagnostics) -> Iterator[Issue]:
     yield from (Issue((), {"what": holder}, since=since) for holder, since in held.items())
 
 
-def _check_name_resolution(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report service names that resolve to no passing instance.
-
-    The set of passing instances changes constantly, so one matching address is enough.
-    """
-    passing: dict[str, set[str]] = defaultdict(set)
-    for service in diagnostics.health.consul.services_health.services:
-        for instance in service.instances:
-            if instance.passing and (address := diagnostics.addresses.get(instance.host)):
-                passing[service.name] |= {address.cluster}
-    for host, vitals in diagnostics.vitals.items():
-        for instances, names in vitals.resolved_names.items():
-            unresolved = [
-                name for name, addresses in sorted(passing.items()) if not addresses & names.get(name, frozenset())
-            ]
-            if unresolved:
-                yield Issue((host,), {"instances": instances, "names": ", ".join(unresolved)})
-
-
 def _check_leftover_test_services(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report test services of `inv verify`, which remain only if that command was killed."""
     yield from (
@@ -206,14 +187,6 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         "a command is in progress, which may explain other findings ({what})",
         "wait for it to finish\nif you are sure that it is no longer running: inv unlock",
         _check_held_locks,
-    ),
-    Check(
-        "names",
-        "service names resolve to passing instances",
-        Severity.BROKEN,
-        "for {instances}, these names resolve to no passing instance: {names}",
-        host_exec_steps("systemctl restart nexus-worker"),
-        _check_name_resolution,
     ),
     Check(
         "snapshots",

@@ -40,12 +40,22 @@ def _check_missing_health_checks(diagnostics: Diagnostics) -> Iterator[Issue]:
     )
 
 
+def _check_shared_hosts(diagnostics: Diagnostics) -> Iterator[Issue]:
+    """Report services whose replicas are all on one host."""
+    names: dict[str, list[str]] = {}
+    for service in diagnostics.health.consul.services_health.services:
+        if len(service.instances) > 1 and len({i.host for i in service.instances}) == 1:
+            names.setdefault(service.instances[0].host, []).append(service.name)
+    for host, on_host in sorted(names.items()):
+        yield from _issue_for_names(on_host, host=host)
+
+
 def _check_failure_domains(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report services whose instances share one failure domain although another is available, and likewise managers."""
     cluster = diagnostics.health.cluster
     hosts_by_name = {host.name: host for host in cluster.hosts}
     for service in diagnostics.health.consul.services_health.services:
-        hosts = [hosts_by_name[i.host] for i in service.instances if i.host in hosts_by_name]
+        hosts = [hosts_by_name[name] for name in hosts_by_name.keys() & {i.host for i in service.instances}]
         labels = diagnostics.specs[service.name].labels if service.name in diagnostics.specs else {}
         others = [host for host in cluster.hosts_with_role("worker") if not host.missing_labels(labels)]
         for domain in _shared_failure_domains(hosts, others):
@@ -176,6 +186,14 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "services with one instance: {names}",
         "inv service.scale {name} 2",
         _check_single_instances,
+    ),
+    Check(
+        "one host",
+        "the replicas of each service are on more than one host",
+        Severity.RISK,
+        "all replicas of {names} are on {host}",
+        "start, undrain or add a worker with matching labels",
+        _check_shared_hosts,
     ),
     Check(
         "one place",

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 
 from ...facts.paths import MESH_UNIT, NETWORK_UNIT
 from ...health.problems import Problem, ProblemKind
-from ..model import AutoFix, Check, Diagnostics, Issue, Severity
+from ..model import AutoFix, Check, Diagnostics, Issue, Severity, host_exec_steps
 from .mesh import awaits_migration
 
 DEPLOY_HINT = "inv deploy --hosts {hosts}"
+_ROUTING_GUIDE = "docs/RUNBOOK.md, Services cannot reach each other"
+_RESTART_STEPS = "inv host.logs {hosts} --unit {cause}\n" + host_exec_steps("systemctl restart {cause}")
 # Units that `--fix` may start. The firewall is excluded: only a deploy verifies that its rules still allow SSH access.
 _STARTABLE_UNITS = tuple(
     f"{unit}.service"
@@ -22,6 +24,8 @@ _STARTABLE_UNITS = tuple(
         "consul",
         "caddy",
         "nexus-orchestrator",
+        "nexus-router",
+        "nexus-dns",
         "nexus-worker",
         "nexus-balancer",
         "nexus-alerts",
@@ -192,6 +196,54 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.PORTS_BLOCKED,
     ),
     Check(
+        "network table",
+        "routers and balancers have confirmed the network table",
+        Severity.BROKEN,
+        "{what}",
+        _RESTART_STEPS,
+        kind=ProblemKind.TABLE_UNCONFIRMED,
+    ),
+    Check(
+        "router rules",
+        "the router's nftables rules are loaded",
+        Severity.BROKEN,
+        "{what}",
+        _RESTART_STEPS,
+        kind=ProblemKind.RULES_MISSING,
+    ),
+    Check(
+        "names",
+        "each DNS server returns the service addresses",
+        Severity.BROKEN,
+        "{what}",
+        _RESTART_STEPS,
+        kind=ProblemKind.DNS_FAILING,
+    ),
+    Check(
+        "service address",
+        "workers and load balancers can connect to the service addresses",
+        Severity.BROKEN,
+        "{what}",
+        _ROUTING_GUIDE,
+        kind=ProblemKind.SERVICE_UNREACHABLE,
+    ),
+    Check(
+        "loopback",
+        "no instance listens only on localhost",
+        Severity.BROKEN,
+        "{what}",
+        "change the program's listen address, then run inv service.deploy",
+        kind=ProblemKind.LOOPBACK_ONLY,
+    ),
+    Check(
+        "routing test",
+        "each host can test names and service addresses",
+        Severity.UNKNOWN,
+        "cannot test names and service addresses: {what}",
+        _ROUTING_GUIDE,
+        kind=ProblemKind.ROUTING_UNKNOWN,
+    ),
+    Check(
         "logs",
         "the managed units have logged no errors since the last deploy",
         Severity.RISK,
@@ -250,13 +302,15 @@ def find_status_issues(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnos
 
 
 def _is_redundant(diagnostics: Diagnostics, problem: Problem) -> bool:
-    """Return whether another check reports the cause: an unreachable host, or a stopped Consul unit."""
+    """Return whether another check reports the cause: an unreachable host, or a stopped unit."""
     hosts = diagnostics.health.hosts
     if problem.kind is ProblemKind.MEMBER_DOWN:
         return any(h.host.name == problem.host and not h.reachable for h in hosts)
     if problem.kind is ProblemKind.API_FAILING:
         manager = problem.values.get("manager")
         return any(h.host.name == manager and h.units.get("consul.service") != "active" for h in hosts)
+    if problem.kind in (ProblemKind.TABLE_UNCONFIRMED, ProblemKind.DNS_FAILING):
+        return any(h.host.name == problem.host and h.units.get(problem.values["cause"], "active") != "active" for h in hosts)
     return problem.kind is ProblemKind.HOST_UNREACHABLE
 
 

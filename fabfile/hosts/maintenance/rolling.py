@@ -282,7 +282,7 @@ def fetch_blockers(fleet: Fleet, name: str = "") -> tuple[tuple[str, ...], Hasha
     The states show progress that the reasons do not, such as an image pull that ends.
     """
     health = fetch_cluster_health(fleet)
-    states = frozenset((s.name, i.host, i.state) for s in health.consul.services_health.services for i in s.instances)
+    states = frozenset((s.name, i.place, i.state) for s in health.consul.services_health.services for i in s.instances)
     return maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), name), states
 
 

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Collection, Iterator, Mapping
-from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address
 
 from ..protocol import keys
-from ..protocol.network import AddressLedger, DesiredHosts, ServiceEntry, TableVersion
+from ..protocol.network import AddressLedger, DesiredHosts, ServiceEntry, TableVersion, is_service_address, service_numbers
 
 MAX_NAMED_HOSTS = 5  # in a reason
 
@@ -60,7 +59,7 @@ class AddressPool:
         An incomplete ledger delays nothing here. A service address is translated on the client's host, with the table
         that also resolved the name, so a stale host cannot confuse two services.
         """
-        previous = {name: a for a, name in self._owners.items() if _is_service_address(self._hosts.range, a)}
+        previous = {name: a for a, name in self._owners.items() if is_service_address(self._hosts.range, a)}
         addresses, taken = {}, set(self._owners)
         for name in sorted(services):
             free = (address for address in _service_candidates(self._hosts.range, name) if address not in taken)
@@ -73,7 +72,7 @@ class AddressPool:
         """Explain why a host has no free address or, if `host` is None, why there is no free service address."""
         if host is None:
             problem, hint = "no service address is free", "remove a service, or use a larger network range"
-            awaited = [v for a, v in self._ledger.withdrawn.items() if _is_service_address(self._hosts.range, a)]
+            awaited = [v for a, v in self._ledger.withdrawn.items() if is_service_address(self._hosts.range, a)]
         else:
             problem, hint = f"{host} has no free address", "add a worker, or run fewer instances"
             versions = map(self._ledger.withdrawn.get, self._hosts.hosts[host].instance_addresses())
@@ -96,27 +95,12 @@ class AddressPool:
         )
 
 
-def _service_numbers(network_range: str) -> range:
-    """Return the last sixteenth of the range as integers, without its first and last address."""
-    network = IPv4Network(network_range)
-    last = int(network.broadcast_address)
-    return range(last - network.num_addresses // 16 + 2, last)
-
-
-@lru_cache(maxsize=4096)  # each cycle checks every address
-def _is_service_address(network_range: str, address: str) -> bool:
-    try:
-        return int(IPv4Address(address)) in _service_numbers(network_range)
-    except ValueError:
-        return False
-
-
 def _service_candidates(network_range: str, service: str) -> Iterator[str]:
     """Yield all service addresses, starting at one that depends on the name.
 
     Clients cache addresses. This way a service usually gets the same one even if all records are lost, and a new service
     rarely gets that of a removed one.
     """
-    numbers, start = _service_numbers(network_range), zlib.crc32(service.encode(errors="replace"))
+    numbers, start = service_numbers(network_range), zlib.crc32(service.encode(errors="replace"))
     for offset in range(len(numbers)):
         yield str(IPv4Address(numbers[(start + offset) % len(numbers)]))

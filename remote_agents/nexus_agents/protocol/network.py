@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network
 
 from .codec import LENIENT, OPTIONAL, StrEnum, wire
 from .spec import PortMapping, PortProtocol
@@ -19,6 +21,27 @@ DEFAULT_NETWORK = "default"
 # The last octet of the addresses in a host's /24. The host itself has 1.
 INSTANCE_OCTETS = range(2, 231)  # assigned by the primary
 ONE_OFF_OCTETS = range(231, 255)  # chosen on the host, for release commands and `service.run`; never a destination
+
+
+def resolver_address(network_range: str) -> str:
+    """Return the virtual address of each host's DNS server. It is in the range's first subnet, which no host has."""
+    return str(IPv4Network(network_range)[53])
+
+
+def service_numbers(network_range: str) -> range:
+    """Return the last sixteenth of the range as integers, without its first and last address."""
+    network = IPv4Network(network_range)
+    last = int(network.broadcast_address)
+    return range(last - network.num_addresses // 16 + 2, last)
+
+
+@lru_cache(maxsize=4096)  # the primary checks every address in each cycle
+def is_service_address(network_range: str, address: str) -> bool:
+    """Return False also if the range or the address is malformed."""
+    try:
+        return int(IPv4Address(address)) in service_numbers(network_range)
+    except ValueError:
+        return False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

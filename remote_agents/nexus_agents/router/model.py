@@ -12,7 +12,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from ..common.network_state import NetworkState
-from ..protocol.network import ONE_OFF_OCTETS, ClusterHost, Endpoint, EndpointState, ServiceEntry
+from ..protocol.network import ONE_OFF_OCTETS, ClusterHost, Endpoint, EndpointState, ServiceEntry, resolver_address
 from ..protocol.spec import PortMapping, PortProtocol
 
 # dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
@@ -46,8 +46,8 @@ class RouterSettings:
 
     @property
     def resolver(self) -> str:
-        """The virtual address of the local DNS server. It is in the range's first subnet, which no host has."""
-        return str(self.network[53])
+        """The virtual address of the local DNS server."""
+        return resolver_address(self.range)
 
     @property
     def internal_resolver(self) -> str:

@@ -81,29 +81,6 @@ kernels() {
   say "kernel $*"
 }
 
-# Print how service names resolve for this worker's instances: `names web,db web=10.0.0.1 db=10.0.0.2`. Instances with the
-# same entries share a line.
-names() {
-  set --
-  for file in "$root"/run/nexus-worker/*.hosts; do
-    [ ! -f "$file" ] || set -- "$@" "$file"
-  done
-  [ $# -gt 0 ] || return 0
-  awk '
-    $3 == $2 ".service.consul" { read[FILENAME] = read[FILENAME] " " $2 "=" $1 }
-    END {
-      for (i = 1; i < ARGC; i++) {
-        instance = ARGV[i]
-        sub(/.*\//, "", instance)
-        sub(/\.hosts$/, "", instance)
-        text = read[ARGV[i]]
-        if (text in instances) instances[text] = instances[text] "," instance
-        else instances[text] = instance
-      }
-      for (text in instances) print "names " instances[text] text
-    }' "$@"
-}
-
 # On a manager, print `snapshot NEWEST SINCE` in Unix time. SINCE is when the timer started; NEWEST is 0 without snapshots.
 snapshots() {
   timer=$root/etc/systemd/system/nexus-snapshot.timer
@@ -156,7 +133,6 @@ main() {
   migration
   reboot
   kernels
-  names
   snapshots
   if [ "${3:-}" = whole ]; then
     gossip

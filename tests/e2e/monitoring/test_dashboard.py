@@ -98,8 +98,8 @@ def test_failover_appears_on_the_page(client: DashboardClient, services_lab: Lab
 def test_restart_runs_only_after_confirmation(client: DashboardClient, services_lab: Lab) -> None:
     """Declining changes nothing. Confirming restarts the instances, and the audit log records it."""
     lab = services_lab
-    pid = "systemctl show -P MainPID nexus-svc-hello"
-    host = next(s for s in lab.status()["services"] if s["name"] == "hello")["hosts"][0]
+    first = next(s for s in lab.status()["services"] if s["name"] == "hello")["instances"][0]
+    host, pid = first["host"], f"systemctl show -P MainPID nexus-svc-{first['instance']}.service"
     before = lab.run(host, pid)
     for answer, code in (("n", 1), ("y", 0)):
         assert client.post("run", {"action": "restart", "values": ["hello"]})[0] == 204

@@ -15,8 +15,12 @@ def test_logs_are_merged_by_time_and_filtered_by_service(services_lab: Lab) -> N
     assert [line["at"] for line in lines] == sorted(line["at"] for line in lines)
     units = {line["unit"] for line in lines}
     assert {"consul", "caddy", "nexus-worker", "nexus-balancer", "nexus-orchestrator", "nexus-svc-hello"} <= units
+    assert {"nexus-router", "nexus-dns"} <= units
     service_lines = services_lab.inv_ok("logs", "--service", "hello", "--json", "--since", "1d").splitlines()
-    assert {json.loads(line)["unit"] for line in service_lines} <= {"nexus-svc-hello", "nexus-release-hello"}
+    assert {json.loads(line)["unit"].partition(".")[0] for line in service_lines} <= {
+        "nexus-svc-hello",
+        "nexus-release-hello",
+    }
 
 
 def test_follow_survives_a_lost_connection_and_sees_new_units(services_lab: Lab, tmp_path: Path) -> None:

@@ -139,6 +139,14 @@ def thirty_hosts(now: float) -> DashboardState:
     return healthy_state(THIRTY_HOSTS, tuple(services), now, traffic=traffic, cpu_history=days)
 
 
+def many_instances(now: float) -> DashboardState:
+    """Return a cluster with 100 instances of one service, three of which fail their check."""
+    instances = [InstanceHealth(h, InstanceState.RUNNING, True, True, slot=n) for h in ("w1", "w2") for n in range(1, 51)]
+    output = "TCP connect 10.77.5.49:8080: Connection refused"
+    instances[-3:] = [replace(i, state=InstanceState.STARTING, passing=False, check_output=output) for i in instances[-3:]]
+    return healthy_state(SIX_HOSTS, (*SHOP[:2], ServiceHealth("web", 100, tuple(instances))), now)
+
+
 def one_dead(now: float) -> DashboardState:
     """Return a cluster in which w2 has lost power and its instances have not been replaced yet."""
     healthy = six_hosts(now)
@@ -214,5 +222,6 @@ CASES: Mapping[str, Callable[[float], DashboardState]] = {
     "no-primary": no_primary,
     "nothing-deployed": nothing_deployed,
     "first-look": lambda _: DashboardState(SIX_HOSTS),
+    "many-instances": many_instances,
     "restarting": restarting,
 }

@@ -9,7 +9,6 @@ from typing import Any
 
 from fabfile.config.model.cluster import Cluster
 from fabfile.doctor.model import ConsulMember, Diagnostics
-from fabfile.facts.addresses import HostAddress
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics, MaintenanceHistory
 from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.paths import AGENT_BY_ROLE, IDENTITY_FILE, MESH_PEERS_FILE
@@ -26,7 +25,7 @@ CLUSTER = make_cluster(
     m1="manager", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer", lb2="loadbalancer"
 )
 UNITS = {f"{name}.service": active() for name in ("nexus-firewall", "nexus-network", "nexus-mesh", "consul", "caddy")}
-UNITS |= {f"nexus-{agent}.service": active() for agent in AGENT_BY_ROLE.values()}
+UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "router", "dns")}
 FACTS = bare_facts(units=UNITS, current="g1", now=NOW)
 HOST_DIAGNOSTICS = HostDiagnostics((Disk("/", 100 * GB, 50 * GB, 1000, 900),), 4 * GB, 2 * GB)
 WEB = ServiceHealth("web", 2, tuple(InstanceHealth(host, InstanceState.RUNNING, True, True) for host in ("w1", "w2")))
@@ -79,7 +78,6 @@ def make_diagnostics(
         clocks=dict.fromkeys(reached, ClockOffset(0.01, 0.05)),
         members=tuple(ConsulMember(host.name, host.ssh, True, "1.22.7") for host in cluster.hosts),
         specs=SPECS,
-        addresses={host.name: HostAddress(host.ssh, host.ssh) for host in cluster.hosts},
         versions={"consul": ("1.22.7", "1.22.7")},
         maintenance=MaintenanceHistory(NOW - 1000, rotated_at={"gossip": NOW - 1000}),
     )

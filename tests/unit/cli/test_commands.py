@@ -213,7 +213,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         (
             "service.scale web -1",
             "COUNT -1: must not be a negative number",
-            "COUNT: number of instances, at most one per host",
+            "COUNT: number of instances",
         ),
         ("service.scale web -10", "COUNT -10: must not be a negative number", "inv --help service.scale"),
         ("--help depoly", "depoly: unknown command; did you mean deploy?", "inv --list"),

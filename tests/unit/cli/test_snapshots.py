@@ -141,13 +141,13 @@ def record_volume_list(session: Session) -> None:
 
 
 def record_plan(session: Session) -> None:
-    hosts = tuple(replace(host, labels={"zone": "c"}) if host.name == "w1" else host for host in CLUSTER.hosts)
+    hosts = tuple(replace(host, port=2222) if host.name == "w1" else host for host in CLUSTER.hosts)
     cluster = replace(CLUSTER, hosts=hosts)
     facts = {name: facts_for(desired_manifest(name)) for name in ("m1", "w1")}
     context = replace(CONTEXT, cluster=cluster)
     plans = {name: diff_host(name, desired_manifest(name, context=context), facts[name]) for name in facts}
     show_plan(DeployPlan(cluster, facts, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, docker_installs=("w1",)))
-    session.record_view("plan  # w1 has a new label and needs Docker")
+    session.record_view("plan  # w1 has a new SSH port and needs Docker")
 
     Path("hosts.yml").write_text("cluster: prod\nhosts:\n  m1: {ssh: 198.18.0.1, roles: [managr]}\n")
     Path("services.yml").write_text("services:\n  web:\n    command: run\n    port: 0\n    replica: 2\n")

@@ -92,6 +92,12 @@ def test_every_state_fits_every_screen(browser: Any, run_dashboard: Start, case:
     assert [line["message"] for line in browser.get_log("browser") if dashboard.auth.base_path in line["message"]] == []
 
 
+def test_instances_on_one_host_share_a_chip(browser: Any, run_dashboard: Start) -> None:
+    show(browser, run_dashboard(CASES["many-instances"](time.time())))
+    assert all(chip in text(browser, "#services") for chip in ("w1(50)", "w2(47)", "w2(3) starting"))
+    assert "web(50)" in text(browser, "#hosts")
+
+
 def test_restarts_and_their_causes_are_visible(browser: Any, run_dashboard: Start) -> None:
     show(browser, run_dashboard(CASES["restarting"](time.time())))
     rows = {

@@ -16,12 +16,14 @@ from fabfile.facts.manifest import File, Manifest
 from fabfile.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
 from fabfile.health.drift import parse_drift_reports
 from fabfile.health.model import ConsulStatus
+from fabfile.health.network import NetworkHealth, TableConfirmation
 from fabfile.health.problems import Problem, ProblemKind
 from fabfile.health.services import HeldVolume, InstanceHealth, JobHealth, JobRun, ServiceHealth, ServicesHealth
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
 from nexus_agents.protocol.jobs import JobResult
 from nexus_agents.protocol.keys import drift_report_key
+from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
@@ -40,6 +42,7 @@ from tests.support.samples.diagnostics import (
     with_identity,
     with_peers,
 )
+from tests.support.samples.network import HOSTS, VERSION
 
 DAY = 86_400
 ZONE_B_HOST = Host("w3", "192.0.2.33", ("worker",), labels={"zone": "b"})
@@ -83,6 +86,31 @@ def certificate(kind: Any, days: float, name: str = "a.test", age: float = 100) 
 
 def members(*others: ConsulMember) -> dict[str, Any]:
     return {"members": (*(make_diagnostics().members or ()), *others)}
+
+
+def routing_failure(kind: ProblemKind) -> dict[str, Any]:
+    return {"failed_verifications": (Problem(kind, "any text", {"what": "failed", "cause": "nexus-dns.service"}, "w1"),)}
+
+
+def withdrawn(subnet: int, count: int, confirmed: bool = False) -> dict[str, Any]:
+    """Withdraw addresses while w2 is down."""
+    owners = {f"198.19.{subnet}.{2 + n}": "old" for n in range(count)}
+    network = NetworkHealth(
+        hosts=HOSTS,
+        table=NetworkTable(version=VERSION, hosts=HOSTS.hosts, services={}),
+        ledger=AddressLedger(version=VERSION, owners=owners, withdrawn=dict.fromkeys(owners, VERSION)),
+        confirmations=(TableConfirmation("w2", "router", VERSION if confirmed else TableVersion(), host_down=True),),
+    )
+    return services(WEB, network=network)
+
+
+def test_confirmed_withdrawals_are_free_addresses() -> None:
+    assert findings_by_check(make_diagnostics(**withdrawn(1, 210, confirmed=True))) == {}
+
+
+def test_stopped_dns_server_is_one_fixable_finding() -> None:
+    diagnostics = make_diagnostics(**unit_failed("nexus-dns.service"), **routing_failure(ProblemKind.DNS_FAILING))
+    assert [finding.auto_fix for finding in diagnose(diagnostics).findings] == [AutoFix("start", "nexus-dns.service")]
 
 
 def test_healthy_cluster_has_no_findings() -> None:
@@ -306,11 +334,20 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "w1: name server 10.0.0.2 ",
     ),
+    (routing_failure(ProblemKind.DNS_FAILING), "names", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.RULES_MISSING), "router rules", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.TABLE_UNCONFIRMED), "network table", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.SERVICE_UNREACHABLE), "service address", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.LOOPBACK_ONLY), "loopback", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.ROUTING_UNKNOWN), "routing test", "unknown", "w1: cannot test"),
+    (withdrawn(1, 210), "free addresses", "soon", "w1: 210 of 229 instance"),
+    (withdrawn(15, 240), "free addresses", "soon", "240 of 254 service"),
+    (withdrawn(1, 1), "held addresses", "risk", "w2: has not confirmed"),
     (
-        {"vitals": {"w1": replace(HOST_DIAGNOSTICS, resolved_names={"api": {"web": frozenset({"10.9.9.9"})}})}},
-        "names",
-        "broken",
-        "w1: for api, these names resolve to no passing instance: web",
+        services(replace(WEB, instances=(WEB.instances[0], replace(WEB.instances[0], slot=2)))),
+        "one host",
+        "risk",
+        "all replicas of web are on w1",
     ),
     (
         {"clocks": {"m1": ClockOffset(0, 0.1), "m2": ClockOffset(0, 0.1), "w1": ClockOffset(12, 0.1)}},

@@ -61,7 +61,10 @@ VALID = {
     keys.assignment_key("m1"): {"epoch": 1, "services": {"web": {}}},
     keys.report_key("m1"): {"services": {"web": {"state": "running", "revision": "r"}}},
 }
-CHECKS = [{"Node": "m1", "ServiceID": "nexus-svc-web", "CheckID": "c", "Status": "passing"}]
+CHECKS = [
+    {"Node": "m1", "ServiceID": "", "CheckID": "serfHealth", "Status": "passing"},
+    {"Node": "m1", "ServiceID": "nexus-svc-web", "CheckID": "c", "Status": "passing"},
+]
 
 
 def entries(values: dict[str, Any], session: bool = True) -> list[dict[str, Any]]:

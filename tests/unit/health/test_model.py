@@ -20,7 +20,7 @@ from tests.support.samples.cluster import active, bare_facts, desired_manifest, 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
 UNITS = dict.fromkeys(("nexus-firewall.service", NETWORK_UNIT, MESH_UNIT, "consul.service", "caddy.service"), active())
-UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics")}
+UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics", "router", "dns")}
 SERVING = ServicesHealth(primary="m3", epoch=7)
 HEALTHY = ConsulStatus("m1", "m2", ("m1", "m2", "m3"), dict.fromkeys(NAMES, True), {"web": (2, 2), "api": (1, 1)}, SERVING)
 
@@ -180,6 +180,8 @@ def test_json_has_documented_keys() -> None:
             "nexus-network.service": "active",
             "nexus-mesh.service": "active",
             "consul.service": "active",
+            "nexus-router.service": "active",
+            "nexus-dns.service": "active",
             "nexus-orchestrator.service": "active",
             "nexus-worker.service": "active",
             "nexus-metrics.service": "active",
@@ -191,12 +193,13 @@ def test_json_has_documented_keys() -> None:
     assert fields["services"] == [
         {
             "name": "app",
+            "address": None,
             "wanted": 3,
             "passing": 1,
             "hosts": ["w1"],
             "instances": [
-                {"host": "w1", "state": "running", "passing": True, "note": ""},
-                {"host": "w2", "state": "running", "passing": False, "note": ""},
+                {"host": "w1", "state": "running", "passing": True, "note": "", "instance": "app", "address": None},
+                {"host": "w2", "state": "running", "passing": False, "note": "", "instance": "app", "address": None},
             ],
             "kept_off": [],
             "waits": None,

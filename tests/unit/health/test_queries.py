@@ -24,6 +24,8 @@ def test_node_id_that_differs_from_catalog_is_a_conflict() -> None:
 
 def test_unmanaged_service_on_failed_host_is_not_passing() -> None:
     checks = [
+        {"Node": "nexus.instances", "CheckID": "c", "ServiceID": "web@w1", "ServiceName": "web", "Status": "passing"},
+        {"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "ServiceName": "", "Status": "passing"},
         {"Node": "w2", "CheckID": "serfHealth", "ServiceID": "", "ServiceName": "", "Status": "critical"},
         *({"Node": h, "CheckID": "db", "ServiceID": "db", "ServiceName": "db", "Status": "passing"} for h in ("w1", "w2")),
     ]

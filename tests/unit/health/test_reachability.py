@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,6 @@ from fabfile.health.reachability import (
     _neighbours,
     describe_unreachable,
     endpoints_to_probe,
-    parse_passing_endpoints,
     parse_probe_results,
 )
 from tests.support.samples.cluster import active, bare_facts, make_cluster
@@ -67,16 +65,6 @@ def test_unreachable_or_addressless_hosts_are_not_probed() -> None:
     assert probes == {}
 
 
-def test_endpoint_uses_service_address_or_node_address() -> None:
-    """The load balancers choose the address the same way. An instance without a port is skipped."""
-    entries: list[Any] = [
-        {"Node": {"Node": "w1", "Address": "10.0.0.3"}, "Service": {"Address": "", "Port": 8080}},
-        {"Node": {"Node": "w2", "Address": "10.0.0.9"}, "Service": {"Address": "10.1.0.9", "Port": 8080}},
-        {"Node": {"Node": "w2", "Address": "10.0.0.9"}, "Service": {"Address": "10.1.0.9", "Port": 0}},
-    ]
-    assert parse_passing_endpoints("web", entries) == [WEB, Endpoint("w2", "10.1.0.9", 8080, "service web")]
-
-
 @pytest.mark.parametrize("output", [b"", b"{}", b'["", ""]', b"[null]", b'[""] more', b"[" * 100_000])
 def test_malformed_probe_results_are_rejected(output: bytes) -> None:
     with pytest.raises((ValueError, RecursionError)):
@@ -96,7 +84,10 @@ def test_probe_result_is_escaped_and_truncated() -> None:
         ("iptables", "iptables -I INPUT -p udp --dport 8302 -j ACCEPT; iptables -I INPUT -i nexus-wg -j ACCEPT"),
         ("iptables-legacy", "iptables-legacy -I INPUT -p udp --dport 8302 -j ACCEPT"),
         ("firewalld", "--add-port=8302/udp; firewall-cmd --permanent --zone=trusted --add-interface=nexus-wg"),
-        ("nftables table inet mine", "nft list table inet mine, then allow UDP port 8302 and the interface nexus-wg"),
+        (
+            "nftables table inet mine",
+            "nft list table inet mine, then allow UDP port 8302, the interface nexus-wg and the mark",
+        ),
         ("ufw", "inv deploy --hosts w1"),
     ],
 )
@@ -118,7 +109,7 @@ def test_blocking_firewall_is_named_with_command_to_allow_port(name: str, comman
             {"w1": UnmanagedFirewall("nftables table inet f2b", False)},
             "a rule of nftables table",
         ),
-        ("Connection refused", {"lb1": DEFAULT_DENY}, "nothing is listening on 10.0.0.3, or a firewall rejects it: ss -lnt"),
+        ("Connection refused", {"lb1": DEFAULT_DENY}, "nothing is listening on 10.0.0.3:8080, or a firewall rejects it"),
         ("timed out after 2 s", {"w1": UnmanagedFirewall("iptables", True, True)}, "a rule of iptables may be blocking it"),
         ("timed out after 2 s", {}, "no other firewall detected: run inv deploy, then check the network between"),
         ("Network is unreachable", {"w1": DEFAULT_DENY}, "check the routes and outbound firewall rules of lb1"),

@@ -111,6 +111,10 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.DRILL_HOLD,
         keys.drift_report_key("w1"),
         keys.ANONYMOUS_VOLUMES,
+        keys.STALE_REPORTS,
+        keys.NETWORK_TABLE,
+        keys.confirmation_key("w1", "router"),
+        keys.ADDRESS_LEDGER,
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
     assert not keys.ROUTES.startswith(KV_PREFIXES)
@@ -151,9 +155,9 @@ def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: obje
         (RUNNING_ON_W1, "@w1 web@w1!warning", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         (RUNNING_ON_W1, "@w1 web@w1 web@w1!critical", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         (RUNNING_ON_W1, "@w1!critical web@w1", InstanceHealth("w1", InstanceState.UNKNOWN, False, True, host_down=True)),
-        (RUNNING_ON_W1, "@w2!critical web@w1 web@w2!critical", InstanceHealth("w1", InstanceState.RUNNING, True, True)),
+        (RUNNING_ON_W1, "@w1 @w2!critical web@w1 web@w2!critical", InstanceHealth("w1", InstanceState.RUNNING, True, True)),
         (RUNNING_ON_W1, "@w1 web@w2", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "web-2@w1 we@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
+        (RUNNING_ON_W1, "@w1 web-2@w1 we@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
         ({"w1": {"web": report("starting")}}, ALL_PASSING, InstanceHealth("w1", InstanceState.STARTING, False, True)),
         (
             {"w1": {"web": report("looping", note="crashed")}},
@@ -171,7 +175,9 @@ def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: obje
         ({"w1": {"web": report("pulling", "None")}}, "@w1", InstanceHealth("w1", InstanceState.PULLING, False, False)),
     ],
 )
-def test_instance_health_combines_worker_report_and_checks(reports: Any, health: str, instance: InstanceHealth) -> None:
+def test_reports_of_release_0_2_0_are_combined_with_consul_checks(
+    reports: Any, health: str, instance: InstanceHealth
+) -> None:
     service = parse_service(WEB, ON_W1, reports, health)
     assert service.instances == (instance,)
     assert service.is_converged == (instance.passing and instance.current)
@@ -217,10 +223,11 @@ def test_json_has_documented_keys() -> None:
     service = parse_service({"web": spec(all=True, low=0)}, ON_W1, RUNNING_ON_W1, ALL_PASSING)
     assert json.loads(json.dumps(service.json())) == {
         "name": "web",
+        "address": None,
         "wanted": "all",
         "passing": 1,
         "hosts": ["w1"],
-        "instances": [{"host": "w1", "state": "running", "passing": True, "note": ""}],
+        "instances": [{"host": "w1", "state": "running", "passing": True, "note": "", "instance": "web", "address": None}],
         "kept_off": [],
         "waits": None,
     }
@@ -372,7 +379,7 @@ def test_running_release_command_of_desired_revision_is_reported(record: object,
         entry(keys.release_assignment_key("w1"), {"epoch": 1, "releases": {}}),
         entry(keys.release_key("web"), record),
     ]
-    [service] = parse_services_health(entries, checks("web@w1")).services
+    [service] = parse_services_health(entries, checks(ALL_PASSING)).services
     assert (service.release_command_host, service.passing) == (host, 1)
 
 
@@ -435,6 +442,14 @@ def test_held_volume_names_its_command(hold: VolumeHold | None, held: HeldVolume
 def test_last_report_of_host_that_is_down_is_not_shown(state: str, health: str) -> None:
     service = parse_service(WEB, ON_W1, {"w1": {"web": report(state, note="retrying in 5 s")}}, health)
     assert service.json()["instances"] == [
-        {"host": "w1", "state": "unknown", "passing": False, "note": "", "host_down": True}
+        {
+            "host": "w1",
+            "state": "unknown",
+            "passing": False,
+            "note": "",
+            "instance": "web",
+            "address": None,
+            "host_down": True,
+        }
     ]
     assert (service.instances[0].label, service.instances[0].stuck) == ("host-down", False)

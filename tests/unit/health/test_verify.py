@@ -58,7 +58,7 @@ def run_checks(*reachable: str) -> dict[str, CheckResult]:
 
 def test_every_check_fails_with_reason_if_no_host_is_reachable() -> None:
     results = run_checks()
-    assert len(results) == 11
+    assert len(results) == 12
     assert [check.name for check in results.values() if check.passed or not check.detail] == []
     assert results[API].detail == "m1, m2 could not be reached"
     assert results[LOGS].detail == "m1, m2, w1 could not be reached"
@@ -70,7 +70,7 @@ def test_unreachable_host_fails_only_checks_that_need_it(monkeypatch: pytest.Mon
     results = run_checks("m1", "w1")
     assert (results[API].passed, results[API].detail) == (False, "m2 could not be reached")
     assert (results[LOGS].passed, results[LOGS].detail) == (False, "m2 could not be reached")
-    assert (results[API].problem, results[LOGS].problem) == (None, None)  # doctor reports unreachable hosts separately
+    assert (results[API].problems, results[LOGS].problems) == ((), ())  # doctor reports unreachable hosts separately
     assert results[SERVICE].passed
     results = run_checks("m1", "m2", "w1")
     assert (results[API].detail, results[LOGS].detail) == ("m1, m2", "none")

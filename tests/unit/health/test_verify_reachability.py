@@ -18,10 +18,13 @@ from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import UnmanagedFirewall
 from fabfile.health import verify
 from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
-from fabfile.health.reachability import Endpoint
+from fabfile.health.network import NetworkHealth
+from fabfile.health.reachability import Endpoint, probe_endpoints
+from fabfile.health.services import ServicesHealth
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import Remote
 from fabfile.workspace.state import StateDirectory
+from nexus_agents.protocol import network
 from remote_agents.scripts.python import check_ports
 from tests.support.hosts.loopback_sshd import Sshd, make_remote, sshd
 from tests.support.samples.cluster import active, bare_facts, make_cluster
@@ -47,7 +50,7 @@ def closed_port() -> int:
 def test_probe_checks_many_ports_in_one_command(server: Sshd, tmp_path: Path, open_port: int) -> None:
     remote, closed = make_remote(server, tmp_path), closed_port()
     ports = [Endpoint("w1", "127.0.0.1", number, "a test") for number in (open_port, closed, *[open_port] * 300)]
-    assert verify._probe_endpoints(remote, ports) == ("", "Connection refused", *[""] * 300)
+    assert probe_endpoints(remote, ports) == ("", "Connection refused", *[""] * 300)
     assert len(server.commands) == 1
     remote.close()
 
@@ -69,47 +72,42 @@ def test_missing_python_or_malformed_output_raises_host_error(code: int, out: by
     result = CommandResult(code, out, "python3: not found")
     remote: Any = SimpleNamespace(host=SimpleNamespace(name="lb1"), run=lambda *_, **__: result)
     with pytest.raises(HostError) as caught:
-        verify._probe_endpoints(remote, [Endpoint("w1", "127.0.0.1", 1, "a test")])
+        probe_endpoints(remote, [Endpoint("w1", "127.0.0.1", 1, "a test")])
     assert caught.value.host == "lb1"
 
 
 class FakeConsul:
-    """A Consul client with a route to `web`, which has one passing instance."""
-
-    port = 0
+    """A Consul client with a route to `web`."""
 
     def __init__(self, _remote: object) -> None:
         value = json.dumps({"routes": [{"service": "web", "domain": "web.test"}]}).encode()
         self.kv = SimpleNamespace(get=lambda *_, **__: (1, {"Value": value}))
 
-    def request(self, _method: str, path: str) -> list[dict[str, Any]]:
-        assert path == "/v1/health/service/web?passing&stale"
-        return [{"Node": {"Node": "w1", "Address": "127.0.0.1"}, "Service": {"Address": "", "Port": FakeConsul.port}}]
 
-
-def cluster_health(directory: Path) -> ClusterHealth:
-    """Return a cluster in which m1 is manager and load balancer on loopback, and w1 has iptables."""
+def cluster_health(directory: Path, port: int = 1) -> ClusterHealth:
+    """Return a cluster in which m1 is manager and load balancer on loopback, and w1 has iptables and `web` on `port`."""
     cluster = replace(make_cluster(m1="manager loadbalancer", w1="worker"), state=directory / "state")
     StateDirectory(cluster.state).save_addresses({"m1": HostAddress("127.0.0.1", "127.0.0.1")})
     units = {"consul.service": active()}
     strict = bare_facts(units=units, unmanaged_firewalls=(UnmanagedFirewall("iptables", True),))
-    return evaluate_health(cluster, {"m1": bare_facts(units=units), "w1": strict}, {}, ConsulStatus())
+    web = network.Endpoint(host="w1", instance="web", revision="r1", address="127.0.0.1", port=port)
+    status = ConsulStatus(services_health=ServicesHealth(network=NetworkHealth(passing={"web": (web,)})))
+    return evaluate_health(cluster, {"m1": bare_facts(units=units), "w1": strict}, {}, status)
 
 
 def test_instance_unreachable_from_balancer_names_firewall(
     server: Sshd, tmp_path: Path, open_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("fabfile.consul_client.api.Consul", FakeConsul)
-    health, remote = cluster_health(tmp_path), make_remote(server, tmp_path)
+    health, remote = cluster_health(tmp_path, open_port), make_remote(server, tmp_path)
     remotes: dict[str, Remote] = {"m1": remote, "w1": make_remote(server, tmp_path)}
-    FakeConsul.port = open_port
     monkeypatch.setattr(verify, "endpoints_to_probe", lambda *args: {"m1": tuple(args[2])})
     assert verify.check_reachability(remotes, health) == verify.PortReport(True, "1 ports probed from 1 hosts")
-    FakeConsul.port = closed_port()
-    report = verify.check_reachability(remotes, health)
+    port = closed_port()
+    report = verify.check_reachability(remotes, cluster_health(tmp_path, port))
     assert not report.passed
     assert report.detail.startswith(
-        f"w1 is unreachable from m1 on {FakeConsul.port} (service web): connection refused; iptables blocks"
+        f"w1 is unreachable from m1 on {port} (service web): connection refused; iptables blocks"
     )
     remote.close()
 

@@ -39,7 +39,7 @@ Restart=always
 RestartSec=200ms
 TimeoutStopSec={stop}
 KillMode=mixed
-SyslogIdentifier={service}
+SyslogIdentifier={name}
 CPUAccounting=yes
 """
 _HARDENING = """\
@@ -79,7 +79,6 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
     docker_dependency = "Wants=docker.service\nAfter=docker.service\n" if is_container else ""
     header = _UNIT_HEADER.format(
         name=spec.instance,
-        service=spec.name,
         address=f"\n{ADDRESS_KEY}{spec.address}" if spec.address else "",
         engine=docker_dependency + unit_dependencies(spec) + "".join(f"{line}\n" for line in network.unit_lines(spec)),
         revision=REVISION_KEY,

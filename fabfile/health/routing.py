@@ -1,0 +1,157 @@
+"""Test on each worker and load balancer that service names resolve and service addresses accept connections.
+
+The probes run in the host's own network namespace, so they do not test the isolation between instances.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import decode
+from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, resolver_address
+
+from ..common.errors import HostError, parsing_host_data
+from ..common.formatting import join_truncated, sanitize_line
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.remote import Remote
+from .network import NetworkHealth
+from .problems import Problem, ProblemKind
+from .queries import fetch_services_health
+from .reachability import Endpoint, probe_endpoints, run_probe
+from .wait import POLL_INTERVAL
+
+CONFIRMATION_TIMEOUT = 5.0  # seconds for the agents to apply a table that has just been written
+_MAX_LISTED = 5  # names in one line
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Listeners:
+    """The listening TCP ports of a network namespace, on loopback addresses and on others."""
+
+    loopback: tuple[int, ...] = ()
+    reachable: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoutingProbe:
+    """The output of check_routing.py on one host."""
+
+    missing_tables: tuple[str, ...] = ()  # of nftables
+    answers: Mapping[str, str] = field(default_factory=dict)  # DNS name -> address, or ""
+    dns_error: str = ""  # why the DNS server did not respond
+    listeners: Mapping[str, Listeners] = field(default_factory=dict)  # by the address of a local endpoint
+
+
+def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth) -> tuple[list[Problem], str]:
+    """Probe the hosts that are `reachable` over SSH. Return the problems, and a summary of what was tested.
+
+    Raises:
+        HostError: The managers stopped responding.
+    """
+    version, deadline = network.version, time.monotonic() + CONFIRMATION_TIMEOUT
+    while (
+        behind := [c for c in network.unconfirmed(version) if c.host in reachable and not c.host_down]
+    ) and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL)
+        network = fetch_services_health([fleet[n] for n in reachable if fleet[n].host.has_role("manager")]).network
+    problems = [
+        _problem(ProblemKind.TABLE_UNCONFIRMED, c.host, c.agent, f"nexus-{c.agent} has not confirmed the network table")
+        for c in behind
+    ]
+    probes, errors = probe_routers([fleet[name] for name in reachable], network)
+    problems += find_probe_problems(network, probes)
+    targets = service_targets(network, probes)
+    routers = [fleet[name] for name, probe in probes.items() if targets and not probe.missing_tables]
+    results, connect_errors = for_each_host(routers, lambda remote: probe_endpoints(remote, targets))
+    for host, reasons in sorted(results.items()):
+        if failed := [f"{t.description} at {t.address}:{t.port} ({r})" for t, r in zip(targets, reasons, strict=True) if r]:
+            text = f"cannot connect to {join_truncated(failed, _MAX_LISTED)}"
+            problems.append(Problem.plain(ProblemKind.SERVICE_UNREACHABLE, sanitize_line(text), host))
+    problems += [Problem.plain(ProblemKind.ROUTING_UNKNOWN, e.short_reason, e.host) for e in (*errors, *connect_errors)]
+    names = max((len(probe.answers) for probe in probes.values()), default=0)
+    return problems, f"{names} names and {len(targets)} service addresses on {len(probes)} hosts"
+
+
+def probe_routers(remotes: Sequence[Remote], network: NetworkHealth) -> tuple[dict[str, RoutingProbe], list[HostError]]:
+    """Run check_routing.py on those of the hosts that have a router. Return the results by host name, and the errors."""
+    if network.table is None or network.hosts is None:
+        return {}, []
+    table, network_range = network.table, network.hosts.range
+
+    def probe(remote: Remote) -> RoutingProbe:
+        host = remote.host.name
+        addresses = sorted({e.address for entry in table.services.values() for e in entry.endpoints if e.host == host})
+        with parsing_host_data(host, "the routing probe results"):
+            arguments = (resolver_address(network_range), list(expected_answers(table, host)), addresses)
+            return decode(RoutingProbe, run_probe(remote, "check_routing", arguments, timeout=60))
+
+    routers = {name for name, host in table.hosts.items() if host.confirming_agents}
+    return for_each_host([remote for remote in remotes if remote.host.name in routers], probe)
+
+
+def expected_answers(table: NetworkTable, host: str) -> dict[str, str]:
+    """Return the address of each full DNS name on a host. An alias wins over the name of a removed service."""
+    addresses = {name: entry.address for name, entry in table.services.items()}
+    addresses |= {alias: entry.address for entry in table.services.values() for alias in entry.aliases}
+    return {f"{name}.{DNS_DOMAIN}": a for name, a in addresses.items()} | {HOST_NAMES[0]: table.hosts[host].address}
+
+
+def find_probe_problems(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) -> Iterator[Problem]:
+    """Yield the first cause on each host, because DNS depends on the rules. Then yield the loopback listeners."""
+    if network.table is None:
+        return
+    for host, probe in sorted(probes.items()):
+        expected = expected_answers(network.table, host)
+        if probe.missing_tables:
+            text = f"nftables rules are missing: {', '.join(probe.missing_tables)}"
+            yield _problem(ProblemKind.RULES_MISSING, host, "router", text)
+        elif probe.dns_error:
+            yield _problem(ProblemKind.DNS_FAILING, host, "dns", f"the DNS server does not respond ({probe.dns_error})")
+        elif wrong := [name for name, address in expected.items() if probe.answers.get(name) != address]:
+            text = f"DNS returns no address, or the wrong one, for {join_truncated(wrong, _MAX_LISTED)}"
+            yield _problem(ProblemKind.DNS_FAILING, host, "dns", text)
+    yield from find_loopback_listeners(network, probes)
+
+
+def find_loopback_listeners(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) -> Iterator[Problem]:
+    """Yield a problem for each service whose main port is open only on the loopback interface of an instance.
+
+    On the host's network that can be intended, so there it counts only if the instance is not passing.
+    """
+    for name, entry in sorted(network.table.services.items()) if network.table else ():
+        places: dict[int, set[str]] = {}
+        for endpoint in entry.endpoints:
+            if not endpoint.port or endpoint.draining or (endpoint.host_network and endpoint in network.passing[name]):
+                continue
+            port = endpoint.target_port(endpoint.port)
+            listeners = probes.get(endpoint.host, RoutingProbe()).listeners.get(endpoint.address, Listeners())
+            if port in listeners.loopback and port not in listeners.reachable:
+                places.setdefault(port, set()).add(keys.instance_place(endpoint.host, keys.slot_of(endpoint.instance)))
+        for port, found in places.items():
+            text = sanitize_line(
+                f"service {name} on {join_truncated(sorted(found), _MAX_LISTED)} listens only on localhost:{port}, "
+                f"where clients cannot reach it: make it listen on 0.0.0.0:{port}"
+            )
+            yield Problem.plain(ProblemKind.LOOPBACK_ONLY, text)
+
+
+def service_targets(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) -> list[Endpoint]:
+    """Return the address and main port of each service that has a passing instance.
+
+    A service is skipped if an instance is known not to accept TCP connections there: the port may be for UDP.
+    """
+    targets = []
+    for name, endpoints in sorted(network.passing.items()):
+        address, port = network.service_address(name), endpoints[0].port if endpoints else None
+        sockets = ((e, probes.get(e.host, RoutingProbe()).listeners.get(e.address)) for e in endpoints)
+        if address and port and all(found is None or e.target_port(port) in found.reachable for e, found in sockets):
+            targets.append(Endpoint("", address, port, name))
+    return targets
+
+
+def _problem(kind: ProblemKind, host: str, agent: str, text: str) -> Problem:
+    """Create a problem that the unit `nexus-AGENT` causes."""
+    return Problem(kind, sanitize_line(text), {"what": text, "cause": f"nexus-{agent}.service"}, host)

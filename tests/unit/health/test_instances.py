@@ -1,0 +1,134 @@
+"""Several instances per host: their health, the wait for routing, and how commands list and choose them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import chain, repeat
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from fabfile.common.errors import InputError
+from fabfile.health import queries, wait
+from fabfile.health.services import ServicesHealth, parse_services_health
+from fabfile.health.views import print_instance_table, print_service_table
+from fabfile.services.commands import _select_instance
+from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import HostHealth, TableVersion
+from nexus_agents.protocol.reports import WorkerReport
+from tests.support.samples.network import REPORTED_AT, SERVICE_ADDRESS, VERSION, cluster_values
+from tests.unit.health.test_services import checks, entry
+
+ALIVE = "@w1 @w2 @lb1"
+BALANCER = keys.confirmation_key("lb1", "balancer")
+
+
+def read(changes: Mapping[str, Any] | None = None, health: str = ALIVE, per_host: int = 2) -> ServicesHealth:
+    values = {**cluster_values(per_host), **(changes or {})}
+    return parse_services_health([entry(key, value) for key, value in values.items()], checks(health))
+
+
+def reporting(name: str, **fields: Any) -> dict[str, WorkerReport]:
+    """Change or add one instance in the report of w1."""
+    report = cluster_values()[keys.report_key("w1")]
+    instance = replace(report.services.get(name, report.services["web"]), **fields)
+    return {keys.report_key("w1"): replace(report, services={**report.services, name: instance})}
+
+
+@pytest.mark.parametrize(
+    ("changes", "health", "passing"),
+    [
+        pytest.param({}, ALIVE, "w1 w1/2 w2 w2/2", id="healthy"),
+        pytest.param({}, f"{ALIVE} web@w1!critical", "w1 w1/2 w2 w2/2", id="forged failing check"),
+        pytest.param(reporting("web", passing=None), f"{ALIVE} web@w1", "w1/2 w2 w2/2", id="forged passing check"),
+        pytest.param(reporting("web.2", passing=False), ALIVE, "w1 w2 w2/2", id="failing"),
+        pytest.param(reporting("web.3"), ALIVE, "w1 w1/2 w2 w2/2", id="unassigned"),
+        pytest.param({}, "@w1!critical @w2", "w2 w2/2", id="host down"),
+        pytest.param({keys.STALE_REPORTS: {"w1": REPORTED_AT}}, ALIVE, "w2 w2/2", id="stale"),
+        pytest.param({keys.STALE_REPORTS: {"w1": REPORTED_AT - 1}}, ALIVE, "w1 w1/2 w2 w2/2", id="renewed"),
+    ],
+)
+def test_status_and_alerts_count_the_same_instances(changes: dict[str, Any], health: str, passing: str) -> None:
+    [web] = read(changes, health).services
+    assert [i.place for i in web.instances if i.passing] == passing.split()
+    results = [{"KV": entry(k, value)} for k, value in (cluster_values() | changes).items() if k.startswith(_KV_PREFIXES)]
+    consul = Mock(put=lambda *_: {"Results": results}, get=lambda _: (1, checks(health)))
+    assert read_cluster_state(consul, None).passing == {"web": web.passing}
+
+
+def test_addresses_come_from_the_primary() -> None:
+    [web] = read(reporting("web.2", address="198.19.2.2")).services
+    second = web.json()["instances"][1]
+    assert (web.json()["address"], second["instance"], second["address"]) == (SERVICE_ADDRESS, "web.2", "198.19.1.3")
+    assert not web.is_converged
+
+
+def test_drain_lists_services_and_not_instances() -> None:
+    assert [service.name for service in read({keys.drain_key("w1"): {}}).drained[0].remaining] == ["web"]
+
+
+@pytest.mark.parametrize("columns", [80, 120])
+def test_hundred_instances_take_one_row(
+    columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(columns))
+    health = read({keys.STALE_REPORTS: {"w2": REPORTED_AT}}, per_host=50)
+    print_service_table(health)
+    assert [row.split() for row in capsys.readouterr().out.splitlines()[2:]] == [
+        ["web", "100", "50", "w1(50)", "w2:unknown(50)"]
+    ]
+    assert [note.places for note in health.services[0].notes()] == ["w2, w2/2, w2/3 and 47 more"]
+    print_instance_table(health.services[0])
+    assert capsys.readouterr().out.splitlines()[-1].split() == ["w2/50", "web.50", "198.19.2.51", "unknown", "no"]
+
+
+def serve(monkeypatch: pytest.MonkeyPatch, *readings: ServicesHealth) -> Mock:
+    """Make the waits see these readings on a fake clock, the last one forever."""
+    slept, fetch = list[float](), Mock(side_effect=chain(readings, repeat(readings[-1])))
+    monkeypatch.setattr(wait, "time", Mock(monotonic=lambda: sum(slept), sleep=slept.append))
+    monkeypatch.setattr(wait, "fetch_services_health", fetch)
+    return fetch
+
+
+@pytest.mark.parametrize(
+    ("changes", "awaited"),
+    [
+        ({BALANCER: replace(VERSION, serial=1)}, "nexus-balancer on lb1"),
+        ({BALANCER: TableVersion(epoch=99)}, "nexus-balancer on lb1"),
+        ({keys.confirmation_key("w2", "router"): None}, "nexus-router on w2"),
+        ({keys.health_key("w1"): HostHealth()}, "nexus-worker on w1"),
+    ],
+)
+def test_wait_needs_routing(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any], awaited: str) -> None:
+    messages: list[str] = []
+    serve(monkeypatch, read(changes))
+    assert not wait.wait_until_converged(Mock(), None, 60, messages.append, lambda _: True)
+    assert awaited in messages[-1]
+    serve(monkeypatch, read(changes), read())
+    assert wait.wait_until_converged(Mock(), None, 60, messages.append, lambda _: True)
+
+
+def test_wait_ignores_dead_hosts_and_later_tables(monkeypatch: pytest.MonkeyPatch) -> None:
+    later = replace(cluster_values()[keys.NETWORK_TABLE], version=TableVersion(epoch=99))
+    for second in (read({BALANCER: None}, "@w1 @w2"), read({keys.NETWORK_TABLE: later})):
+        serve(monkeypatch, read({BALANCER: None}), second)
+        assert wait.wait_until_converged(Mock(), None, 60, lambda _: None, lambda _: True)
+
+
+def test_restart_waits_for_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> None:
+    fetch = serve(monkeypatch, read(reporting("web.2", passing=False)), read({keys.health_key("w1"): HostHealth()}), read())
+    remote = Mock(run_script=Mock(return_value=Mock(code=0)))
+    wait.restart_instance(Mock(__getitem__=lambda *_: remote), "web", read().services[0].instances[1], 60)
+    assert (remote.run_script.call_args.args[2], fetch.call_count) == ("web.2", 3)
+
+
+def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "fetch_services_health", lambda _: read(reporting("web", passing=False)))
+    chosen = [_select_instance(Mock(), "web", place) for place in ("", "w1", "w1/1", "w2/2")]
+    assert chosen == [("w1", 2), ("w1", 2), ("w1", 1), ("w2", 2)]
+    for place in ("w1/3", "w1/", "w1/x", "/2", "lb1"):
+        with pytest.raises(InputError, match=place):
+            _select_instance(Mock(), "web", place)
