@@ -106,5 +106,6 @@ def parse_network_health(values: Mapping[str, Any], live: Collection[str]) -> Ne
             )
             for name, host in sorted((hosts or table).hosts.items())  # a new host may not be in the table yet
             for agent in host.confirming_agents
+            if agent == "router" or keys.DESIRED_SERVICES in values  # until then, a balancer has no routes to apply
         ),
     )

@@ -132,3 +132,8 @@ def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pyt
     for place in ("w1/3", "w1/", "w1/x", "/2", "lb1"):
         with pytest.raises(InputError, match=place):
             _select_instance(Mock(), "web", place)
+
+
+def test_balancer_need_not_confirm_before_services_are_published() -> None:
+    entries = [entry(key, value) for key, value in cluster_values().items() if key not in (BALANCER, keys.DESIRED_SERVICES)]
+    assert parse_services_health(entries, checks(ALIVE)).network.unconfirmed() == []
