@@ -22,7 +22,7 @@ from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_lines
 from tests.support.compose_config import find_differences
 
-ADDRESSES = {node.name: node.address for node in NODES}
+ADDRESSES = {node.name: node.cluster for node in NODES}
 SAMPLES = Path(__file__).with_name("compose_samples")
 OUTSIDER = "m2"  # runs no services
 
