@@ -130,12 +130,22 @@ def _services(settings: RouterSettings, routing: Routing) -> Iterator[str]:
         yield f"ip saddr {internal} ip daddr {settings.resolver} {to_dns}:{INTERNAL_DNS_PORT}"
     yield f"ip daddr {settings.resolver} {to_dns}:{DNS_PORT}"
     yield f"ip daddr {settings.internal_resolver} {to_dns}:{INTERNAL_DNS_PORT}"
+    yield from _skip_isolated(routing)
     for service in routing.services.values():
         mapped = {(p.host, p.protocol) for target in service.targets for p in target.ports if p.host != p.container}
         for port, protocol in sorted(mapped):
             targets = [f"{target.address}:{target.target_port(port, protocol)}" for target in service.targets]
             yield from _balance(f"ip daddr {service.address} {protocol.value} dport {port}", targets)
         yield from _balance(f"ip daddr {service.address}", [target.address for target in service.targets])
+
+
+def _skip_isolated(routing: Routing) -> Iterator[str]:
+    """Skip DNAT for connections that will be refused. With br_netfilter, the reset would not reach the client."""
+    services = [service for service in routing.services.values() if not any(t.host_network for t in service.targets)]
+    for networks in sorted({source.networks for source in routing.sources.values()}):
+        if isolated := _set(service.address for service in services if set(networks).isdisjoint(service.networks)):
+            clients = _set(address for address, source in routing.sources.items() if source.networks == networks)
+            yield f"ip saddr {clients} ip daddr {isolated} accept"
 
 
 def _published(routing: Routing) -> Iterator[str]:

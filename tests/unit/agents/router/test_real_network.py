@@ -133,6 +133,13 @@ def test_networks_are_isolated(cluster: Cluster) -> None:
         assert cluster.instances["web"].is_blocked(address, 80, UDP)
 
 
+@pytest.mark.parametrize("failing", [DB_1, DB_2], ids=["remote", "local"])
+def test_isolated_client_is_refused_instead_of_timing_out(firewalled: Cluster, failing: str) -> None:
+    firewalled.apply(SERVICES, [failing])
+    with firewalled.instances["web"].open() as channel, pytest.raises(ConnectionRefusedError):
+        channel.connect((DB, 80))
+
+
 def test_internal_instance_reaches_only_its_networks(cluster: Cluster) -> None:
     cluster.apply(publishing("web"))
     db = cluster.instances["db"]
