@@ -11,6 +11,7 @@ remove_containers() {
   image_records=$root/var/lib/nexus-worker/images  # records of the images that the cluster installed: see images.sh
   if ! docker_is_running; then
     if [ -n "$(ls "$image_records" 2>/dev/null)" ]; then say "left images of services: Docker is not running"; fi
+    if exists /run/nexus-router/docker-network; then say "left the Docker network nexus: Docker is not running"; fi
     return
   fi
   live docker ps --all --format '{{.Names}}' | { grep -E '^nexus-(svc|assets|passwd)-' || :; } | while read -r name; do
