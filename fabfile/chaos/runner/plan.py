@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from nexus_agents.common.router_files import RESOLV_CONF
 from nexus_agents.protocol.drills import DrillGuarantee
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 
@@ -115,7 +114,7 @@ class DrillPlan:
         unit = str(catalog.affected_unit(self.fault, self.values, self.target.instance))
         unit_state = ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
         if self.fault.checks_dns:
-            lookup = ("sh", "-c", load_shell_script("lookup"), "lookup", RESOLV_CONF, HOST_NAMES[0])
+            lookup = ("sh", "-c", load_shell_script("lookup"), "lookup", HOST_NAMES[0])
             return ("unshare", "--mount", *lookup, *unit_state)
         if self.expectation.detection == "unit_restarted":
             return unit_state
