@@ -32,6 +32,7 @@ KV_PREFIXES = (
     keys.DESIRED_SERVICES,
     keys.ASSIGNMENTS,
     keys.REPORTS,
+    keys.STALE_REPORTS,
     keys.REPLICA_COUNTS,
     keys.BLOCKED_SERVICES,
     keys.RELEASES,

@@ -15,7 +15,7 @@ from ..protocol.alerts import AlertState
 from ..protocol.assignments import Assignment, ReleaseRecord, ReleaseState
 from ..protocol.hosts import Pause
 from ..protocol.monitoring import DriftReport, DrillHold
-from ..protocol.reports import InstanceState, WorkerReport
+from ..protocol.reports import InstanceState, WorkerReport, stale_hosts
 from ..protocol.spec import DesiredServices, ServiceSpec
 from ..protocol.volumes import VolumePlacement
 
@@ -91,8 +91,11 @@ def _service_problems(name: str, spec: ServiceSpec, values: KvSnapshot) -> Itera
     if len(instances) != desired_count:
         yield f"{name} has {len(instances)} of {desired_count} instances"
     for host, instance in instances:
-        report = (values.get(WorkerReport, keys.report_key(host)) or WorkerReport()).services.get(instance)
-        if report is None or report.state is not InstanceState.RUNNING or report.revision != spec.revision:
+        worker = values.get(WorkerReport, keys.report_key(host)) or WorkerReport()
+        report = worker.services.get(instance)
+        if stale_hosts({host: worker}, values.mapping(float, keys.STALE_REPORTS)):
+            yield f"the worker agent on {host} has stopped reporting"
+        elif report is None or report.state is not InstanceState.RUNNING or report.revision != spec.revision:
             yield f"{instance} on {host} is not running the desired revision"
         elif report.recent_restarts and report.recent_restarts.crash_loop:
             yield f"{instance} on {host} is in a crash loop"
