@@ -41,8 +41,9 @@ NOTES = f"""\
 - Nexus Ops connects over SSH, and gives each instance a sandbox, a network namespace and a DNS name. Nomad runs locally
   with `raw_exec`, host ports, its own service checks and `min_healthy_time = 0`, without TLS or ACLs.
 - PSS excludes the services, systemd and its journal. For Nomad, it covers the agent and its helper processes.
-  For Nexus Ops, it covers Consul, the agents and DNS, plus the mesh of {CLIENT} before the transfers, because one host has
-  none. The lab's nodes share the pages of Python and the system libraries, so a separate server needs somewhat more.
+  For Nexus Ops, it covers Consul, the agents, DNS and the processes that hold the namespaces. A single host has no mesh,
+  so that of {CLIENT} before the transfers is added.
+- The lab's nodes share the pages of Python and the system libraries, so a separate server needs somewhat more.
 """
 
 
