@@ -1,4 +1,4 @@
-"""The main loop of nexus-balancer, which keeps Caddy's upstreams in sync with the healthy instances in Consul.
+"""The main loop of nexus-balancer, which keeps Caddy's upstreams in sync with the network table.
 
 The agent runs as Caddy's user. It uses only consistent reads (`?consistent`): a Consul server that has just started may
 answer a stale query with 200 and an empty list, which would remove all upstreams and take every service down.
@@ -14,7 +14,7 @@ from typing import Any
 
 from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
-from ..common.network_state import WATCHED_PATHS, Confirmation, fetch_network_state
+from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Event, now
 from ..common.stats import StatsExporter
@@ -22,12 +22,11 @@ from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
-from ..protocol.network import TableVersion
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .publisher import BalancerInput, Publisher
 from .traffic import TrafficCounter
-from .upstreams import drop_unsupported_check, parse_instances, with_target_port
+from .upstreams import candidate_endpoints, drop_unsupported_check, instances_at
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
 DEBOUNCE_DELAY = 0.1  # seconds to wait for more changes, which come in bursts
@@ -35,27 +34,17 @@ REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a chan
 
 
 class NoRoutesError(Exception):
-    """Consul responded, but has no readable route table or network table."""
+    """Consul responded, but has no usable route table or network table."""
 
 
-def fetch_input(consul: Consul) -> tuple[BalancerInput, TableVersion]:
-    """Fetch the routes, their instances and the network table's version with consistent reads.
-
-    Raises:
-        ConsulError: A request failed or its response was malformed.
-        NoRoutesError: The route table or the network table is missing or unreadable.
-    """
-    _, value = consul.read(keys.ROUTES, consistent=True)
-    if (table := try_from_data(RouteTable, value)) is None:
-        raise NoRoutesError("the route table is missing or unreadable")
-    if (network := fetch_network_state(consul)) is None:
-        raise NoRoutesError("the network table is missing or unreadable")
-    routes = []
-    for route in table.routes:
-        endpoints = network.endpoints(route.service)
-        routes.append(with_target_port(drop_unsupported_check(route, endpoints), endpoints))
-    instances = {service: parse_instances(network.endpoints(service)) for service in BalancerInput.services(routes)}
-    return BalancerInput(routes, instances, table.rejected), network.table.version
+def build_input(table: RouteTable, network: NetworkState) -> BalancerInput:
+    """Combine the routes with the endpoints of their services."""
+    routes = [drop_unsupported_check(route, candidate_endpoints(network, route.service)) for route in table.routes]
+    instances = {
+        group: instances_at(candidate_endpoints(network, service), port)
+        for group, (service, port) in BalancerInput.groups(routes).items()
+    }
+    return BalancerInput(routes, instances, table.rejected, network.table.version)
 
 
 class LastGoodInput:
@@ -64,6 +53,10 @@ class LastGoodInput:
     def __init__(self, directory: Path) -> None:
         self._file = directory / "last.json"
         self._text = ""  # last written
+
+    def exists(self) -> bool:
+        """Return whether an input was ever saved, even if it is corrupt now."""
+        return self._file.exists()
 
     def load(self) -> BalancerInput | None:
         """Return the saved input, or None if the file is missing or corrupt."""
@@ -94,7 +87,6 @@ class BalancerAgent:
     def __init__(self, consul: Consul, publisher: Publisher, last_good: LastGoodInput, host: str) -> None:
         self._consul, self._publisher, self._last_good = consul, publisher, last_good
         self._input: BalancerInput | None = None
-        self._version: TableVersion | None = None  # of the network table in the input; None if restored from disk
         self._confirmation = Confirmation(consul, host, "balancer")
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._last_error: str | None = None  # the type of the last fetch's error; None if it succeeded
@@ -112,16 +104,30 @@ class BalancerAgent:
         if changed or at >= self._fetch_at:
             self._fetch(at)
         good = None if self._input is None else self._publisher.publish(self._input, at)
-        if good is not None and self._last_good.save(good) and self._version is not None:
-            self._confirmation.confirm(self._version)
+        if good is not None and self._last_good.save(good) and good.version is not None:
+            self._confirmation.confirm(good.version)
 
     def routes(self) -> Sequence[Route]:
         """Return the most recently fetched routes, which are not validated."""
         return self._input.routes if self._input else []
 
+    def _read_input(self) -> BalancerInput:
+        """Return the current input. Raises ConsulError or NoRoutesError."""
+        last, table = self._input, try_from_data(RouteTable, self._consul.read(keys.ROUTES, consistent=True)[1])
+        if (network := fetch_network_state(self._consul)) is None:
+            raise NoRoutesError("the network table is missing or unreadable")
+        if last and last.version and network.table.version < last.version:
+            # It may contain addresses whose withdrawal this agent has confirmed.
+            raise NoRoutesError("the network table is older than the applied one")
+        if table is None:
+            if last is None and not self._last_good.exists():  # Caddy has never had an upstream
+                self._confirmation.confirm(network.table.version)
+            raise NoRoutesError("the route table is missing or unreadable")
+        return build_input(table, network)
+
     def _fetch(self, at: float) -> None:
         try:
-            self._input, self._version = fetch_input(self._consul)
+            self._input = self._read_input()
         except (ConsulError, NoRoutesError) as error:
             self._fetch_at = at  # retry on the next tick
             text = str(error) if isinstance(error, NoRoutesError) else f"request failed: {error}"

@@ -10,12 +10,13 @@ import contextlib
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from ..common.notify import log, notify
 from ..protocol.codec import Rejected, from_data, to_data
+from ..protocol.network import TableVersion
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError, ConfigRejectedError
 from .caddy.config import build_config, build_validation_config, validate_routes, with_id
@@ -24,7 +25,7 @@ from .connection_drain import ConnectionDrain
 from .listener_handover import config_generation, prefer_next_listener, with_shutdown_delay
 from .routes import decoding_errors
 from .static_files import VERSIONS_DIR, StaticFiles
-from .upstreams import Instance, choose_upstreams, effective_health
+from .upstreams import Instance, choose_upstreams, effective_health, upstream_group
 
 CERTIFICATE_DIR = Path("/etc/caddy/certificates")  # the deploy puts custom certificates here
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
@@ -87,24 +88,25 @@ class BalancerInput:
 
     Attributes:
         routes: The routes in `keys.ROUTES`, not yet validated.
-        instances: For each service, whether each instance passes its checks, or None if they have not run yet.
+        instances: For each `upstream_group`, whether each instance passes its check, or None if that is unknown.
         rejected: The routes that could not be decoded.
+        version: The version of the network table that the instances come from, if any.
     """
 
     routes: Sequence[Route]
     instances: Mapping[str, Mapping[Instance, bool | None]]
     rejected: Sequence[Rejected] = ()
+    version: TableVersion | None = None
 
     @staticmethod
-    def services(routes: Iterable[Route]) -> list[str]:
-        """Return the services whose instances the valid routes need, including their authentication services."""
-        valid = validate_routes(routes)[0]
-        return sorted({r.service for r in valid if not r.static_only} | _auth_services(valid))
+    def groups(routes: Iterable[Route]) -> dict[str, tuple[str, int | None]]:
+        """Return the service and port of each `upstream_group` that the valid routes and their authentication need."""
+        return _groups(validate_routes(routes)[0])
 
     def to_json(self) -> dict[str, Any]:
-        """Return {"routes", "upstreams": {service: [[IP address, port]]}}, with the passing instances only."""
+        """Return {"routes", "version", "upstreams": {group: [[IP address, port]]}}, with the passing instances only."""
         passing = {s: sorted([*i] for i, passes in health.items() if passes) for s, health in self.instances.items()}
-        return {"routes": to_data(self.routes), "upstreams": passing}
+        return {"routes": to_data(self.routes), "version": to_data(self.version), "upstreams": passing}
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> BalancerInput:
@@ -114,7 +116,8 @@ class BalancerInput:
             for service, pairs in value["upstreams"].items()
         }
         table = from_data(RouteTable, value)
-        return cls(table.routes, instances, table.rejected)
+        version = from_data(TableVersion, value["version"]) if value.get("version") else None
+        return cls(table.routes, instances, table.rejected, version)
 
 
 class Publisher:
@@ -181,9 +184,10 @@ class Publisher:
             self._backoff = (config_id, now + REJECTION_BACKOFF)
             return None
         self._log_once("caddy", "")
-        return BalancerInput(
-            routes, {s: effective_health(health, upstreams.get(s, ())) for s, health in desired.instances.items()}
-        )
+        instances = {
+            group: effective_health(health, upstreams.get(group, ())) for group, health in desired.instances.items()
+        }
+        return replace(desired, routes=routes, instances=instances, rejected=())
 
     def _is_config_current(self, now: float) -> bool:
         """Return whether Caddy still runs the last accepted configuration. Admin API edits do not change the ID."""
@@ -229,11 +233,13 @@ class Publisher:
         failing = {(s, i) for s, health in desired.instances.items() for i, passes in health.items() if passes is False}
         self._failing_since = {key: self._failing_since.get(key, now) for key in failing}
         upstreams, auth_services = {}, _auth_services(valid)
-        for service in {r.service for r in valid} | auth_services:
+        for group, (service, port) in _groups(valid).items():
+            if port and group not in desired.instances:  # saved by release 0.2.0
+                continue
             checked = service not in auth_services and all(r.check_path for r in valid if r.service == service)
-            since = {i: self._failing_since[s, i] for s, i in failing if s == service}
-            upstreams[service] = choose_upstreams(
-                desired.instances.get(service, {}), self._upstreams.get(service, ()), since, now, checked
+            since = {i: self._failing_since[s, i] for s, i in failing if s == group}
+            upstreams[group] = choose_upstreams(
+                desired.instances.get(group, {}), self._upstreams.get(group, ()), since, now, checked
             )
         return upstreams
 
@@ -275,7 +281,7 @@ class Publisher:
             )
 
         try:
-            rejected = find_rejected_services(sorted(upstreams), validate)
+            rejected = find_rejected_services(sorted({r.service for r in routes}), validate)
         except CaddyUnreachableError as error:
             self._log_once("trial", f"Caddy rejected the configuration ({rejection}), and finding the cause failed: {error}")
             return False
@@ -295,6 +301,11 @@ class Publisher:
         if message and self._last_logged.get(topic) != message:
             log(message)
         self._last_logged[topic] = message
+
+
+def _groups(routes: Sequence[Route]) -> dict[str, tuple[str, int | None]]:
+    main = {service: (service, None) for service in {r.service for r in routes} | _auth_services(routes)}
+    return {**main, **{upstream_group(r.service, r.port): (r.service, r.port) for r in routes}}
 
 
 def _auth_services(routes: Iterable[Route]) -> set[str]:

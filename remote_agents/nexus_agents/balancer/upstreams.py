@@ -6,19 +6,38 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from ..common.check_paths import check_path_digest
+from ..common.network_state import NetworkState
 from ..protocol.network import Endpoint, EndpointState
 from ..protocol.routes import Route
 
 Instance = tuple[str, int]  # IP address, port
-Endpoints = Sequence[tuple[Endpoint, EndpointState]]
+Endpoints = Sequence[tuple[Endpoint, bool | None]]  # with whether each passes its check; None if that is unknown
 
 FAILING_GRACE = 60.0  # seconds that a failing instance remains an upstream while another one passes
 ALL_FAILING_GRACE = 5.0  # seconds that instances remain upstreams when all of them fail; see `choose_upstreams`
 
 
-def parse_instances(endpoints: Endpoints) -> dict[Instance, bool | None]:
-    """Return whether each started endpoint passes its check, by its address and the target of its main port."""
-    return {(e.address, e.target_port(e.port)): state is EndpointState.PASSING for e, state in endpoints if e.port}
+def upstream_group(service: str, port: int | None) -> str:
+    """Return the name of the upstreams for a port of a service: `web` for its main port, otherwise `web:9000`."""
+    return f"{service}:{port}" if port else service
+
+
+def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
+    """Return the endpoints that may be upstreams.
+
+    The health of a live host's endpoints is unknown until its worker has written it, for example to new managers.
+    """
+    started = [(endpoint, state is EndpointState.PASSING) for endpoint, state in network.endpoints(service)]
+    if any(passes for _, passes in started):
+        # Caddy's own check passes until they stop, so the grace for failing instances would prevent their drain.
+        started = [(e, passes) for e, passes in started if not network.health[e.host].shutting_down]
+    entry, unreported = network.table.services.get(service), set(network.live_hosts) - network.health.keys()
+    return [*started, *((e, None) for e in (entry.endpoints if entry else ()) if e.host in unreported and not e.draining)]
+
+
+def instances_at(endpoints: Endpoints, port: int | None) -> dict[Instance, bool | None]:
+    """Return each endpoint's health, by the address and port to which `port` (default: the main port) leads."""
+    return {(e.address, e.target_port(number)): passes for e, passes in endpoints if (number := port or e.port)}
 
 
 def drop_unsupported_check(route: Route, endpoints: Endpoints) -> Route:
@@ -31,15 +50,9 @@ def drop_unsupported_check(route: Route, endpoints: Endpoints) -> Route:
     return replace(route, check_path=None)
 
 
-def with_target_port(route: Route, endpoints: Endpoints) -> Route:
-    """Replace a route's own port with the one on which most serving endpoints listen. Caddy retries after a refused dial."""
-    ports = [endpoint.target_port(route.port) for endpoint in _serving(endpoints)] if route.port else []
-    return replace(route, port=max(ports, key=ports.count)) if ports else route
-
-
 def _serving(endpoints: Endpoints) -> list[Endpoint]:
-    """Return the passing endpoints, or all of them if none passes."""
-    return [e for e, state in endpoints if state is EndpointState.PASSING] or [e for e, _ in endpoints]
+    """Return the endpoints that are not known to fail, or all of them if all fail."""
+    return [e for e, passes in endpoints if passes is not False] or [e for e, _ in endpoints]
 
 
 def choose_upstreams(
@@ -49,7 +62,7 @@ def choose_upstreams(
     now: float,
     checked: bool,
 ) -> list[Instance]:
-    """Return the passing instances, plus current upstreams that are not checked yet or may recover shortly.
+    """Return the passing instances, plus current upstreams whose health is unknown or that may recover shortly.
 
     Reloads have a cost: they can drop connections that are being established. If Caddy's own check keeps requests away
     from a failing instance and another one passes, an instance can fail and recover without a reload.
@@ -58,7 +71,7 @@ def choose_upstreams(
     upstreams briefly, so that requests wait for them instead of all failing with 503.
 
     Args:
-        instances: The result of `parse_instances`.
+        instances: The result of `instances_at`.
         published: The service's upstreams in the running configuration.
         failing_since: When each failing instance started to fail, on the same clock as `now`.
         checked: Whether Caddy runs its own health check for the service.
@@ -70,5 +83,5 @@ def choose_upstreams(
 
 
 def effective_health(instances: Mapping[Instance, bool | None], upstreams: Collection[Instance]) -> dict[Instance, bool]:
-    """Return whether each instance passes. One that has not been checked yet passes if it is an upstream."""
+    """Return whether each instance passes. One of unknown health passes if it is an upstream."""
     return {i: i in upstreams if passes is None else passes for i, passes in instances.items()}

@@ -72,7 +72,6 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
-SERVICE_META_CHECK_PATH = "nexus_check_path"
 INSTANCE_PREFIX = "nexus-svc-"
 
 

@@ -157,6 +157,7 @@ class HostHealth:
     """
 
     instances: Mapping[str, InstanceHealth] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
+    shutting_down: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # all instances are about to stop
 
 
 class EndpointState(StrEnum):

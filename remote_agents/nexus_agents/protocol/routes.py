@@ -44,7 +44,7 @@ class Route(Extensible):
     check_path: str | None = None
     headers: Mapping[str, str | None] = field(default_factory=dict)  # None removes a default response header
     timeout: float = 10.0  # seconds until the first byte of the response
-    port: int | None = field(default=None, metadata=OPTIONAL)  # overrides the port registered in Consul
+    port: int | None = field(default=None, metadata=OPTIONAL)  # overrides the service's main port
     scheme: Scheme = field(default=Scheme.HTTP, metadata=OPTIONAL)
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     redirect: bool = field(default=False, metadata=OPTIONAL)  # from the aliases to the domain

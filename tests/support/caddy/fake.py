@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import socketserver
 import threading
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
@@ -15,9 +17,19 @@ from nexus_agents.balancer.caddy.admin import CaddyAdmin
 from nexus_agents.balancer.publisher import Publisher
 from nexus_agents.common.check_paths import check_path_digest
 from nexus_agents.common.consul import ConsulError
-from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.keys import SERVICE_META_CHECK_PATH
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.network import (
+    ClusterHost,
+    Endpoint,
+    HostHealth,
+    InstanceHealth,
+    NetworkTable,
+    ServiceEntry,
+    TableVersion,
+)
 from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.spec import PortMapping
 from tests.support.caddy.config_reader import SETTINGS, resolve_request, route
 
 BOTH_UPSTREAMS = "10.0.0.1:8080,10.0.0.2:8080"
@@ -72,7 +84,11 @@ class FakeConsul:
 
     def __init__(self) -> None:
         self.routes: Any = RouteTable(routes=(route(),))  # or a damaged JSON value
-        self.health: dict[str, Any] = {"web": [health_entry("10.0.0.1"), health_entry("10.0.0.2")]}
+        self.health = {"web": [health_entry("10.0.0.1"), health_entry("10.0.0.2")]}
+        self.version = TableVersion(epoch=1, serial=1)
+        self.overrides: dict[str, Any] = {}  # key -> a value that replaces the one derived from `health`
+        self.shutting_down: set[str] = set()  # hosts
+        self.confirmed: list[int] = []  # serials
         self.failing: str | None = None  # a request fails when its path contains this
         self.requests: list[str] = []
 
@@ -80,7 +96,32 @@ class FakeConsul:
         return self._respond(f"{key}{'?consistent' if consistent else ''}", to_data(self.routes))
 
     def get(self, path: str) -> tuple[int, Any]:
-        return self._respond(path, self.health.get(path.rpartition("/")[2].partition("?")[0], []))
+        hosts = {e.host: ClusterHost(address=e.host, roles=("worker",)) for pairs in self.health.values() for e, _ in pairs}
+        if path.startswith("/v1/health/"):
+            return self._respond(path, [{"Node": host, "CheckID": "serfHealth", "Status": "passing"} for host in hosts])
+        services = {
+            name: ServiceEntry(address="10.0.240.1", endpoints=tuple(replace(e, instance=name) for e, _ in pairs))
+            for name, pairs in self.health.items()
+        }
+        values = {
+            keys.NETWORK_TABLE: NetworkTable(version=self.version, hosts=hosts, services=services),
+            **{keys.health_key(host): self._host_health(host) for host in hosts},
+            **self.overrides,
+        }
+        return self._respond(path, [{"Key": k, "Value": base64.b64encode(encode(v)).decode()} for k, v in values.items()])
+
+    def put(self, path: str, value: Any) -> None:
+        assert path == f"/v1/kv/{keys.confirmation_key('b1', 'balancer')}"
+        self.confirmed.append(value["serial"])
+
+    def _host_health(self, host: str) -> HostHealth:
+        instances = {
+            name: InstanceHealth(revision=e.revision, address=e.address, passing=passing)
+            for name, pairs in self.health.items()
+            for e, passing in pairs
+            if e.host == host
+        }
+        return HostHealth(instances=instances, shutting_down=host in self.shutting_down)
 
     def _respond(self, path: str, value: Any) -> tuple[int, Any]:
         self.requests.append(path)
@@ -90,11 +131,24 @@ class FakeConsul:
 
 
 def health_entry(
-    host: str, status: str = "passing", check: str = "service:web", port: int = 8080, path: str = "/health"
-) -> dict[str, Any]:
-    checks = [{"CheckID": "serfHealth", "Status": "passing"}, {"CheckID": check, "Status": status, "Output": status}]
-    service = {"Address": host, "Port": port, "Meta": {SERVICE_META_CHECK_PATH: check_path_digest(path)}}
-    return {"Node": {"Address": "10.9.9.9"}, "Service": service, "Checks": checks}
+    address: str,
+    passing: bool = True,
+    path: str | None = "/health",
+    ports: dict[int, int] | None = None,
+    draining: bool = False,
+) -> tuple[Endpoint, bool]:
+    """Return an endpoint on a host that is named like its address, and its check result."""
+    endpoint = Endpoint(
+        host=address,
+        instance="",
+        revision="r1",
+        address=address,
+        port=8080,
+        ports=tuple(PortMapping(host=port, container=target) for port, target in (ports or {}).items()),
+        check_path=check_path_digest(path) if path else "",
+        draining=draining,
+    )
+    return endpoint, passing
 
 
 class BalancerHarness:
@@ -111,7 +165,7 @@ class BalancerHarness:
 
     def restart(self) -> None:
         publisher = Publisher(CaddyAdmin(self.socket, str(self.directory / "caddy")), SETTINGS)
-        self.balancer = BalancerAgent(self.consul, publisher, LastGoodInput(self.directory))  # type: ignore[arg-type]
+        self.balancer = BalancerAgent(self.consul, publisher, LastGoodInput(self.directory), "b1")  # type: ignore[arg-type]
 
     def restart_caddy(self) -> None:
         self.admin = FakeAdminApi(self.socket)

@@ -23,6 +23,7 @@ from ..routes import (
     order_routes,
     resolve_conflicts,
 )
+from ..upstreams import upstream_group
 from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
@@ -173,7 +174,10 @@ def _service_routes(
     main = ambiguous_path_routes(routes, all_routes)
     retries: list[Json] = []
     for route in routes:
-        dials = _dial_addresses(upstreams.get(route.service, ()), route.port)
+        if (group := upstream_group(route.service, route.port)) in upstreams:
+            dials = _dial_addresses(upstreams[group], None)
+        else:  # the input that release 0.2.0 saved has only the main port
+            dials = _dial_addresses(upstreams.get(route.service, ()), route.port)
         if route.redirect_target:
             main.append(redirect_route(route))
             continue

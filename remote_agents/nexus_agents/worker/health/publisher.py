@@ -76,7 +76,8 @@ class HealthPublisher(Thread):
             instances={
                 name: replace(entry, passing=not is_shutting_down and self._is_passing(name, entry.revision))
                 for name, entry in listed.items()
-            }
+            },
+            shutting_down=is_shutting_down,
         )
         withdrawn = {name: at for name, at in self._withdrawn_at.items() if name not in listed}
         stored, self._stored, self._withdrawn_at = self._stored, None, withdrawn

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.common.check_paths import check_path_digest
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.routes import RouteTable
 from tests.support.caddy.config_reader import route, route_data
-from tests.support.caddy.fake import BOTH_UPSTREAMS, BalancerHarness
+from tests.support.caddy.fake import BOTH_UPSTREAMS, BalancerHarness, health_entry
 
 
 def test_unchanged_configuration_is_loaded_once(harness: BalancerHarness) -> None:
@@ -23,7 +23,7 @@ def test_unchanged_configuration_is_loaded_once(harness: BalancerHarness) -> Non
     assert all("consistent" in path for path in harness.consul.requests)
 
 
-@pytest.mark.parametrize("failing", [keys.ROUTES, "/v1/health/service/web"])
+@pytest.mark.parametrize("failing", [keys.ROUTES, keys.NETWORK, "/v1/health/"])
 def test_consul_error_retains_the_upstreams(
     harness: BalancerHarness, failing: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -73,11 +73,11 @@ def test_undecodable_route_is_logged_once_and_excluded(harness: BalancerHarness,
     assert "forged" not in logged
 
 
-def test_malformed_health_response_retains_the_upstreams(harness: BalancerHarness) -> None:
+def test_missing_or_malformed_network_table_retains_the_upstreams(harness: BalancerHarness) -> None:
     harness.tick()
     malformed: list[Any] = [None, {}, [{}], [{"Service": None}], "x"]
     for value in malformed:
-        harness.consul.health["web"] = value
+        harness.consul.overrides[keys.NETWORK_TABLE] = value
         harness.tick()
         assert harness.resolve() == BOTH_UPSTREAMS
 
@@ -98,10 +98,10 @@ def test_saved_input_is_restored_while_consul_is_unreachable(
     assert "from disk" in capsys.readouterr().out
 
 
-def test_instance_with_a_pending_check_stays_in_the_saved_input(harness: BalancerHarness) -> None:
+def test_instance_of_unknown_health_stays_in_the_saved_input(harness: BalancerHarness) -> None:
     """An agent that restarts at that moment must still use every instance that was serving."""
     harness.tick()
-    harness.consul.health["web"][0]["Checks"][1] |= {"Status": "critical", "Output": ""}
+    harness.consul.overrides[keys.health_key("10.0.0.1")] = None
     harness.tick()
     harness.restart()
     harness.balancer.restore()
@@ -153,14 +153,70 @@ def test_restarted_caddy_is_reconfigured_on_the_next_tick(harness: BalancerHarne
 def test_active_check_requires_all_instances_to_have_the_path(
     harness: BalancerHarness, paths: tuple[str | None, ...], first_fails: bool, checked: bool
 ) -> None:
-    """A path of None stands for an instance that an older agent registered. The saved input must agree with Caddy."""
+    """A path of None stands for an instance without an HTTP check. The saved input must agree with Caddy."""
     harness.tick()
     harness.consul.routes = RouteTable(routes=(route(check_path="/up"),))
-    for entry, path in zip(harness.consul.health["web"], paths, strict=True):
-        entry["Service"]["Meta"] = {keys.SERVICE_META_CHECK_PATH: check_path_digest(path)} if path else None
-    if first_fails:
-        harness.consul.health["web"][0]["Checks"][1] |= {"Status": "critical", "Output": "refused"}
+    harness.consul.health["web"] = [
+        health_entry("10.0.0.1", not first_fails, paths[0]),
+        health_entry("10.0.0.2", path=paths[1]),
+    ]
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
     assert ('"/up"' in json.dumps(harness.admin.running)) == checked
     assert ('"/up"' in (harness.directory / "last.json").read_text()) == checked
+
+
+def test_ports_are_mapped_for_each_endpoint(harness: BalancerHarness) -> None:
+    """During an update, two revisions can listen on different ports. The saved input gives the same result."""
+    harness.consul.routes = RouteTable(routes=(route(), route(domain="admin.test", port=9000)))
+    harness.consul.health["web"] = [health_entry("10.0.0.1", ports={8080: 80, 9000: 90}), health_entry("10.0.0.2")]
+    harness.tick()
+    for _ in range(2):
+        assert harness.resolve() == "10.0.0.1:80,10.0.0.2:8080"
+        assert harness.resolve("admin.test") == "10.0.0.1:90,10.0.0.2:9000"
+        harness.restart()
+        harness.balancer.restore()
+
+
+def test_input_of_the_previous_release_is_served_until_there_is_a_table(harness: BalancerHarness) -> None:
+    saved = {"routes": [route_data(port=9000)], "upstreams": {"web": [["10.1.1.1", 8080]]}}
+    (harness.directory / "last.json").write_text(json.dumps(saved))
+    harness.consul.overrides[keys.NETWORK_TABLE] = None
+    harness.balancer.restore()
+    harness.tick()
+    assert (harness.resolve(), harness.consul.confirmed) == ("10.1.1.1:9000", [])
+
+
+def test_host_that_shuts_down_is_removed_without_grace(harness: BalancerHarness) -> None:
+    harness.tick()
+    harness.consul.health["web"][0] = health_entry("10.0.0.1", passing=False)
+    harness.consul.shutting_down.add("10.0.0.1")
+    harness.tick()
+    assert harness.resolve() == "10.0.0.2:8080"
+
+
+def test_version_is_confirmed_only_when_loaded_and_saved(harness: BalancerHarness) -> None:
+    harness.stop_caddy()
+    harness.tick()
+    harness.restart_caddy()
+    (harness.directory / "last.json").mkdir()
+    harness.tick()
+    assert (harness.resolve(), harness.consul.confirmed) == (BOTH_UPSTREAMS, [])
+    (harness.directory / "last.json").rmdir()
+    harness.tick()
+    assert harness.consul.confirmed == [1]
+
+
+def test_balancer_that_never_had_routes_confirms(harness: BalancerHarness) -> None:
+    harness.consul.routes = None
+    harness.tick()
+    assert (harness.admin.loads, harness.consul.confirmed) == ([], [1])
+
+
+def test_older_table_is_ignored_even_after_a_restart(harness: BalancerHarness) -> None:
+    harness.tick()
+    harness.restart()
+    harness.balancer.restore()
+    harness.consul.version, harness.consul.health["web"] = TableVersion(epoch=1), [health_entry("10.0.0.3")]
+    harness.tick()
+    assert harness.resolve() == BOTH_UPSTREAMS

@@ -68,7 +68,7 @@ def test_missing_caddy_binary_keeps_the_old_config(harness: BalancerHarness) -> 
 def test_briefly_failing_instance_causes_no_reload(harness: BalancerHarness) -> None:
     """While another instance passes and Caddy runs active checks, a failing one stays for FAILING_GRACE seconds."""
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", "critical"), health_entry("10.0.0.2")]
+    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2")]
     harness.tick()
     assert (harness.resolve(), harness.admin.loads) == (BOTH_UPSTREAMS, [200])
     harness.tick(after=upstreams.FAILING_GRACE, changed=False)
@@ -79,11 +79,10 @@ def test_briefly_failing_instance_causes_no_reload(harness: BalancerHarness) -> 
     "entries",
     [
         [health_entry("10.0.0.2")],
-        [health_entry("10.0.0.1", "critical", "_service_maintenance:web"), health_entry("10.0.0.2")],
-        [health_entry("10.0.0.1", "critical", "_node_maintenance"), health_entry("10.0.0.2")],
+        [health_entry("10.0.0.1", draining=True), health_entry("10.0.0.2")],
     ],
 )
-def test_deregistered_or_maintenance_instance_is_removed_at_once(harness: BalancerHarness, entries: list[Any]) -> None:
+def test_removed_or_draining_instance_is_removed_at_once(harness: BalancerHarness, entries: list[Any]) -> None:
     harness.tick()
     harness.consul.health["web"] = entries
     harness.tick()
@@ -93,7 +92,7 @@ def test_deregistered_or_maintenance_instance_is_removed_at_once(harness: Balanc
 def test_failing_instance_is_removed_at_once_without_active_checks(harness: BalancerHarness) -> None:
     harness.consul.routes = RouteTable(routes=(route(check_path=None),))
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", "critical"), health_entry("10.0.0.2")]
+    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2")]
     harness.tick()
     assert harness.resolve() == "10.0.0.2:8080"
 
@@ -105,7 +104,7 @@ def test_service_without_passing_instances_returns_503_after_grace(
     harness.consul.routes = RouteTable(routes=(route(), route("b", domain="b.test")))
     harness.consul.health["b"] = [health_entry("10.0.0.7")]
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", "critical"), health_entry("10.0.0.2", "warning")]
+    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2", passing=False)]
     harness.tick()
     harness.tick(after=upstreams.ALL_FAILING_GRACE, changed=False)
     assert "no healthy instance" in harness.resolve()
@@ -116,7 +115,7 @@ def test_service_without_passing_instances_returns_503_after_grace(
 def test_brief_failure_of_all_instances_keeps_the_upstreams(harness: BalancerHarness) -> None:
     """A load spike can make every check time out. That must cause neither a 503 nor a reload."""
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", "critical"), health_entry("10.0.0.2", "critical")]
+    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2", passing=False)]
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
     harness.consul.health["web"] = [health_entry("10.0.0.1"), health_entry("10.0.0.2")]
