@@ -80,7 +80,7 @@ GUARANTEES: Mapping[str, Guarantee] = {
             "P4",
             "after the last fault, a primary is active within 15 s and every service that can recover is ready within 60 s",
             checked_by=(),
-            invariants=("check_primary_recovers", "check_services_ready"),
+            invariants=("check_primary_recovers", "check_services_ready", "check_network_converges"),
             mutants=("lost session is not recreated",),
             drills=(
                 "kill-primary",
@@ -171,6 +171,28 @@ GUARANTEES: Mapping[str, Guarantee] = {
             invariants=("check_drain_has_no_downtime", "check_no_changes_while_paused", "check_drained_host_stays_empty"),
             mutants=("drains are ignored", "pauses are ignored", "replica is removed before its replacement is up"),
             drills=("kill-primary", "stop-host"),
+        ),
+        Guarantee(
+            "P13",
+            "the address of an instance or a service never leads to another service's instance, even from a host whose "
+            "network table is stale; ports on the host network are not covered",
+            checked_by=(),
+            invariants=("check_addresses_lead_to_their_service", "check_service_addresses_agree"),
+            mutants=(
+                "address is reused without confirmation",
+                "router confirms a table that it has not applied",
+                "balancer confirms a table that Caddy does not run",
+                "address is taken from the worker's health",
+            ),
+            drills=("partition", "stop-host"),
+        ),
+        Guarantee(
+            "P14",
+            "replicas spread over the workers again after a host returns, unless that host is flapping",
+            checked_by=(),
+            invariants=("check_replicas_are_spread",),
+            mutants=("replicas are not spread again",),
+            drills=("stop-host",),
         ),
     )
 }

@@ -15,13 +15,15 @@ from typing import Any
 from greenlet import getcurrent
 
 from fabfile.common.resources import RESOURCES_DIR
+from nexus_agents.protocol.network import INSTANCE_OCTETS, service_numbers
 from nexus_agents.worker.systemd import UNFINISHED
 from tests.sim.fakes.caddy import REJECTED_DOMAIN
 
-from .fakes import release_units, runtime, systemd
+from .fakes import dataplane, release_units, runtime, systemd
 from .scheduler import TIMED_OUT
 
 PACKAGE_NAME = "simulated_agents"
+INSTANCE_ADDRESSES, SERVICE_ADDRESSES = 8, 9  # per host and per cluster; so few that they are reused, and can run out
 
 
 def _log(text: str) -> None:
@@ -54,7 +56,10 @@ def _load() -> SimpleNamespace:
     _install_fake("common.notify", log=_log, ping_watchdog=lambda status: None, notify=lambda text: None)
     _install_fake("worker.systemd", **_exports(systemd), UNFINISHED=UNFINISHED)
     _install_fake("worker.release_units", **_exports(release_units))
+    _install_fake("router.dataplane", Dataplane=dataplane.Dataplane)
     return SimpleNamespace(
+        router=_import("router.agent"),
+        probes=_import("worker.health.probes"),
         consul=_import("common.consul"),
         orchestrator=_import("orchestrator.agent"),
         unlock=_import("orchestrator.election.unlock"),
@@ -109,7 +114,19 @@ def _validate(self: Any, build: Any) -> str | None:
     return "invalid configuration" if REJECTED_DOMAIN in json.dumps(build("/tmp")) else None
 
 
+def _probe(target: Any) -> Any:
+    """Replace `probes.probe`: check whichever instance has the address."""
+    host: Any = runtime.current_process().machine
+    return loaded.probes.CheckResult(host.passes_check(host.instance_at(target.address)))
+
+
 loaded = _load()
+_patch(loaded.probes, "probe", _probe)
+_patch(_import("worker.network"), "is_ready", dataplane.is_ready)
+_patch(_import("protocol.network"), "INSTANCE_OCTETS", INSTANCE_OCTETS[:INSTANCE_ADDRESSES])
+_patch(_import("orchestrator.addresses"), "service_numbers", lambda network: service_numbers(network)[:SERVICE_ADDRESSES])
+# No agent reads the catalog's copy of the instances.
+_patch(_import("orchestrator.catalog").CatalogMirror, "run", lambda self: None)
 _patch(loaded.consul.Consul, "_send", _send)
 _patch(loaded.caddy_admin.CaddyAdmin, "_request", _caddy_request)
 _patch(loaded.caddy_admin.CaddyAdmin, "validation_error", _validate)

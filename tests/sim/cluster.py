@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from greenlet import getcurrent
 
+from nexus_agents.protocol import keys
 from tests.sim.consul_model.agent import ConsulAgent
 from tests.sim.consul_model.raft import Raft
-from tests.sim.consul_model.store import NODE_CHECK, Store, address
+from tests.sim.consul_model.store import NODE_CHECK, Store
 from tests.sim.fakes.caddy import FakeCaddy
 
 from .faults import Trap
@@ -19,7 +19,7 @@ from .hosts import AgentUnit, Host
 from .network import Network
 from .operator_commands import Operator
 from .scheduler import Machine, Scheduler
-from .services import BALANCER, MANAGERS, WORKERS, non_managers
+from .services import BALANCER, MANAGERS, RANGE, WORKERS, address, desired_hosts, non_managers
 
 
 class Cluster:
@@ -27,7 +27,7 @@ class Cluster:
 
     Attributes:
         observe: Called with an event name and its detail as the run proceeds. The events are "commit", "orchestrator",
-            "worker", "balancer", "start", "stop" and "reload".
+            "worker", "balancer", "start", "stop", "route" and "reload".
         timeline: (time, source, text) of everything that was logged.
         faults: Number of faults injected so far.
     """
@@ -49,17 +49,6 @@ class Cluster:
         self._dead_nodes: set[str] = set()  # according to gossip
         for name in (*MANAGERS, *non_managers(workers, balancer)):
             self._add(name, directory)
-        self.raft.nodes_text = json.dumps(
-            [  # type: ignore[attr-defined]
-                {"Node": n, "Address": address(n), "Meta": {"nexus_roles": role}}
-                for role, names in (
-                    ("manager", MANAGERS),
-                    ("worker", WORKERS),
-                    ("loadbalancer", non_managers(False, balancer)),
-                )
-                for n in names
-            ]
-        )
         self.network.on_change = self.raft.topology_changed
         self.network.on_liveness = self._on_liveness
         self.network.reference_node = lambda: (
@@ -79,15 +68,19 @@ class Cluster:
             runtime = str(host.run / "orchestrator")
             AgentUnit(host, "orchestrator", {"preferred": None, "state": str(host.disk), "runtime": runtime})
         elif name in WORKERS:
-            host_address = address(name)
             directories = {"state": str(host.disk), "run": str(host.run)}
-            AgentUnit(host, "worker", {"host": name, "address": host_address, "advertise": host_address, **directories})
+            AgentUnit(host, "worker", {"host": name, "address": address(name), **directories})
         else:
             host.caddy = FakeCaddy(host)
             directories = {"state": str(host.disk), "runtime": str(host.run / "balancer"), "admin": "/run/caddy/admin.sock"}
             AgentUnit(
-                host, "balancer", {**directories, "http_port": 80, "https_port": 443, "access_log": "/var/log/access.log"}
+                host,
+                "balancer",
+                {**directories, "host": name, "http_port": 80, "https_port": 443, "access_log": "/var/log/access.log"},
             )
+        if name not in MANAGERS:
+            place = {"host": name, "address": address(name), "range": RANGE, "balancer": name == BALANCER}
+            AgentUnit(host, "router", {**place, "state": str(host.disk)})
 
     def _bootstrap(self, agents: bool) -> None:
         """Set up the state of a freshly deployed cluster."""
@@ -97,6 +90,7 @@ class Cluster:
             server.follows, server.contacted = first, True
         for name in (*MANAGERS, *WORKERS, *(h for h in self.hosts if h == BALANCER)):
             self.submit("check", (name, NODE_CHECK, "passing", ""))
+        self.operator.write(keys.DESIRED_HOSTS, desired_hosts(BALANCER in self.hosts))
         self.operator.publish()
         if BALANCER in self.hosts:
             self.operator.publish_routes()

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
+from nexus_agents.protocol import keys
+from nexus_agents.router.model import Routing
 from tests.sim.fakes.caddy import FakeCaddy
 from tests.sim.fakes.release_units import Release
 from tests.sim.fakes.systemd import RESTART_DELAY, Instance
@@ -14,6 +16,7 @@ from tests.sim.fakes.systemd import START_TIME as SYSTEMD_START_TIME
 
 from .agents import loaded
 from .scheduler import Machine, Process, Scheduler
+from .services import address
 
 if TYPE_CHECKING:
     from tests.sim.consul_model.agent import ConsulAgent
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 RESTART_SEC = 1.0  # seconds, as in templates/systemd
 START_TIME = 0.15  # seconds for Python to start
-WATCHDOG = {"orchestrator": 15.0, "worker": 60.0, "balancer": 60.0}  # seconds
+WATCHDOG = {"orchestrator": 15.0, "worker": 60.0, "balancer": 60.0, "router": 60.0}  # seconds
 TIMEOUT_STOP = 10.0  # seconds
 REBOOT_TIME = 3.0  # seconds from power-on until the units start
 
@@ -51,6 +54,8 @@ class Host(Machine):
         units: The service instances of a worker.
         volumes: Names of the volumes that exist on this host. They survive a reboot.
         caddy: Set on a load balancer only.
+        routing: The rules that the router has loaded.
+        routed: The service that may start at each local address, or None until the router has loaded rules.
     """
 
     def __init__(self, scheduler: Scheduler, name: str, cluster: HostObserver, directory: Path) -> None:
@@ -65,18 +70,29 @@ class Host(Machine):
         self.volumes: set[str] = set()
         self.powered_on = True
         self.caddy: FakeCaddy | None = None
+        self.routing = Routing()
+        self.routed: dict[str, str] | None = None
+        self.rejects_rules_until = float("-inf")
 
     def journal(self, process: str, text: str) -> None:
         self.cluster.journal(self, process, text.replace(str(self.disk.parent), ""))  # the path differs between runs
 
     def passes_check(self, instance: str) -> bool:
         """Return whether an instance would pass its health check now."""
-        unit = self.units.get(instance.removeprefix("nexus-svc-"))
+        unit = self.units.get(instance)
         now = self.scheduler.now
         return self.powered_on and unit is not None and unit.active == "active" and unit.ready_at <= now >= unit.hangs_until
 
-    def unit_changed(self, name: str) -> None:
-        self.consul.checks.run_soon(f"nexus-svc-{name}")
+    def instances(self, service: str) -> list[str]:
+        """Return the names of a service's units."""
+        return [name for name in self.units if keys.service_of(name) == service]
+
+    def address_of(self, instance: str) -> str:
+        return self.units[instance].address or address(self.name)
+
+    def instance_at(self, target: str) -> str:
+        """Return the instance that runs at an address, or "". Only one service uses the host network."""
+        return next((n for n, unit in self.units.items() if unit.active != "inactive" and self.address_of(n) == target), "")
 
     def crash_unit(self, name: str) -> None:
         """Crash an instance. systemd restarts it."""
@@ -84,8 +100,6 @@ class Host(Machine):
             unit.restarts += 1
             unit.hangs_until = float("-inf")
             unit.ready_at = self.scheduler.now + RESTART_DELAY + SYSTEMD_START_TIME
-            self.unit_changed(name)
-            self.scheduler.after(RESTART_DELAY + SYSTEMD_START_TIME, lambda: self.unit_changed(name))
 
     def power_off(self) -> None:
         self.powered_on = False
@@ -98,6 +112,7 @@ class Host(Machine):
                 process.kill("powered off")
         self.consul.kill()
         self.units.clear()
+        self.routing, self.routed = Routing(), None
         self.releases.clear()
         shutil.rmtree(self.run)
         self.run.mkdir()
@@ -145,6 +160,8 @@ class AgentUnit:
             self.agent = loaded.orchestrator.Orchestrator(consul, self.host.name, self.settings["preferred"], *directories)
         elif self.kind == "worker":
             self.agent = loaded.worker.WorkerAgent(self.settings, consul)
+        elif self.kind == "router":
+            loaded.router.main(self.settings, None)
         else:
             self.agent = self.host.caddy  # the balancer agent exposes no object, so observers get its Caddy
             loaded.balancer.main(self.settings, None)

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any
 
 from fabfile.health.history import ELECTED, check_history, from_first_election, parse_actions, parse_event
 from nexus_agents.protocol import keys
-from tests.sim.consul_model.store import PORT, address
 
 from .agents import loaded
+from .observed import network_state, started_instances
 from .scheduler import WALL_START
-from .services import BALANCER, JOB, ROUTED_SERVICES, TTL_SERVICE, WORKERS, domain
+from .services import BALANCER, JOB, PORT, ROUTED_SERVICES, TTL_SERVICE, WORKERS, domain
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 PRIMARY_WITHIN, READY_WITHIN = 15.0, 60.0  # seconds after the last fault
 PROPAGATION_TIME = 30.0  # seconds during which a worker may still apply a superseded assignment
 STALL_GRACE = 10.0  # seconds after a clock stall by which any lease held during the stall has expired
-UPSTREAMS_UPDATED_WITHIN = loaded.lifecycle.DRAIN_TIME  # seconds after which a deregistered instance may be stopped
+UPSTREAMS_UPDATED_WITHIN = loaded.lifecycle.DRAIN_TIME  # seconds after which a withdrawn instance may be stopped
 CONFIGURED_WITHIN = 5.0  # seconds until a restarted Caddy is configured again, with or without Consul
 MAX_STALENESS = 30.0  # seconds: maximum age of the state that a frozen balancer or Caddy applies when it resumes
 JOB_STARTS_WITHIN = 10.0  # seconds from a job's scheduled time to its start, in a healthy cluster
@@ -198,10 +198,10 @@ def check_starts_on_volume_host(history: History, start: Any) -> str | None:
 
 
 def check_starts_after_release_command(history: History, start: Any) -> str | None:
-    host, service = start
+    host, instance = start
     desired = history.cluster.raft.committed_state.kv[keys.DESIRED_SERVICES].decoded()["services"]
-    revision = host.units[service].revision
-    if not desired[service].get("release") or (service, revision) in history.cluster.released:
+    service, revision = keys.service_of(instance), host.units[instance].revision
+    if not desired.get(service, {}).get("release") or (service, revision) in history.cluster.released:
         return None
     return f"{host.name} starts {service} {revision} before its release command has succeeded"
 
@@ -240,14 +240,16 @@ def _new_assignments(commit: Any) -> dict[str, Mapping[str, Any]]:
 
 def _is_up(host: Any, service: str) -> bool:
     """Return whether an instance is up. For a service with a TTL check, a running process is enough."""
-    unit = host.units.get(service)
-    return bool(host.passes_check(service)) or (service == TTL_SERVICE and unit is not None and unit.active == "active")
+    has_ttl = service == TTL_SERVICE or service.startswith("preview")
+    return any(host.passes_check(n) or (has_ttl and host.units[n].active == "active") for n in host.instances(service))
 
 
 def check_drain_has_no_downtime(history: History, commit: Any) -> str | None:
     """Check that, once the cluster has settled, a service leaves a drained host only while it is up elsewhere."""
     for host, services in _new_assignments(commit).items() if _has_settled(history) else ():
-        for service in history.assigned.get(host, frozenset()) - services.keys() - {JOB} if host in history.drained else ():
+        desired = commit[2].kv[keys.DESIRED_SERVICES].decoded()["services"].keys() - {JOB}
+        leaving = set(map(keys.service_of, history.assigned.get(host, ()))) - set(map(keys.service_of, services))
+        for service in leaving & desired if host in history.drained else ():
             if not any(_is_up(h, service) for name, h in history.cluster.hosts.items() if name != host):
                 return f"drained host {host} is assigned to stop {service}, which is not up anywhere else"
     return None
@@ -306,15 +308,68 @@ def check_services_ready(history: History, _: Any) -> str | None:
     workers = [h for h in history.cluster.hosts.values() if "worker" in h.agents]
     desired = history.cluster.raft.committed_state.kv[keys.DESIRED_SERVICES].decoded()["services"]
     for name, spec in desired.items() if workers else ():
-        up = [h.name for h in workers if h.passes_check(name) and h.units[name].revision == spec["revision"]]
+        up = [n for h in workers for n in h.instances(name) if h.passes_check(n) and h.units[n].revision == spec["revision"]]
         count = len(workers) if spec["replicas"]["all"] else spec["replicas"]["min"]
         if len(up) < count:
             return f"{name} has {len(up)} of {count} instances up {READY_WITHIN:g} s after the last fault"
     return None
 
 
-def _addresses(nodes: Iterable[str]) -> set[str]:
-    return {f"{address(node)}:{PORT}" for node in nodes}
+def check_replicas_are_spread(history: History, _: Any) -> str | None:
+    """Check that no worker has two replicas more than another, unless the primary considers that one to be flapping."""
+    cluster = history.cluster
+    if WORKERS[0] not in cluster.hosts or (primary := cluster.resolve_target("primary")) is None:
+        return None
+    flapping = {name for name in WORKERS if any(f"{name} is flapping" in text for _, _, text in cluster.timeline)}
+    counts = {name: len(cluster.hosts[name].instances("api")) for name in WORKERS}
+    is_uneven = any(max(counts.values()) - counts[name] > 1 for name in counts.keys() - flapping)
+    return f"{primary.name} has not spread the replicas of api: {counts}" if is_uneven else None
+
+
+def check_network_converges(history: History, _: Any) -> str | None:
+    """Check that every host routes each service to exactly the instances that run. Jobs start at any time."""
+    hosts = [host for host in history.cluster.hosts.values() if "router" in host.agents]
+    state = network_state(history.cluster.raft.committed_state)
+    for service in sorted(state.table.services.keys() - {JOB}) if state else ():
+        running = {h.address_of(n) for h in hosts for n in h.instances(service) if h.passes_check(n)}
+        for host in hosts:
+            route = host.routing.services.get(service)
+            if (targets := {e.address for e in route.targets} if route else set()) != running:
+                return f"{host.name} routes {service} to {sorted(targets)}, but it runs at {sorted(running)}"
+    return None
+
+
+def check_addresses_lead_to_their_service(history: History, _: Any) -> str | None:
+    """Compare every host's rules and Caddy's upstreams, however stale, with what runs at each address."""
+    hosts = history.cluster.hosts.values()
+    running: dict[str, str] = {}
+    for host in hosts:
+        for name in (name for name, unit in host.units.items() if unit.active != "inactive"):
+            if (address := host.address_of(name)) in running:
+                return f"{name} and {running[address]} both run at {address}"
+            running[address] = keys.service_of(name)
+    for host in hosts:
+        # All endpoints, not only the targets, because the isolation rules permit traffic to them.
+        uses = [(s, e.address) for s, route in host.routing.services.items() for e in (*route.targets, *route.endpoints)]
+        if host.powered_on and host.caddy and (upstreams := host.caddy.upstreams):
+            uses += [(s, dial.partition(":")[0]) for s in ROUTED_SERVICES for dial in upstreams.get(domain(s), ())]
+        for service, address in uses:
+            if running.get(address, service) != service:
+                return f"{host.name} uses {address} for {service}, but {running[address]} runs there"
+    return None
+
+
+def check_service_addresses_agree(history: History, _: Any) -> str | None:
+    owners: dict[str, str] = {}
+    for host in history.cluster.hosts.values():
+        for service, route in host.routing.services.items():
+            if owners.setdefault(route.address, service) != service:
+                return f"{route.address} is {service} on {host.name}, but {owners[route.address]} on another host"
+    return None
+
+
+def _addresses(addresses: Iterable[str]) -> set[str]:
+    return {f"{address}:{PORT}" for address in addresses}
 
 
 def _has_settled(history: History) -> bool:
@@ -323,13 +378,13 @@ def _has_settled(history: History) -> bool:
 
 
 def check_upstreams_match_instances(history: History, unit: Any) -> str | None:
-    """Check that Caddy's upstreams follow the catalog. Runs after each balancer step, at least once a second."""
+    """Check that Caddy's upstreams follow the table. Runs after each balancer step, at least once a second."""
     if not _has_settled(history):
         return None
     now, differing = history.cluster.scheduler.now, set[tuple[str, str]]()
     for service in ROUTED_SERVICES:
-        instances = history.cluster.raft.committed_state.instances(service)
-        passing = _addresses(node for node, states in instances.items() if states == ("passing", "passing"))
+        instances = started_instances(history.cluster.raft.committed_state, service)
+        passing = _addresses(address for address, passes in instances.items() if passes)
         upstreams = (unit.host.caddy.upstreams or {}).get(domain(service), frozenset())
         differing |= {(service, a) for a in (passing - upstreams) | (upstreams - _addresses(instances))}
     history.stale_upstreams = {instance: history.stale_upstreams.get(instance, now) for instance in sorted(differing)}
@@ -344,16 +399,15 @@ def check_removed_from_caddy_before_stop(history: History, stop: Any) -> str | N
     balancer = history.cluster.hosts.get(BALANCER)
     if balancer is None or balancer.caddy is None or verb in ("kill", "pause") or not _has_settled(history):
         return None
-    upstreams = (balancer.caddy.upstreams or {}).get(domain(service), ())
-    still_routed = _addresses([host.name]) & set(upstreams)
+    upstreams = (balancer.caddy.upstreams or {}).get(domain(keys.service_of(service)), ())
+    still_routed = _addresses([host.address_of(service)]) & set(upstreams)
     return f"{verb} of {service} on {host.name} while Caddy still sends it requests" if still_routed else None
 
 
 def record_instances(history: History, commit: Any) -> str | None:
-    kind, _, committed = commit
-    if BALANCER in history.cluster.hosts and kind in ("check", "forget_check"):
+    if BALANCER in history.cluster.hosts:
         for service in ROUTED_SERVICES:
-            if ("passing", "passing") not in committed.instances(service).values():
+            if not any(started_instances(commit[2], service).values()):
                 history.none_passed_at[service] = float("inf")
             elif history.none_passed_at.get(service) == float("inf"):
                 history.none_passed_at[service] = history.cluster.scheduler.now
@@ -393,7 +447,7 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
     "P1": (("commit", check_only_holder_writes), ("end", check_event_history)),
     "P2": (("worker", check_assignment_epochs_increase),),
     "P3": (("commit", check_epochs_increase),),
-    "P4": (("end", check_primary_recovers), ("end", check_services_ready)),
+    "P4": (("end", check_primary_recovers), ("end", check_services_ready), ("end", check_network_converges)),
     "P5": (("orchestrator", check_single_primary),),
     "P6": (("commit", record_assignments), ("stop", check_stop_was_assigned)),
     "P7": (("start", check_starts_on_volume_host),),
@@ -410,4 +464,9 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
         ("commit", check_no_changes_while_paused),
         ("commit", check_drained_host_stays_empty),
     ),
+    "P13": (
+        *((event, check_addresses_lead_to_their_service) for event in ("start", "route", "reload")),
+        ("route", check_service_addresses_agree),
+    ),
+    "P14": (("end", check_replicas_are_spread),),
 }

@@ -86,6 +86,8 @@ WORKER_DIES_DURING_JOB = tuple(Fault(42.0, "kill-worker", worker) for worker in 
 VOLUME_HOST_DIES = tuple(Fault(20.0 + 50 * n, "power-off-worker", f"w{n + 1}", 20.0) for n in range(3))
 # A worker dies while placement is paused for 45 s.
 PAUSED = (Fault(20.0, "pause-placement", "w1", 45.0), Fault(37.0, "power-off-worker", "w1", 20.0))
+# Services are replaced and scaled down, so that new ones need addresses while a host has a stale table.
+SERVICES_REPLACED = tuple(Fault(at, "publish", "m1") for at in (22.0, 32.0, 42.0, 52.0))
 MUTANTS = (
     Mutant(
         "no fence",
@@ -186,10 +188,10 @@ MUTANTS = (
     ),
     Mutant(
         "balancer uses stale reads",
-        BALANCER,
-        "fetch_input",
-        "{service}?consistent",
-        "{service}?stale",
+        BALANCER,  # it imports the function by name
+        "fetch_network_state",
+        "{_CHECKS}?consistent",
+        "{_CHECKS}?stale",
         ("P9",),
         workers=True,
         balancer=True,
@@ -270,6 +272,59 @@ MUTANTS = (
         "True",
         ("P12",),
         workers=True,
+    ),
+    Mutant(
+        "address is reused without confirmation",
+        "orchestrator.addresses",
+        "AddressPool.__init__",
+        "min(self._confirmed.values(), default=ledger.version)",
+        "ledger.version",
+        ("P13",),
+        workers=True,
+        faults=(Fault(20.0, "partition-worker", "w3", 45.0), *SERVICES_REPLACED),
+    ),
+    Mutant(
+        "router confirms a table that it has not applied",
+        "router.agent",
+        "RouterAgent.tick",
+        "self._synchronize()",
+        "(self._synchronize() or True)",
+        ("P13",),
+        workers=True,
+        faults=(Fault(20.0, "reject-rules", "b1", 45.0), *SERVICES_REPLACED),
+        balancer=True,
+    ),
+    Mutant(
+        "balancer confirms a table that Caddy does not run",
+        BALANCER,
+        "BalancerAgent.tick",
+        "self._publisher.publish(self._input, at)",
+        "self._publisher.publish(self._input, at) or self._input",
+        ("P13",),
+        workers=True,
+        balancer=True,
+        faults=(Fault(14.0, "reject-caddy-config", "b1", 50.0), *SERVICES_REPLACED),
+    ),
+    Mutant(
+        "address is taken from the worker's health",
+        "common.network_state",
+        "endpoint_states",
+        "if (reported.revision, reported.address) !=",
+        'endpoint = __import__("dataclasses").replace(endpoint, address=reported.address or endpoint.address)\n'
+        "        if (reported.revision, reported.address) !=",
+        ("P13",),
+        workers=True,
+        faults=(Fault(20.0, "forge-reports", "w1"), Fault(25.0, "forge-reports", "w2")),
+    ),
+    Mutant(
+        "replicas are not spread again",
+        "orchestrator.placement.rollout",
+        "_spreading_step",
+        "if is_steady else",
+        "if False else",
+        ("P14",),
+        workers=True,
+        faults=(Fault(12.0, "power-off-worker", "w1", 3.0),),
     ),
 )
 

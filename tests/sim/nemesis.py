@@ -15,6 +15,8 @@ from nexus_agents.protocol import keys, leadership
 from tests.sim.fakes.caddy import REJECTED_DOMAIN
 
 from .faults import Fault, Trap
+from .observed import network_state
+from .operator_commands import put_entry
 from .restore import restore as _restore_by_command
 from .services import route
 
@@ -117,13 +119,49 @@ def _hang_instance(cluster: Cluster, host: Host, fault: Fault) -> None:
     if host.units:
         name = min(host.units)
         host.units[name].hangs_until = cluster.scheduler.now + fault.duration
-        host.unit_changed(name)
-        cluster.scheduler.after(fault.duration, lambda: name in host.units and host.unit_changed(name))
 
 
 def _delete_assignments(cluster: Cluster, host: Host, fault: Fault) -> None:
     """Delete a worker's assignment key. The worker must not stop anything as a result."""
     cluster.operator.delete(keys.assignment_key(host.name))
+
+
+def _kill_router(cluster: Cluster, host: Host, fault: Fault) -> None:
+    host.agents["router"].kill()
+
+
+def _freeze_router(cluster: Cluster, host: Host, fault: Fault) -> None:
+    """Leave the host with a stale table while one service is removed and a later one needs an address."""
+    host.agents["router"].freeze(fault.duration)
+    for delay in (0.0, 0.5 * fault.duration):
+        cluster.scheduler.after(delay, cluster.operator.publish)
+
+
+def _reject_rules(cluster: Cluster, host: Host, fault: Fault) -> None:
+    host.rejects_rules_until = cluster.scheduler.now + fault.duration
+
+
+def _forge(cluster: Cluster, host: Host, fault: Fault) -> None:
+    """Use a worker's keys to claim that it runs every instance, each at the address of another host's instance."""
+    state = network_state(cluster.raft.committed_state)
+    entry = cluster.raft.committed_state.kv.get(keys.report_key(host.name))
+    endpoints = [e for service in state.table.services.values() for e in service.endpoints] if state else []
+    if entry is None or not (foreign := [e.address for e in endpoints if e.host != host.name]):
+        return
+    choose, report = cluster.scheduler.rng.choice, entry.decoded()
+    claims = {e.instance: {"revision": e.revision, "address": choose(foreign), "passing": True} for e in endpoints}
+    running = {name: {**claim, "state": "running"} for name, claim in claims.items()}
+    # Not through the operator's queue, which could deliver them after the last fault.
+    if (leader := cluster.raft.leader) and cluster.raft.has_working_leader():
+        for key, value in (
+            (keys.health_key(host.name), {"instances": claims}),
+            (keys.report_key(host.name), {**report, "services": {**running, **report["services"]}}),
+        ):
+            cluster.raft.submit(leader, *put_entry(key, value), lambda *_: None)
+
+
+def _publish(cluster: Cluster, host: Host, fault: Fault) -> None:
+    cluster.operator.publish()
 
 
 def _drain(cluster: Cluster, host: Host, fault: Fault) -> None:
@@ -283,6 +321,11 @@ FAULT_KINDS: Mapping[str, FaultKind] = {
     "move-volume": FaultKind(_move_before_placement, 1, "worker"),
     "delete-assignments": FaultKind(_delete_assignments, 2, "worker"),
     "false-failure-worker": FaultKind(_false_failure, 1, "worker"),
+    "kill-router": FaultKind(_kill_router, 1, "worker"),
+    "freeze-router": FaultKind(_freeze_router, 1, "worker", (9.0, 20.0, 45.0)),
+    "reject-rules": FaultKind(_reject_rules, 1, "worker"),
+    "forge-reports": FaultKind(_forge, 2, "worker"),
+    "publish": FaultKind(_publish, 0),
     "freeze-balancer": FaultKind(_freeze, 2, "balancer"),
     "kill-balancer": FaultKind(_kill, 2, "balancer"),
     "pause-balancer-host": FaultKind(_pause_host, 1, "balancer"),

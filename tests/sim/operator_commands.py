@@ -23,6 +23,7 @@ from .services import (
     VOLUME,
     WORKERS,
     as_job,
+    on_host_network,
     route,
     service,
     with_release,
@@ -72,17 +73,19 @@ class Operator:
                 self._send(self._writes[0])
 
     def write(self, key: str, value: Any) -> None:
-        self._submit(lambda: _put(key, value))
+        self._submit(lambda: put_entry(key, value))
 
     def delete(self, key: str) -> None:
         self._submit(lambda: ("transaction", [{"Verb": "delete", "Key": key}]))
 
     def publish(self) -> None:
-        """Publish a new revision of services.yml."""
+        """Publish a new revision of services.yml. It also replaces one service with another, and may scale api."""
         self.revision += 1
-        specs = [service("web", self.revision, all=True)]
+        specs = [on_host_network(service("web", self.revision, all=True))]
         if len(self._cluster.hosts) > len(MANAGERS):
-            specs += [with_release(service("api", self.revision, min=2, max=2)), service(TTL_SERVICE, 1, "ttl")]
+            count = 4 if self.revision % 4 in (1, 2) else 2  # more than the workers, or few enough for a surge
+            specs += [service(f"preview{self.revision}", 1, "ttl")]
+            specs += [with_release(service("api", self.revision, min=count, max=count)), service(TTL_SERVICE, 1, "ttl")]
             specs += [with_release(with_volume(service("db", self.revision))), with_volume(service("backup", 1, "ttl"))]
             specs += [as_job(service(JOB, self.revision, "ttl", min=0, max=0))]
         self.write(keys.DESIRED_SERVICES, DesiredServices(digest=str(self.revision), services={s.name: s for s in specs}))
@@ -109,7 +112,7 @@ class Operator:
             return None
         host = next(name for name in WORKERS if name != source)
         self._cluster.log("operator", f"moves {VOLUME} from {source} to {host}")
-        return _put(key, VolumePlacement(host=host))
+        return put_entry(key, VolumePlacement(host=host))
 
     def hold_volume(self, seconds: float) -> None:
         """Prevent services from using the volume for `seconds`."""
@@ -121,7 +124,7 @@ class Operator:
         if entry is None:
             return None
         placement = from_data(VolumePlacement, entry.decoded())
-        return _put(keys.volume_key(VOLUME), replace(placement, hold=VolumeHold(reason=reason) if reason else None))
+        return put_entry(keys.volume_key(VOLUME), replace(placement, hold=VolumeHold(reason=reason) if reason else None))
 
     def drain(self, host: Host, seconds: float, downtime: bool = False) -> None:
         """Drain a host for `seconds`."""
@@ -140,5 +143,5 @@ class Operator:
         self.write(keys.ROUTES, {"routes": [*(route(service) for service in ROUTED_SERVICES), *extra]})
 
 
-def _put(key: str, value: Any) -> tuple[str, Any]:
+def put_entry(key: str, value: Any) -> tuple[str, Any]:
     return "put", (key, base64.b64encode(encode(value)).decode())

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from fabfile.cluster.restore_plan import merge_keys
 from fabfile.consul_client.stored_state import HostDiskState
-from nexus_agents.protocol.codec import valid_entries
+from nexus_agents.common.network_state import NetworkState
+from nexus_agents.protocol.codec import decode, valid_entries
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.sim.consul_model.store import Entry, Store, key_prefix
 
@@ -52,8 +53,11 @@ def _continue_restore(cluster: Cluster, managers: list[Host]) -> None:
 def _disk_state(host: Host) -> HostDiskState:
     epoch, assignments = host.disk / "epoch", host.disk / "orders.json"
     stored = json.loads(assignments.read_text()) if assignments.exists() else {"epoch": 0, "services": None}
+    network = host.disk / "network.json"
     return HostDiskState(
-        max(stored["epoch"], int(epoch.read_text()) if epoch.exists() else 0), valid_entries(ServiceSpec, stored["services"])
+        max(stored["epoch"], int(epoch.read_text()) if epoch.exists() else 0),
+        valid_entries(ServiceSpec, stored["services"]),
+        table=decode(NetworkState, network.read_bytes()).table if network.exists() else None,
     )
 
 

@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, Schedule, ServiceSpec, VolumeMount
+from nexus_agents.protocol.network import DEFAULT_NETWORK, ClusterHost, DesiredHosts
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas, Schedule, ServiceSpec, VolumeMount
 from tests.support.messages import make_route, make_spec
 
 MANAGERS = ("m1", "m2", "m3")
@@ -16,6 +17,20 @@ ROUTED_SERVICES = ("web", "api")  # services with a domain
 VOLUME = "data"  # shared by the services db and backup
 JOB = "report"  # runs every minute
 TTL_SERVICE = "job"  # a service without its own health check
+RANGE = "10.77.0.0/16"
+PORT = 8080  # used by every service
+
+
+def address(host: str) -> str:
+    """Return a host's mesh address."""
+    return f"10.77.{(*WORKERS, BALANCER, *MANAGERS).index(host) + 1}.1"
+
+
+def desired_hosts(balancer: bool) -> DesiredHosts:
+    """Return the hosts as a deploy would publish them. Workers are listed even if they are not simulated."""
+    roles = {"manager": MANAGERS, "worker": WORKERS, "loadbalancer": non_managers(False, balancer)}
+    hosts = {name: ClusterHost(address=address(name), roles=(role,)) for role, names in roles.items() for name in names}
+    return DesiredHosts(range=RANGE, hosts=hosts)
 
 
 def service(name: str, revision: int, kind: str = "http", **replicas: Any) -> ServiceSpec:
@@ -24,11 +39,17 @@ def service(name: str, revision: int, kind: str = "http", **replicas: Any) -> Se
         name,
         revision=f"r{revision}",
         command=("/bin/run",),
-        port=8080,
+        port=PORT,
+        network=NetworkMode.CLUSTER,
+        networks=(DEFAULT_NETWORK,),
         check=HealthCheck(kind=CheckKind(kind), path="/"),
         stop_timeout=1.0,
         replicas=Replicas(**replicas),
     )
+
+
+def on_host_network(spec: ServiceSpec) -> ServiceSpec:
+    return replace(spec, network=NetworkMode.HOST, networks=())
 
 
 def with_volume(spec: ServiceSpec) -> ServiceSpec:

@@ -63,7 +63,8 @@ def test_mutant_applies(mutant: Mutant) -> None:
 def test_every_guarantee_lists_its_checkers_and_mutants() -> None:
     """Each guarantee names exactly its checkers and the mutants that violate it, and has at least one mutant."""
     assert {p.id: p.invariants for p in GUARANTEES.values()} == {
-        guarantee_id: tuple(checker.__name__ for _, checker in checkers) for guarantee_id, checkers in CHECKERS.items()
+        guarantee_id: tuple(dict.fromkeys(checker.__name__ for _, checker in checkers))
+        for guarantee_id, checkers in CHECKERS.items()
     }
     for guarantee in GUARANTEES.values():
         assert sorted(guarantee.mutants) == sorted(m.name for m in MUTANTS if guarantee.id in m.invariants) != [], (

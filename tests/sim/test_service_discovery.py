@@ -1,4 +1,4 @@
-"""Service discovery under faults: the simulated workers' hosts files must match the Consul catalog."""
+"""Service discovery under faults: the simulated routers must follow the network table."""
 
 from __future__ import annotations
 
@@ -7,17 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.consul_model.store import address
-
 from .cluster import Cluster
-from .services import MANAGERS, WORKERS
+from .observed import started_instances
+from .services import MANAGERS, WORKERS, address
 
-MAX_UPDATE_DELAY = 2.0  # seconds from a change in Consul until every hosts file has it
+MAX_UPDATE_DELAY = 2.0  # seconds from a change in Consul until every router has it
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """A settled cluster in which web runs on all three workers, api on two and job on one."""
+    """A settled cluster in which web runs on all three workers, and api has four replicas."""
     cluster = Cluster(7, tmp_path, workers=True, observe=lambda *_: None)
     cluster.scheduler.run(30.0)
     yield cluster
@@ -27,27 +26,19 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def resolve(cluster: Cluster, name: str, *hosts: str) -> list[set[str]]:
-    """Return the workers that a name resolves to, for each hosts file on the given workers (default: all)."""
-    results = []
-    for host in hosts or WORKERS:
-        for file in sorted(cluster.hosts[host].run.glob("*.hosts")):
-            lines = [line.split() for line in file.read_text().splitlines()]
-            addresses = {fields[0] for fields in lines if name in fields[1:]}
-            results.append({h for h in WORKERS if address(h) in addresses})
-    return results
+    """Return the addresses that a service's address leads to, on each of the given workers (default: all)."""
+    return [{e.address for e in cluster.hosts[host].routing.services[name].targets} for host in hosts or WORKERS]
 
 
 def passing(cluster: Cluster, service: str) -> set[str]:
-    """Return the live hosts with a passing instance in the committed catalog."""
-    checks = cluster.raft.committed_state.read_checks()[1]
-    dead = {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] != "passing"}
-    return {c["Node"] for c in checks if c["ServiceID"] == f"nexus-svc-{service}" and c["Status"] == "passing"} - dead
+    """Return the addresses of the passing instances in the committed state."""
+    return {target for target, passes in started_instances(cluster.raft.committed_state, service).items() if passes}
 
 
 @pytest.mark.slow
-def test_hosts_files_follow_host_failure_and_recovery(cluster: Cluster) -> None:
-    """Within two seconds of each change in Consul, every file has exactly the passing instances."""
-    assert resolve(cluster, "web") == [set(WORKERS)] * 8
+def test_routes_follow_host_failure_and_recovery(cluster: Cluster) -> None:
+    """Within two seconds of each change in Consul, every router has exactly the passing instances."""
+    assert resolve(cluster, "web") == [set(map(address, WORKERS))] * 3
     cluster.hosts["w3"].power_off()
     cluster.topology_changes(0.0)
     at, lag = cluster.scheduler.now, 0.0
@@ -61,24 +52,26 @@ def test_hosts_files_follow_host_failure_and_recovery(cluster: Cluster) -> None:
         )
         lag = 0.0 if up_to_date else lag + 0.2
         assert lag <= MAX_UPDATE_DELAY
-    assert resolve(cluster, "web") == [set(WORKERS)] * 8
+    assert sorted(len(cluster.hosts[host].instances("api")) for host in WORKERS) == [1, 1, 2]
+    assert resolve(cluster, "web") == [set(map(address, WORKERS))] * 3
 
 
 @pytest.mark.slow
-def test_hosts_files_are_retained_without_managers(cluster: Cluster) -> None:
-    """They also stay unchanged while the managers return with stale state, and when the worker agent restarts."""
+def test_routes_are_retained_without_managers(cluster: Cluster) -> None:
+    """They also stay unchanged while the managers return with stale state, and when the agents restart."""
     cluster.hosts["w3"].power_off()
     cluster.topology_changes(0.0)
-    cluster.scheduler.run(45.0)
+    cluster.scheduler.run(60.0)
 
-    def resolutions() -> dict[str, set[frozenset[str]]]:  # ignores the number of files, which varies with job runs
+    def resolutions() -> dict[str, set[frozenset[str]]]:
         return {name: set(map(frozenset, resolve(cluster, name, "w1", "w2"))) for name in ("web", "api")}
 
     before = resolutions()
-    assert before["web"] == {frozenset({"w1", "w2"})}
+    assert before["web"] == {frozenset({address("w1"), address("w2")})}
     for manager in MANAGERS:
         cluster.kill_consul(cluster.hosts[manager], 20.0 + 3 * MANAGERS.index(manager))
-    cluster.hosts["w1"].agents["worker"].kill()
+    for agent in cluster.hosts["w1"].agents.values():
+        agent.kill()
     for _ in range(1200):
         cluster.scheduler.run(cluster.scheduler.now + 0.05)
         assert resolutions() == before

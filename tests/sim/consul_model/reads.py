@@ -67,13 +67,8 @@ class Reads:
     def _value(self, key: str, query: dict[str, str], server: Server) -> tuple[str, int, str | None]:
         """Return (name to watch, index of the value, JSON text or None if not found)."""
         store = server.store
-        if key == "/v1/catalog/nodes":
-            return key, 5, self._agent.raft.nodes_text  # type: ignore[attr-defined]
         if key == "/v1/health/state/any":
             return "checks", store.checks_index, self._text("checks", store.checks_index, store.read_checks)
-        if key.startswith("/v1/health/service/"):
-            service = key.rsplit("/", 1)[1]
-            return key, store.checks_index, self._text(key, store.checks_index, lambda: store.read_service(service))
         if "keys" in query:
             keys = sorted(store.prefixes.get(key, ()))
             return key, store.kv_index, json.dumps(keys) if keys else None

@@ -12,12 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from nexus_agents.common.check_paths import check_path_digest
-from nexus_agents.protocol import keys
-
 NODE_CHECK = "serfHealth"
-NOT_RUN_YET = "not-run"  # status of a check that has not run since it was registered or its agent started
-PORT = 8080  # used by every service
 
 
 class Entry(NamedTuple):
@@ -44,11 +39,6 @@ class Session:
     checks: tuple[str, ...]
     lock_delay: float  # seconds
     duration: float  # seconds until it expires without a renewal: twice its TTL
-
-
-def address(node: str) -> str:
-    """Return a node's IP address, for example 10.0.119.1 for w1."""
-    return f"10.0.{ord(node[0])}.{node[1:]}"
 
 
 class RejectedError(Exception):
@@ -218,20 +208,6 @@ class Store:
                 changed |= self._end_session(session_id)
         return changed
 
-    def _forget_check(self, arg: tuple[str, str]) -> set[str]:
-        if self.checks.pop(arg, None) is None:
-            return set()
-        self.checks_index = self.index
-        return {
-            "checks",
-            *(
-                name
-                for i, s in list(self.sessions.items())
-                if s.node == arg[0] and arg[1] in s.checks
-                for name in self._end_session(i)
-            ),
-        }
-
     def _restore(self, snapshot: Store) -> set[str]:
         """Restore a snapshot. As observed on a real cluster, old locks and indexes return and lock-delays are cleared."""
         index = self.index
@@ -255,41 +231,9 @@ class Store:
 
     def read_checks(self) -> tuple[int, list[dict[str, Any]]]:
         return self.checks_index, [
-            {"Node": node, "CheckID": check, **check_fields(c.status), "ServiceID": c.service}
+            {"Node": node, "CheckID": check, "Status": c.status, "ServiceID": c.service}
             for (node, check), c in self.checks.items()
         ]
-
-    def instances(self, service: str) -> dict[str, tuple[str, str]]:
-        """Return {node: (node status, service check status)} for a service."""
-        ids = (service, f"nexus-svc-{service}")
-        return {
-            node: (self.checks[node, NODE_CHECK].status, c.status)
-            for (node, _), c in self.checks.items()
-            if c.service in ids
-        }
-
-    def read_service(self, service: str) -> tuple[int, list[dict[str, Any]]]:
-        """Return the index and every instance with its node and service checks. No instances is an empty list."""
-        return self.checks_index, [
-            {
-                "Node": {"Node": node},
-                "Service": {
-                    "Address": address(node),
-                    "Port": PORT,
-                    "Meta": {keys.SERVICE_META_CHECK_PATH: check_path_digest("/")},
-                },
-                "Checks": [
-                    {"CheckID": NODE_CHECK, **check_fields(node_status)},
-                    {"CheckID": "service", **check_fields(service_status)},
-                ],
-            }
-            for node, (node_status, service_status) in self.instances(service).items()
-        ]
-
-
-def check_fields(status: str) -> dict[str, str]:
-    """Return a check's API fields. One that has not run yet is critical with empty output, as observed in the lab."""
-    return {"Status": "critical", "Output": ""} if status == NOT_RUN_YET else {"Status": status, "Output": status}
 
 
 def _entry_json(key: str, entry: Entry) -> dict[str, Any]:

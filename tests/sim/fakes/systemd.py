@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,14 +19,16 @@ __all__ = [
     "list_pulls",
     "list_units",
     "missing_volumes",
-    "pause",
-    "remove_pull",
+    "remove",
+    "remove_pulls",
+    "restart",
     "run_properties",
     "start",
-    "start_pull",
+    "start_pulls",
     "stop",
 ]
 START_TIME = 0.5  # seconds until a started instance responds
+STOP_TIME = 0.3  # seconds until a stopped instance has exited
 JOB_DURATION = 5.0  # seconds per job run
 RESTART_DELAY = 0.2  # seconds until systemd restarts a process that exited
 
@@ -44,18 +47,20 @@ class Instance:
     hangs_until: float = float("-inf")
     since: float = 0.0  # when the worker started it, in scheduler time
     volumes: frozenset[str] = frozenset()  # volumes that are pinned to one host
+    address: str | None = None  # None on the host network
 
 
 def _host() -> Any:
     return runtime.current_process().machine
 
 
-def list_units() -> tuple[dict[str, Unit], dict[str, int]]:
+def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], dict[str, int]]:
     now = _host().scheduler.now
     units = {}
     for name, unit in _host().units.items():
         active = "activating" if unit.active == "active" and now < unit.ready_at - START_TIME else unit.active
-        units[name] = Unit(unit.revision, active, unit.restarts, _pid(name, unit))
+        if names is None or name in names:
+            units[name] = Unit(unit.revision, active, unit.restarts, _pid(name, unit), unit.address)
     return units, {}
 
 
@@ -78,19 +83,25 @@ def run_properties(service: str) -> dict[str, str]:
     return {"Result": "success", "ExecMainCode": "1", "ExecMainStatus": "0", **times}
 
 
-def start_pull(spec: ServiceSpec) -> None:
+def start_pulls(specs: Collection[ServiceSpec]) -> None:
     raise AssertionError("simulated services have no images")
 
 
-def remove_pull(service: str) -> None: ...
+def remove_pulls(names: Collection[str]) -> None: ...
 
 
 def missing_volumes(spec: ServiceSpec) -> list[str]:
     return sorted({volume.source for volume in spec.volumes} - _host().volumes)
 
 
-def start(spec: ServiceSpec, host: str) -> None:
-    machine, name = _host(), spec.name
+def start(specs: Collection[ServiceSpec], host: str) -> dict[str, str]:
+    for spec in specs:
+        _start(spec)
+    return {}
+
+
+def _start(spec: ServiceSpec) -> None:
+    machine, name = _host(), spec.instance
     previous = machine.units.get(name)
     if previous is not None and previous.active == "active" and previous.revision != spec.revision:
         machine.cluster.on_stop(machine, name, "start of another revision")
@@ -98,35 +109,36 @@ def start(spec: ServiceSpec, host: str) -> None:
     volumes = frozenset(volume.source for volume in spec.volumes)
     machine.volumes |= volumes
     ready_at = now + START_TIME + spec.is_job_run * JOB_DURATION
-    machine.units[name] = Instance(spec.revision, ready_at=ready_at, since=now, volumes=volumes)
+    machine.units[name] = Instance(spec.revision, ready_at=ready_at, since=now, volumes=volumes, address=spec.address)
     machine.cluster.on_start(machine, name)
-    machine.unit_changed(name)
 
 
-def stop(service: str, timeout: float) -> None:
+def stop(names: Collection[str]) -> None:
     machine = _host()
-    unit = machine.units.get(service)
-    if unit is not None and unit.active == "active":
-        machine.cluster.on_stop(machine, service, "stop")
-        unit.active = "deactivating"
-        machine.unit_changed(service)
-        runtime.sleep(0.3)
-    machine.units.pop(service, None)
+    for name in names:
+        if (unit := machine.units.get(name)) is not None and unit.active == "active":
+            is_assigned = name in machine.agents["worker"].agent._assignments.services
+            machine.cluster.on_stop(machine, name, "pause" if is_assigned else "stop")
+            unit.active = "deactivating"
+            machine.scheduler.after(STOP_TIME, lambda stopped=unit: setattr(stopped, "active", "inactive"))
 
 
-def pause(service: str) -> None:
+def remove(names: Collection[str]) -> None:
+    for name in names:
+        unit = _host().units.pop(name, None)
+        assert unit is None or unit.active == "inactive", f"{name} is removed while it runs"
+
+
+def restart(names: Collection[str]) -> None:
+    assert not names, "the simulated operator requests no restarts"
+
+
+def kill(names: Collection[str]) -> None:
     machine = _host()
-    if (unit := machine.units.get(service)) is not None:
-        machine.cluster.on_stop(machine, service, "pause")
-        unit.active = "inactive"
-        machine.unit_changed(service)
-
-
-def kill(service: str) -> None:
-    machine = _host()
-    if service in machine.units:
-        machine.cluster.on_stop(machine, service, "kill")
-        machine.crash_unit(service)
+    for name in names:
+        if name in machine.units:
+            machine.cluster.on_stop(machine, name, "kill")
+            machine.crash_unit(name)
 
 
 def is_host_stopping() -> bool:

@@ -1,0 +1,38 @@
+"""Read the cluster network from Consul's committed state."""
+
+from __future__ import annotations
+
+import base64
+from functools import lru_cache
+from typing import Any
+
+from nexus_agents.common.network_state import NetworkState
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import decode
+from nexus_agents.protocol.network import EndpointState, HostHealth, NetworkTable
+from tests.sim.consul_model.store import NODE_CHECK, Store
+
+from .services import WORKERS
+
+
+@lru_cache(maxsize=16)
+def _decoded(key: str, value: str) -> Any:
+    return decode(NetworkTable if key == keys.NETWORK_TABLE else HostHealth, base64.b64decode(value))
+
+
+def network_state(store: Store) -> NetworkState | None:
+    """Return the state, or None if there is no table."""
+    values = {key: _decoded(key, store.kv[key].value) for key in store.prefixes.get(keys.NETWORK, ())}
+    if keys.NETWORK_TABLE not in values:
+        return None
+    return NetworkState(
+        table=values[keys.NETWORK_TABLE],
+        health={host: values[keys.health_key(host)] for host in WORKERS if keys.health_key(host) in values},
+        live_hosts=tuple(host for host in WORKERS if store.checks[host, NODE_CHECK].status == "passing"),
+    )
+
+
+def started_instances(store: Store, service: str) -> dict[str, bool]:
+    """Return whether each started instance of a service passes its check, by address."""
+    network = network_state(store)
+    return {e.address: state is EndpointState.PASSING for e, state in network.endpoints(service)} if network else {}
