@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 
 from ..protocol import keys
 from ..protocol.codec import to_data, try_from_data
@@ -38,14 +39,25 @@ def fetch_network_state(consul: Consul) -> NetworkState | None:
     """
     entries, checks = consul.get(f"{_ENTRIES}&consistent")[1], consul.get(f"{_CHECKS}?consistent")[1]
     try:
-        values = {entry["Key"]: decode_entry(entry) for entry in entries or ()}
+        values = {entry["Key"]: str(entry.get("Value") or "") for entry in entries or ()}
         live = sorted(str(c["Node"]) for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing")
     except (KeyError, TypeError, AttributeError) as error:
         raise ConsulError(f"malformed response ({error!r})") from error
-    if (table := try_from_data(NetworkTable, values.get(keys.NETWORK_TABLE))) is None:
+    if (table := _decode_table(values.get(keys.NETWORK_TABLE))) is None:
         return None
-    health = {host: found for host in table.hosts if (found := try_from_data(HostHealth, values.get(keys.health_key(host))))}
+    health = {host: found for host in table.hosts if (found := _decode_health(values.get(keys.health_key(host))))}
     return NetworkState(table=table, health=health, live_hosts=tuple(live))
+
+
+# Each change of one key fetches all of them, and decoding is most of the cost.
+@lru_cache(maxsize=1)
+def _decode_table(value: str | None) -> NetworkTable | None:
+    return try_from_data(NetworkTable, decode_entry({"Value": value}))
+
+
+@lru_cache(maxsize=64)
+def _decode_health(value: str | None) -> HostHealth | None:
+    return try_from_data(HostHealth, decode_entry({"Value": value}))
 
 
 class Confirmation:
