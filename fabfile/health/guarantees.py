@@ -183,6 +183,7 @@ GUARANTEES: Mapping[str, Guarantee] = {
                 "router confirms a table that it has not applied",
                 "balancer confirms a table that Caddy does not run",
                 "address is taken from the worker's health",
+                "removed instance stays an upstream",
             ),
             drills=("partition", "stop-host"),
         ),

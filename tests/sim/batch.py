@@ -23,7 +23,7 @@ from . import simulation
 from .simulation import RunResult
 
 MIN_RUNS = 6  # however slow the machine is
-RUN_TIMEOUT = 300.0  # seconds; a run takes about one, so exceeding this means an infinite loop in the agents
+RUN_TIMEOUT = 300.0  # seconds; a run takes up to ten, so exceeding this means an infinite loop in the agents
 _PR_SET_PDEATHSIG = 1  # from <linux/prctl.h>
 
 Simulate = Callable[..., Any]  # the `simulate` fixture

@@ -77,7 +77,8 @@ VOLUME_MOVED_CONCURRENTLY = tuple(
     for cycle in range(4)
     for fault in (
         Fault(20 + 30 * cycle, "hold-volume", "w1", 9.0),
-        Fault(27 + 30 * cycle, "move-volume", "w1", 0.3),
+        Fault(28.9 + 30 * cycle, "move-volume", "w1", 0.3),
+        Fault(29.2 + 30 * cycle, "freeze-after-write", "primary", 1.0),  # or it corrects itself before the worker starts
     )
 )
 # The job is scheduled at 40 s and takes 5 s. Every worker agent restarts while it runs.
@@ -164,6 +165,7 @@ MUTANTS = (
         "        assignments = try_from_data(StoredAssignment, data)",
         ("P6",),
         workers=True,
+        faults=(Fault(45.0, "delete-assignments", "w1"),),
     ),
     Mutant(
         "placement ignores the volume's host",
@@ -222,7 +224,7 @@ MUTANTS = (
         "choose_upstreams",
         "if i in instances and",
         "if",
-        ("P8",),
+        ("P8", "P13"),
         workers=True,
         balancer=True,
     ),
@@ -324,7 +326,7 @@ MUTANTS = (
         "if False else",
         ("P14",),
         workers=True,
-        faults=(Fault(12.0, "power-off-worker", "w1", 3.0),),
+        faults=(Fault(1.0, "power-off-worker", "w1", 13.0),),
     ),
 )
 

@@ -20,8 +20,7 @@ FIRST_SEED = {
     "lost session is not recreated": 2,
     "30-second lease": 1,
     "assignment epoch is not checked": 1,
-    "worker does not store its assignments": 2,
-    "worker treats a missing key as an empty assignment": 2,
+    "worker does not store its assignments": 1,
     "last good input is not saved": 1,
 }
 
