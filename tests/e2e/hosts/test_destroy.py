@@ -25,7 +25,8 @@ find /etc /usr/local /opt /root -xdev -type f ! -name .pwd.lock ! -path '/etc/*-
 ls -d /run/nexus* /run/systemd/system/nexus* 2>/dev/null
 nft -s list ruleset
 ls /sys/class/net; ip route show
-grep -rs . /proc/sys/net/ipv4 /proc/sys/net/core
+# The kernel generates this key once any program, such as dnsmasq, listens with TCP Fast Open.
+grep -rs --exclude=tcp_fastopen_key . /proc/sys/net/ipv4 /proc/sys/net/core
 if systemctl is-active --quiet docker; then docker ps -aq; docker image ls -q; docker volume ls -q; docker network ls -q; fi
 """
 
