@@ -143,8 +143,8 @@ def test_static_site_requires_login(balancer: Balancer, login: Instance) -> None
     assert balancer.request("a.test", "/admin/").status == 302
 
 
-def test_login_service_without_a_domain_is_queried_in_consul() -> None:
-    assert BalancerInput.services(make_routes()) == ["login", "web"]
+def test_login_service_without_a_domain_gets_upstreams() -> None:
+    assert sorted(BalancerInput.groups(make_routes())) == ["login", "web"]
 
 
 @pytest.mark.parametrize(
