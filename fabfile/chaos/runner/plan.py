@@ -292,5 +292,5 @@ def _capacity_elsewhere(target: Target, state: ClusterState) -> dict[str, int]:
 
 
 def _instances_per_host(service: Service) -> int:
-    only_one = service.replicas.all or service.uses_host_ports or blast_radius.is_stateful(service)
+    only_one = service.replicas.all or service.is_one_per_host or blast_radius.is_stateful(service)
     return 1 if only_one else len(INSTANCE_OCTETS)

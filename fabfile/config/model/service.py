@@ -243,4 +243,4 @@ def startup_allowance(services: Iterable[Service], workers: int) -> float:
 def _max_instances(service: Service, workers: int) -> int:
     if service.replicas.all:
         return workers
-    return min(service.replicas.max, workers) if service.uses_host_ports else service.replicas.max
+    return min(service.replicas.max, workers) if service.is_one_per_host else service.replicas.max

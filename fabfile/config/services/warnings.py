@@ -89,7 +89,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
     elif not eligible_workers:
         labels = ", ".join(f"{key}: {value}" for key, value in service.labels.items())
         yield ("labels",), f"no worker has {{{labels}}}, so the service cannot run"
-    elif service.uses_host_ports and not replicas.all and replicas.max > eligible_workers:
+    elif service.is_one_per_host and not replicas.all and replicas.max > eligible_workers:
         noun = "worker" if eligible_workers == 1 else "workers"
         reason = "has the labels" if eligible_workers == 1 else "have the labels"
         available = (
@@ -98,9 +98,10 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
             else f"there {'is' if eligible_workers == 1 else 'are'} {eligible_workers} {noun}"
         )
         limit = f"up to {replicas.max}" if replicas.cpu is not None else str(replicas.max)
+        cause = "on the host's network" if service.uses_host_ports else "with a writable host path"
         yield (
             ("replicas",),
-            f"{limit} requested, but {available}; on the host's network, at most {eligible_workers} can run",
+            f"{limit} requested, but {available}; {cause}, at most {eligible_workers} can run",
         )
     if any("<%" in value for value in service.env.values()):
         yield ("env",), "<% … %> is not expanded, because this file is not a template; use ${NAME}"

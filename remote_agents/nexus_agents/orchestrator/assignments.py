@@ -46,7 +46,7 @@ def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, Desir
             in_place=spec.in_place,
             volumes=volumes,
             start_period=spec.check.start_period or 0.0,
-            stackable=not (count is None or volumes or spec.uses_host_ports or spec.is_job),
+            stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),
         )
     return desired
 

@@ -249,6 +249,11 @@ class ServiceSpec(Extensible):
         return self.network in (None, NetworkMode.HOST)
 
     @property
+    def is_one_per_host(self) -> bool:
+        """Whether two instances on one host would use the same ports, or write to a host path that is not `shared`."""
+        return self.uses_host_ports or any(not (v.is_named or v.read_only or v.shared) for v in self.volumes)
+
+    @property
     def is_job(self) -> bool:
         return self.schedule is not None
 

@@ -63,6 +63,13 @@ def test_host_ports_volumes_and_replicas_all_allow_one_per_host() -> None:
     assert {name for name, service in from_specs(specs, {}).items() if service.stackable} == {"own", "none"}
 
 
+@pytest.mark.parametrize(("read_only", "shared", "placed"), [(False, False, 1), (True, False, 2), (False, True, 2)])
+def test_host_path_gets_no_second_writer(read_only: bool, shared: bool, placed: int) -> None:
+    volume = VolumeMount(source="/srv/data", target="/d", read_only=read_only, shared=shared)
+    desired = from_specs({"web": make_spec(network=NetworkMode.CLUSTER, volumes=(volume,))}, {"web": 2})
+    assert len(plan_placement(observed("w1 w2:dead"), desired).actions) == placed
+
+
 def test_a_service_that_gets_a_volume_keeps_one_instance() -> None:
     plan = plan_placement(observed("w1", "db.2@w1 db.3@w1"), {"db": DesiredService("db", "r2", 1, volumes=("data",))})
     assert action_texts(plan.actions) == ["remove db.3 w1", "replace db.2 w1"]
