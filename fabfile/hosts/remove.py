@@ -22,6 +22,7 @@ from ..config.model.service import Published
 from ..console.output import print_message
 from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.published_hosts import publish_hosts, read_published_hosts
 from ..consul_client.published_services import read_published_services
 from ..consul_client.secrets_version import check_vault_current
 from ..deploy.plan import mesh_migration
@@ -206,7 +207,7 @@ def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter
 
 
 def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> None:
-    """Prune the member unless its name is about to be reused, and wait until it is removed.
+    """Prune the member unless its name is about to be reused, wait until it is removed, and unpublish the host.
 
     Consul treats a node with a recently pruned name as leaving, which delays a new server's vote by up to a minute
     (measured on 1.8.7).
@@ -214,6 +215,9 @@ def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> N
     if not is_replaced:
         prune_member(name, others)
     wait_until_removed(name, others)
+    # The primary then clears its assignments. A new machine with its name would inherit them, and repeat a job run.
+    if (published := read_published_hosts(others)) and name in published.hosts:
+        publish_hosts(others, replace(published, hosts={n: host for n, host in published.hosts.items() if n != name}))
 
 
 def transfer_leadership(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:

@@ -16,11 +16,13 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Host
+from fabfile.consul_client.published_hosts import publish_hosts, read_published_hosts
 from fabfile.facts.identity import derive_node_id
 from fabfile.hosts import remove
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from tests.sim.consul_model.backends import consul_binary
 from tests.support.samples.cluster import make_cluster
 
@@ -67,7 +69,7 @@ class Server:
         try:
             connection.request(method, path, body, dict(headers or {}))
             response = connection.getresponse()
-            return HttpResponse(response.status, {k.lower(): v for k, v in response.getheaders()}, response.read())
+            return HttpResponse(response.status, dict(response.getheaders()), response.read())
         finally:
             connection.close()
 
@@ -180,6 +182,8 @@ def test_new_server_takes_over_name_of_replaced_server(scenario: str, servers: d
     graceful: it leaves the cluster, and the new server has a different address.
     """
     old, others = servers["m3"], [servers["m1"], servers["m2"]]
+    hosts = {name: ClusterHost(address=f"198.18.{name[1]}.1", roles=("manager", "worker")) for name in servers}
+    publish_hosts(others, DesiredHosts(range="198.18.0.0/16", hosts=hosts))
     if scenario == "dead":
         old.kill()
         eventually(lambda: not alive(servers["m1"])["m3"])
@@ -188,6 +192,9 @@ def test_new_server_takes_over_name_of_replaced_server(scenario: str, servers: d
         if scenario == "broken":
             old.kill()
         remove.leave_consul(old, others, lambda _: None, is_replaced=True)
+    published = read_published_hosts(others)
+    assert published is not None
+    assert set(published.hosts) == {"m1", "m2"}, "the new machine would inherit the old one's assignments"
     servers["m3"] = new = Server(old.program, tmp_path / "new", old.host, 9 if scenario == "graceful" else 3)
     new.start([server.address for server in others])
     eventually(lambda: sorted(voters(servers["m1"])) == ["m1", "m2", "m3"])
