@@ -238,11 +238,11 @@ class InstanceHealth:
 
     @property
     def stuck(self) -> bool:
-        """Whether it needs an operator. Waiting for another instance to release a volume does not count."""
+        """Whether it needs an operator. Waiting for its network or for a volume handover does not count."""
         if self.restarts and self.restarts.loop and not self.current:
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
-        return blocked and self.wait_reason is not WaitReason.VOLUME_IN_USE
+        return blocked and self.wait_reason not in (WaitReason.VOLUME_IN_USE, WaitReason.NETWORK_NOT_READY)
 
 
 def summarize_places(labels: Iterable[str]) -> list[str]:

@@ -400,11 +400,12 @@ def test_service_with_unreadable_spec_is_listed() -> None:
     ("fields", "stuck"),
     [
         ({"wait_reason": WaitReason.VOLUME_IN_USE}, False),
+        ({"wait_reason": WaitReason.NETWORK_NOT_READY}, False),
         ({"wait_reason": WaitReason.MISSING_INPUT}, True),
         ({"note": "waits until db has stopped"}, False),  # release 0.2.0
     ],
 )
-def test_waiting_for_volume_is_not_stuck(fields: dict[str, Any], stuck: bool) -> None:
+def test_waiting_for_volume_or_network_is_not_stuck(fields: dict[str, Any], stuck: bool) -> None:
     waiting = make_instance_report(state=InstanceState.WAITING, **fields)
     assert parse_service(WEB, ON_W1, {"w1": {"web": waiting}}, "@w1").instances[0].stuck == stuck
 
