@@ -33,6 +33,7 @@ _HIDDEN_STATE = (
     "nexus-displaced",
     "nexus-orchestrator",
     "nexus-releases",
+    "nexus-router",
     "nexus-snapshots",
     "nexus-static",
     "nexus-volumes",

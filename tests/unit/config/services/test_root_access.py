@@ -78,7 +78,8 @@ def test_plan_and_importer_flag_same_container_settings(settings: dict[str, Any]
             "volumes",
             "{0}:{0}:ro",
             "/dev/vg0/root /run/udev /run/user/1000/bus /run/systemd/notify /run/supervisor.sock /srv/a/docker.sock /tmp "
-            "/swapfile /root/.aws /proc/kmsg /sys /var/lib/cloud /etc/gshadow /var/lib/nexus-displaced",
+            "/swapfile /root/.aws /proc/kmsg /sys /var/lib/cloud /etc/gshadow /var/lib/nexus-displaced "
+            "/var/lib/nexus-router",
             "/dev/shm /dev/dri /run/udev/data /run/postgresql /run/systemd/journal /proc/meminfo /sys/fs/cgroup /sys/class "
             "/etc/ssl/certs /etc/timezone /lib/modules /usr/share/zoneinfo /root/app /var/lib/nexus-volumes",
         ),

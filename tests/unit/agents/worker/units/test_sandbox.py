@@ -16,7 +16,14 @@ from nexus_agents.worker.units.service import render_unit
 from .test_service import spec, values
 
 SOCKETS = ("/run/systemd/private", "/run/dbus/system_bus_socket", "/run/docker.sock", "/run/consul/a", "/run/nexus-consul/a")
-DIRECTORIES = ("/etc/nexus", "/etc/consul.d", "/run/nexus-worker", "/var/lib/nexus", "/var/lib/nexus-volumes")
+DIRECTORIES = (
+    "/etc/nexus",
+    "/etc/consul.d",
+    "/run/nexus-worker",
+    "/var/lib/nexus",
+    "/var/lib/nexus-router",
+    "/var/lib/nexus-volumes",
+)
 
 
 def is_below(path: str, settings: list[str]) -> bool:
