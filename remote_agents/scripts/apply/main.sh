@@ -1,5 +1,7 @@
 # Entry point: locking, the order of the steps, and cleanup. Nothing runs until the last line has been read.
 
+@remove_routing.sh@
+
 # Runs on every exit, except with --finish, where DIR is a generation that must be retained.
 cleanup() {
   code=$?

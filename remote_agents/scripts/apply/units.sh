@@ -16,8 +16,6 @@ stop_units() {
   done
 }
 
-@remove_routing.sh@
-
 # Use one call and --no-reload, or systemd reloads every unit on the host after each one.
 enable_units() {
   ctl enable --quiet --no-reload "$@" 2>/dev/null || for unit; do
