@@ -27,8 +27,6 @@ ActiveState=inactive
 StateChangeTimestamp=
 
 reboot 1797619123 libc6 linux-image
-names web,db web=10.0.0.1 web=10.0.0.2 db=10.0.0.1
-names api
 snapshot 0 1797619000
 no-udp w2
 stale cron.service
@@ -39,7 +37,7 @@ contents
 
 
 def test_recorded_output_is_parsed() -> None:
-    """Sizes become bytes, times become Unix seconds, and names are grouped by the instances that resolve them."""
+    """Sizes become bytes, and times become Unix seconds."""
     assert parse_host_diagnostics("w1", RECORDED) == HostDiagnostics(
         (Disk("/mnt/a b", 1_024_000, 512_000), Disk("/", 1_024_000, 512_000, 64, 32, True)),
         4_096_000,
@@ -47,7 +45,6 @@ def test_recorded_output_is_parsed() -> None:
         {"cron.service": ("failed", 1_797_618_982.0), "consul.service": ("inactive", None)},
         1_797_619_123.0,
         "libc6 linux-image",
-        {"web db": {"web": frozenset({"10.0.0.1", "10.0.0.2"}), "db": frozenset({"10.0.0.1"})}, "api": {}},
         {},
         (0.0, 1_797_619_000.0),
         load=0.42,
