@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 
 from nexus_agents.protocol import keys
 
@@ -34,6 +35,13 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
     ]
 
 
+def summarize_units(states: Mapping[str, str]) -> str:
+    """Name the units that are not active and count the rest, as in `consul:failed, 6 active`."""
+    others = [f"{unit.removesuffix('.service')}:{state}" for unit, state in states.items() if state != "active"]
+    active = len(states) - len(others)
+    return ", ".join([*others, f"{active} active"] if active else others)
+
+
 def show_health(health: ClusterHealth) -> None:
     """Print the output of `inv status`."""
     status = health.consul
@@ -50,7 +58,7 @@ def show_health(health: ClusterHealth) -> None:
                 h.arch or "-",
                 "yes" if h.reachable else "no",
                 h.consul,
-                " ".join(f"{unit.removesuffix('.service')}:{state}" for unit, state in h.units.items()),
+                summarize_units(h.units),
             ]
             for h in health.hosts
         ],

@@ -24,6 +24,7 @@ CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services ar
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
 ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
+_MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
 def poll(read: Callable[[], T]) -> Iterator[T]:
@@ -74,7 +75,7 @@ def wait_until_converged(
         converged = (converged or (time.monotonic(), health.network.version)) if is_converged else None
         pending = _pending_routing(health, services, converged[1]) if converged else ""
         waited = time.monotonic() - converged[0] if converged else 0.0
-        text = ", ".join(map(_describe_progress, services))
+        text = _summarize_progress(services)
         if pending and waited > _ROUTING_NOTICE_DELAY:
             text = f"waiting for {pending}"
         if text != reported:
@@ -109,6 +110,14 @@ def _pending_routing(health: ServicesHealth, services: list[ServiceHealth], vers
         return f"{join_truncated(agents, 5)} to confirm the network table"
     hosts = {i.host for s in services for i in s.instances if i.passing and not network.is_routed(s.name, i.host, i.slot)}
     return f"nexus-worker on {join_truncated(sorted(hosts), 5)} to publish its check results" if hosts else ""
+
+
+def _summarize_progress(services: list[ServiceHealth]) -> str:
+    """Describe each service's progress. In a long list, those that are ready are only counted."""
+    if len(services) <= _MAX_LISTED_SERVICES:
+        return ", ".join(map(_describe_progress, services))
+    pending = [_describe_progress(s) for s in services if not s.is_converged or s.release_command_host]
+    return ", ".join([f"{len(services) - len(pending)} of {len(services)} ready", *pending])
 
 
 def _describe_progress(service: ServiceHealth) -> str:

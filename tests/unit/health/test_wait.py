@@ -59,6 +59,11 @@ def test_image_pull_does_not_count_toward_timeout(monkeypatch: pytest.MonkeyPatc
     assert messages == ["web 0/1", "web 0/1 (pulling image on w1)", "web 0/1", "web 1/1"]
 
 
+def test_long_progress_names_only_pending_services() -> None:
+    services = [*health("running").services * 8, ServiceHealth("db", 1, health("starting").services[0].instances)]
+    assert wait._summarize_progress(services) == "8 of 9 ready, db 0/1"
+
+
 def test_progress_shows_pulled_layers() -> None:
     web = ServiceHealth(
         "web",
