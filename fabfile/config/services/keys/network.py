@@ -183,6 +183,8 @@ def _membership_problems(service: Mapping[str, Any], declared: Mapping[str, Any]
     for path, name in joined.items():
         if name not in known:
             advice = schema.did_you_mean(name, sorted(known)) or "add it to networks at the top level of this file"
+            if name in ("host", "none"):
+                advice = f"did you mean network: {name}?"
             yield path, f"{quote_value(name)} is not a declared network; {advice}"
     if service.get("publish") and all(_is_internal(name, declared) for name in joined.values() or [DEFAULT_NETWORK]):
         yield ("publish",), "requires a network that is not internal; add one to the service's networks"

@@ -117,3 +117,9 @@ def test_unexpected_reachability_produces_warning(web: Settings, other: Settings
     services = containers(web=web, other=other)
     warnings = find_network_warnings(services.service("web"), services, cluster(w1={}))
     assert [".".join(path) for path, _ in warnings] == ([key] if key else [])
+
+
+@pytest.mark.parametrize("mode", ["host", "none"])
+def test_mode_in_networks_suggests_the_network_key(mode: str) -> None:
+    with pytest.raises(InvalidFile, match=f"network: {mode}"):
+        containers(web={"networks": [mode]})
