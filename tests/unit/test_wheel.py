@@ -32,7 +32,7 @@ text = "cluster: c\\nhosts: {m1: {ssh: 198.51.100.1, roles: [manager, worker, lo
 cluster, _ = parse_inventory(text, root / "hosts.yml", state_root=root, home=root)
 secrets = Vault(cluster.state).ensure(cluster)
 agents = build_agents(root)
-context = ClusterContext(cluster, "id", {"m1": HostAddress("198.51.100.1", "198.51.100.1")}, secrets, agents)
+context = ClusterContext(cluster, "id", {"m1": HostAddress("198.51.100.1", "198.51.100.1", "198.19.1.1")}, secrets, agents)
 binaries = {
     name: Artifact(name, (1, 22, 7), "1.22.7", "amd64", "0" * 64, 1, root / "x.gz", "0" * 64, 1, "a test")
     for name in ("consul", "caddy")
@@ -159,4 +159,4 @@ def test_a_host_is_rendered_from_the_installed_copy(environment: Path, tmp_path:
     argv = [str(environment / "bin/python"), "-I", "-c", RENDER, str(tmp_path)]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert result.returncode == 0, result.stderr
-    assert re.fullmatch(rf"\d+ files, 9 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout
+    assert re.fullmatch(rf"\d+ files, 12 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout
