@@ -33,7 +33,7 @@ FIREWALL_UNIT_FILE = SYSTEMD_DIRECTORY + FIREWALL_UNIT
 FIREWALL_SCRIPT = drift.FIREWALL_SCRIPT
 FIREWALL_RULES_FILE = drift.NFT_RULES
 FIREWALL_UFW_FILE = drift.UFW_RULES
-FIREWALL_FORWARD_FILE = "/etc/nexus/firewall.forward"  # with ufw: restricts access to the services' containers
+FIREWALL_FORWARD_FILE = "/etc/nexus/firewall.forward"  # with ufw, during the upgrade from 0.2.0: the services' old ports
 FIREWALL_COEXIST_FILE = drift.OTHER_FIREWALL_RULES  # accept rules to insert into an unmanaged firewall
 FIREWALLD_UNIT = "firewalld.service"
 # nftables.service and these units flush the managed rules when they load their own. The drop-ins restore them.
@@ -63,6 +63,20 @@ NETWORK_PATHS = (
     MESH_KEY_FILE,
     SYSTEMD_DIRECTORY + NETWORK_UNIT,
     SYSTEMD_DIRECTORY + MESH_UNIT,
+)
+
+# Router
+ROUTER_UNIT = "nexus-router.service"
+DNS_UNIT = "nexus-dns.service"
+NAMESPACE_UNIT = "nexus-netns@.service"
+INSTANCE_NETWORK_SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
+ROUTER_SETTINGS_FILE = "/etc/nexus/router.json"
+ROUTER_TOKEN_FILE = "/etc/nexus/secret-router-token"
+ROUTER_PATHS = (
+    INSTANCE_NETWORK_SCRIPT,
+    ROUTER_SETTINGS_FILE,
+    ROUTER_TOKEN_FILE,
+    *(SYSTEMD_DIRECTORY + unit for unit in (ROUTER_UNIT, DNS_UNIT, NAMESPACE_UNIT)),
 )
 
 # Agents
@@ -128,6 +142,8 @@ MANAGED_SERVICE_UNITS = (
     MESH_UNIT,
     "consul.service",
     "caddy.service",
+    ROUTER_UNIT,
+    DNS_UNIT,
     *AGENT_UNITS,
     METRICS_UNIT,
     "nexus-recover.service",
@@ -137,7 +153,15 @@ MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
-_COMPONENT_PATHS = (*SNAPSHOT_PATHS, *DRILL_PATHS, *CHECK_PATHS, *ALERTS_PATHS, *METRICS_PATHS, *NETWORK_PATHS)
+_COMPONENT_PATHS = (
+    *SNAPSHOT_PATHS,
+    *DRILL_PATHS,
+    *CHECK_PATHS,
+    *ALERTS_PATHS,
+    *METRICS_PATHS,
+    *NETWORK_PATHS,
+    *ROUTER_PATHS,
+)
 MANAGED_PATHS = (
     CONSUL_BINARY,
     CADDY_BINARY,
@@ -162,9 +186,14 @@ def network_units(mesh: bool) -> tuple[str, ...]:
     return (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
 
 
+def router_units(host: Host) -> tuple[str, ...]:
+    """Return the units that route service traffic. A host that is only a manager has none."""
+    return (ROUTER_UNIT, DNS_UNIT) if host.has_role("worker") or host.has_role("loadbalancer") else ()
+
+
 def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
-    firewall_unit = (FIREWALL_UNIT,) if firewall else ()
+    firewall_unit = (FIREWALL_UNIT,) if firewall or mesh else ()  # the mesh is always filtered
     caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
     agent_units = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
     return (
@@ -172,6 +201,7 @@ def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh
         *network_units(mesh),
         "consul.service",
         *caddy,
+        *router_units(host),
         *agent_units,
         METRICS_UNIT,
         *((ALERTS_UNIT,) if alerts else ()),

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.protocol.keys import INSTANCE_PREFIX
+from nexus_agents.protocol.keys import CATALOG_NODE, INSTANCE_PREFIX
 
 from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
@@ -27,7 +27,12 @@ def manager_remotes(fleet: Fleet) -> list[Remote]:
 
 def fetch_service_health(fleet: Fleet, name: str) -> ServiceHealth:
     """Fetch the health of one service. Raises InputError if the cluster has no such service."""
-    services = {s.name: s for s in fetch_services_health(manager_remotes(fleet)).services}
+    return find_service(fetch_services_health(manager_remotes(fleet)), name)
+
+
+def find_service(health: ServicesHealth, name: str) -> ServiceHealth:
+    """Return the health of one service. Raises InputError if there is no such service."""
+    services = {s.name: s for s in health.services}
     if name not in services:
         raise InputError([f"{name}: service not found (deployed: {', '.join(services) or 'none'})"], "inv service.list")
     return services[name]
@@ -91,7 +96,11 @@ def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, t
     live = live_hosts(checks)
     for check in checks:
         name = check["ServiceName"]
-        if name and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator")):
+        if (
+            name
+            and check["Node"] != CATALOG_NODE
+            and not check["ServiceID"].startswith((INSTANCE_PREFIX, "nexus-orchestrator"))
+        ):
             passing, count = services.get(name, (0, 0))
             services[name] = (passing + (check["Status"] == "passing" and check["Node"] in live), count + 1)
     return services

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
+
+from nexus_agents.protocol import keys
 
 from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
-from .services import HOST_DOWN_LABEL, JobHealth, ServicesHealth
+from .services import HOST_DOWN_LABEL, JobHealth, ServiceHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -32,6 +35,13 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
     ]
 
 
+def summarize_units(states: Mapping[str, str]) -> str:
+    """Name the units that are not active and count the rest, as in `consul:failed, 6 active`."""
+    others = [f"{unit.removesuffix('.service')}:{state}" for unit, state in states.items() if state != "active"]
+    active = len(states) - len(others)
+    return ", ".join([*others, f"{active} active"] if active else others)
+
+
 def show_health(health: ClusterHealth) -> None:
     """Print the output of `inv status`."""
     status = health.consul
@@ -48,7 +58,7 @@ def show_health(health: ClusterHealth) -> None:
                 h.arch or "-",
                 "yes" if h.reachable else "no",
                 h.consul,
-                " ".join(f"{unit.removesuffix('.service')}:{state}" for unit, state in h.units.items()),
+                summarize_units(h.units),
             ]
             for h in health.hosts
         ],
@@ -96,7 +106,7 @@ def print_service_table(services_health: ServicesHealth) -> None:
                 s.name,
                 "all" if s.desired is None else str(s.desired),
                 str(s.passing),
-                " ".join(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances) or "-",
+                " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances)) or "-",
             ]
             if s.job is None and not s.is_static
             else [s.name, "job", "-", describe_job_schedule(s.job)]
@@ -105,3 +115,22 @@ def print_service_table(services_health: ServicesHealth) -> None:
             for s in services_health.services
         ],
     )
+
+
+def print_instance_table(service: ServiceHealth) -> None:
+    """Print a service's address, and one row for each instance."""
+    if service.address:
+        print(f"\nservice address: {service.address}")
+    rows = [
+        [
+            f"{i.host}/{i.slot}",
+            keys.instance_name(service.name, i.slot),
+            i.address or "-",
+            i.label + " (previous version)" * (i.passing and not i.current),
+            "yes" if i.passing else "no",
+        ]
+        for i in service.instances
+    ]
+    if rows:
+        print()
+        print_table(["host/slot", "instance", "address", "state", "passing"], rows)

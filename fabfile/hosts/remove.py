@@ -22,6 +22,7 @@ from ..config.model.service import Published
 from ..console.output import print_message
 from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.published_hosts import publish_hosts, read_published_hosts
 from ..consul_client.published_services import read_published_services
 from ..consul_client.secrets_version import check_vault_current
 from ..deploy.plan import mesh_migration
@@ -43,10 +44,10 @@ from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_remov
 from .clean import clean_host, undo_faults
 from .drain import evacuate
 
-_AGENT_NAMES = ("nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-alerts", "nexus-metrics")
+_AGENT_NAMES = ("nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-router", "nexus-alerts", "nexus-metrics")
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 # Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.HOST_REQUESTS)
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -193,7 +194,7 @@ def _has_managed_consul(remote: Remote) -> bool:
 
 
 def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
-    """Stop the agents and then Consul, which they need to release the leader lock and deregister services."""
+    """Stop the agents and then Consul, which they need to release the leader lock."""
     remote.run(["systemctl", "stop", *(f"{agent}.service" for agent in _AGENT_NAMES)])  # not every host has all of them
     if remote.host.has_role("manager"):
         transfer_leadership(remote, others, report)
@@ -206,7 +207,7 @@ def _leave_gracefully(remote: Remote, others: Sequence[Remote], report: Reporter
 
 
 def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> None:
-    """Prune the member unless its name is about to be reused, and wait until it is removed.
+    """Prune the member unless its name is about to be reused, wait until it is removed, and unpublish the host.
 
     Consul treats a node with a recently pruned name as leaving, which delays a new server's vote by up to a minute
     (measured on 1.8.7).
@@ -214,6 +215,9 @@ def _finish_leaving(name: str, others: Sequence[Remote], is_replaced: bool) -> N
     if not is_replaced:
         prune_member(name, others)
     wait_until_removed(name, others)
+    # The primary then clears its assignments. A new machine with its name would inherit them, and repeat a job run.
+    if (published := read_published_hosts(others)) and name in published.hosts:
+        publish_hosts(others, replace(published, hosts={n: host for n, host in published.hosts.items() if n != name}))
 
 
 def transfer_leadership(remote: Remote, others: Sequence[Remote], report: Reporter) -> None:
@@ -306,6 +310,7 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
 
     def delete(consul: Consul) -> bool:
         consul.request("DELETE", f"/v1/kv/{keys.drift_report_key(name)}")
+        consul.request("DELETE", f"/v1/kv/{keys.health_key(name)}")
         for prefix in _HOST_KEY_PREFIXES:
             consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")
         consul.request("DELETE", f"/v1/kv/{keys.metrics_key(name)}")

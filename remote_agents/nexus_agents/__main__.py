@@ -16,7 +16,7 @@ import json
 import sys
 
 MIN_PYTHON = (3, 10)
-AGENTS = ("worker", "orchestrator", "release", "balancer", "metrics", "alerts", "drill")
+AGENTS = ("worker", "orchestrator", "release", "balancer", "router", "metrics", "alerts", "drill")
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
 
 
@@ -25,6 +25,14 @@ def version() -> str:
     import pkgutil
 
     return (pkgutil.get_data(__package__, "VERSION") or b"unbuilt").decode().strip()
+
+
+def _import_http_without_tls() -> None:
+    """Import `http.client` without its optional `ssl`, which takes 1.5 MB. An HTTPS check can still import that later."""
+    if "ssl" not in sys.modules:
+        sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import raise ImportError
+        __import__("http.client")
+        del sys.modules["ssl"]
 
 
 def main(argv: list[str]) -> int:
@@ -66,6 +74,8 @@ def main(argv: list[str]) -> int:
     if len(argv) != 2 or argv[0] not in AGENTS:
         print(USAGE, file=sys.stderr)
         return 2
+    if argv[0] == "worker":
+        _import_http_without_tls()
     from .common.notify import read_token
     from .common.runtime import exit_on_thread_failure
 
@@ -82,6 +92,10 @@ def main(argv: list[str]) -> int:
         from .balancer import agent as balancer_agent
 
         return balancer_agent.main(settings, token)
+    if argv[0] == "router":
+        from .router import agent as router_agent
+
+        return router_agent.main(settings, token)
     if argv[0] == "drill":
         from .chaos import agent as chaos_agent
 

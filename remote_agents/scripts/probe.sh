@@ -59,7 +59,7 @@ machine() {
 
 network() {
   if command -v ip >/dev/null 2>&1; then ip -o addr show scope global 2>/dev/null || :; else say "lacks ip"; fi
-  command -v wg >/dev/null 2>&1 || say "lacks wg"
+  for program in wg nft dnsmasq conntrack; do command -v "$program" >/dev/null 2>&1 || say "lacks $program"; done
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
     modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"
@@ -177,7 +177,7 @@ other_firewalls() {
     { nft -s -t list ruleset 2>/dev/null && say complete; } | awk '
       function keep() { buffer = buffer "nft " substr($0, 1, 300) "\n" }
       $0 == "complete" { print "firewalls known" }
-      /^table / { skipped = $2 !~ /^(ip|ip6|inet)$/ || $3 == "nexus"; hooked = chain = chains = 0; buffer = ""; keep(); next }
+      /^table / { skipped = $2 !~ /^(ip|ip6|inet)$/ || $3 ~ /^nexus(-router)?$/; hooked = chain = chains = 0; buffer = ""; keep(); next }
       skipped { next }
       /^}/ { if (hooked) printf "%s", buffer; next }
       /^\tchain / { rules = 0; last = ""; chain = chains++ < 300; if (chain) keep(); next }
@@ -203,7 +203,7 @@ unit_properties() {
     function flush() {
       if (unit != "") print "Id=" unit
       if (reload != "") print reload
-      if (unit ~ /^nexus-(orchestrator|worker|balancer|metrics|alerts)[.]service$/) {
+      if (unit ~ /^nexus-(orchestrator|worker|balancer|router|metrics|alerts)[.]service$/) {
         if (text != "") print "said", unit, text
         if (code) print "errno", unit, code
       }
@@ -281,7 +281,10 @@ access() {
   # shellcheck disable=SC2086  # four fields: client address, client port, server address, server port
   set -- ${SSH_CONNECTION:-}
   if [ $# -eq 4 ]; then say "ssh $1 $4"; fi
-  if [ -f "$root/etc/ufw/ufw.conf" ] && grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf"; then say "ufw active"; fi
+  if [ -f "$root/etc/ufw/ufw.conf" ] && grep -q '^ENABLED=yes' "$root/etc/ufw/ufw.conf"; then
+    say "ufw active"
+    case "$(iptables -V 2>/dev/null)" in *legacy*) say "ufw-legacy yes" ;; esac
+  fi
   if command -v dockerd >/dev/null 2>&1; then
     # The services' units call this path. On Debian 13, the client is a separate package.
     if [ ! -x "$root/usr/bin/docker" ]; then

@@ -34,6 +34,7 @@ from ...facts.paths import (
     METRICS_UNIT,
     METRICS_UNIT_FILE,
     network_units,
+    router_units,
 )
 
 STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
@@ -42,7 +43,7 @@ METRICS_SOCKET = f"{STATS_DIRECTORY}/metrics/metrics.sock"
 ALERTS_USER, ALERTS_HOME = "nexus-alerts", "/var/lib/nexus-alerts"
 _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
-# The metrics agent measures the latency of services, and reaches containers on Docker's networks.
+# Until they are replaced, the worker checks containers of release 0.2.0 on Docker's default networks.
 _CONTAINER_NETWORKS = ("172.16.0.0/12", "192.168.0.0/16")
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # first Caddy version that supports this setting
 _HANDOVER_SINCE = (2, 10, 0)  # Caddy may be built with Go 1.25 from here on, which the listener handover works around
@@ -79,10 +80,12 @@ def agents_manifest(
         }
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
+        subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
+        view = AgentUnitView(cluster.name, (subnet, *_CONTAINER_NETWORKS)) if agent == "worker" else cluster
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),
             text_file(token_path, secrets.tokens[f"{agent}/{host.name}"].secret + "\n", "0600", *_TOKEN_OWNERS[agent]),
-            text_file(AGENT_UNIT_FILE_FORMAT.format(agent), render_template(f"systemd/nexus-{agent}.service.j2", cluster)),
+            text_file(AGENT_UNIT_FILE_FORMAT.format(agent), render_template(f"systemd/nexus-{agent}.service.j2", view)),
         )
         files += agent_files
         units.append(Unit(f"nexus-{agent}.service", compute_stamp([binary.sha256, *(p.sha256 for p in agent_files)])))
@@ -102,8 +105,9 @@ def _agent_settings(
         directories = {"state": "/var/lib/nexus-orchestrator", "runtime": "/run/nexus-orchestrator"}
         return {"host": host.name, "preferred": preferred, **directories}
     if agent == "worker":
-        return {"host": host.name, "address": address.mesh, "advertise": address.mesh, "state": "/var/lib/nexus-worker"}
+        return {"host": host.name, "address": address.mesh, "state": "/var/lib/nexus-worker"}
     return {
+        "host": host.name,
         "state": "/var/lib/nexus-balancer",
         "runtime": "/run/nexus-balancer",
         "stream_close_delay": "300s" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,
@@ -125,8 +129,8 @@ def _optional_balancer_settings(cluster: Cluster, others: Iterable[str]) -> dict
 
 
 @dataclass(frozen=True, slots=True)
-class MetricsView:
-    """Template context of the metrics unit.
+class AgentUnitView:
+    """Template context of the units of the worker and the metrics agent.
 
     Attributes:
         peers: Addresses and networks that the agent may communicate with, in addition to loopback.
@@ -143,7 +147,6 @@ def metrics_manifest(
     settings: dict[str, object] = {
         "token": METRICS_TOKEN_FILE,
         "host": host.name,
-        "address": address.mesh,
         "told": STATS_DIRECTORY,
         "socket": METRICS_SOCKET,
         "agents": [AGENT_BY_ROLE[role] for role in host.roles],
@@ -164,7 +167,7 @@ def metrics_manifest(
             text_file(METRICS_CERT_FILE, pair.cert),
             text_file(METRICS_KEY_FILE, pair.key, "0600", _METRICS_USER, _METRICS_USER),
         )
-    view = MetricsView(cluster.name, (address.mesh, *_CONTAINER_NETWORKS, *cluster.metrics_from))
+    view = AgentUnitView(cluster.name, tuple(cluster.metrics_from))
     files = (
         text_file(METRICS_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
         text_file(
@@ -244,7 +247,7 @@ def _sender_order(cluster: Cluster) -> list[str]:
 def _monitored_units(host: Host, has_mesh: bool) -> list[str]:
     caddy = ["caddy.service"] if host.has_role("loadbalancer") else []
     agents = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
-    return [*network_units(has_mesh), "consul.service", *caddy, *agents]
+    return [*network_units(has_mesh), "consul.service", *caddy, *router_units(host), *agents]
 
 
 def _alert_channels(alerts: AlertSettings, values: Mapping[str, str]) -> dict[str, object]:

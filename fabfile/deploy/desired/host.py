@@ -15,14 +15,14 @@ from ...facts.addresses import HostAddress
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
-from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY
+from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY, router_units
 from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
-from .firewall import OpenPort, cluster_addresses, firewall_manifest, firewall_view
-from .network import NetworkView, network_manifest
+from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
+from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
 from .timers import drift_check_manifest, scheduled_drills_manifest, snapshots_manifest
 
@@ -35,10 +35,11 @@ class ClusterContext:
         addresses: The addresses of all hosts in the inventory.
         old_addresses: While the cluster moves to the mesh, the addresses from which the firewalls also accept its traffic.
         vantages: How each host reaches its peers.
-        service_ports: The service ports to open on each worker.
+        old_ports: The ports of services that stay open during that move.
         levels: Security levels (see `consul`). A missing host gets the full level.
         ssh_ports: The ports on which each host's sshd listens.
         ufw: Names of the hosts whose firewall is managed by ufw.
+        legacy_ufw: Those on which it uses iptables-legacy.
         node_ids: Consul node IDs of the hosts that already have one.
         unmanaged_chains: Chains of other firewalls that block traffic by default.
         placements: Volume name -> the host that stores it.
@@ -55,10 +56,11 @@ class ClusterContext:
     agents: AgentProgram
     old_addresses: tuple[str, ...] = ()
     vantages: Mapping[str, Vantage] = field(default_factory=dict)
-    service_ports: Mapping[str, tuple[OpenPort, ...]] = field(default_factory=dict)
+    old_ports: Mapping[str, OldPorts] = field(default_factory=dict)
     levels: Mapping[str, int] = field(default_factory=dict)
     ssh_ports: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     ufw: frozenset[str] = frozenset()
+    legacy_ufw: frozenset[str] = frozenset()
     node_ids: Mapping[str, str] = field(default_factory=dict)
     unmanaged_chains: Mapping[str, tuple[UnmanagedChain, ...]] = field(default_factory=dict)
     services: Services = field(default_factory=Services)
@@ -88,7 +90,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     """Return the complete desired state of one host. `binaries` has the builds for the host's architecture."""
     level = context.levels.get(host.name, FULL_SECURITY_LEVEL)
     parts = [_base_manifest(context, host, level)]
-    if context.cluster.firewall:
+    if context.cluster.firewall or (context.cluster.has_mesh and not context.old_addresses):
         parts.append(_host_firewall_manifest(context, host))
     parts.append(_host_network_manifest(context, host))
     parts.append(_host_consul_manifest(context, host, binaries["consul"], level))
@@ -99,6 +101,9 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     caddy = binaries["caddy"].version if host.has_role("loadbalancer") else None
     address = context.addresses[host.name]
     peers = tuple(context.addresses[h.name].mesh for h in context.cluster.hosts_with_role("loadbalancer") if h != host)
+    if router_units(host):
+        token = context.secrets.tokens[f"router/{host.name}"].secret
+        parts.append(router_manifest(_network_view(context, host), host, token, context.agents))
     parts.append(agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers))
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
@@ -143,9 +148,10 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
 
 def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
     ssh_ports = context.ssh_ports.get(host.name) or (host.port or 22,)
-    ufw = host.name in context.ufw
-    service_ports = context.service_ports.get(host.name, ()) if host.has_role("worker") else ()
-    unmanaged_chains = context.unmanaged_chains.get(host.name, ()) if host.firewall_coexist else ()
+    ufw = context.cluster.firewall and host.name in context.ufw
+    unmanaged_chains = (
+        context.unmanaged_chains.get(host.name, ()) if context.cluster.firewall and host.firewall_coexist else ()
+    )
     return firewall_manifest(
         firewall_view(
             context.cluster,
@@ -153,15 +159,19 @@ def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
             context.allowed_addresses,
             ssh_ports,
             ufw,
-            service_ports,
             unmanaged_chains,
-            bool(context.old_addresses),
+            legacy_ufw=host.name in context.legacy_ufw,
+            old_ports=context.old_ports.get(host.name, OldPorts()) if context.old_addresses else None,
         )
     )
 
 
+def _network_view(context: ClusterContext, host: Host) -> NetworkView:
+    return NetworkView(context.cluster.name, host.name, context.addresses[host.name].mesh, context.network)
+
+
 def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
-    view = NetworkView(context.cluster.name, host.name, context.addresses[host.name].mesh, context.network)
+    view = _network_view(context, host)
     peers = context.peer_list(host) if context.cluster.has_mesh else None
     return network_manifest(view, context.secrets.mesh[host.name].private_key or "", peers)
 
@@ -169,9 +179,7 @@ def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
 def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
     address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
-    view = consul_view(
-        context.cluster, context.cluster_id, host, node_id, address, context.managers, artifact.version, level
-    )
+    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level)
     return consul_manifest(view, artifact, context.secrets)
 
 

@@ -1,62 +1,58 @@
-"""Choose a service's upstreams from Consul's health checks."""
+"""Choose a service's upstreams from the endpoints in the network table."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 from ..common.check_paths import check_path_digest
-from ..protocol import keys
+from ..common.network_state import NetworkState
+from ..protocol.network import Endpoint, EndpointState
 from ..protocol.routes import Route
 
 Instance = tuple[str, int]  # IP address, port
+Endpoints = Sequence[tuple[Endpoint, bool | None]]  # with whether each passes its check; None if that is unknown
 
 FAILING_GRACE = 60.0  # seconds that a failing instance remains an upstream while another one passes
 ALL_FAILING_GRACE = 5.0  # seconds that instances remain upstreams when all of them fail; see `choose_upstreams`
 
 
-def parse_instances(entries: Any) -> dict[Instance, bool | None]:
-    """Parse a response of /v1/health/service/NAME. Instances in maintenance mode are omitted.
+def upstream_group(service: str, port: int | None) -> str:
+    """Return the name of the upstreams for a port of a service: `web` for its main port, otherwise `web:9000`."""
+    return f"{service}:{port}" if port else service
 
-    Returns:
-        Whether each instance passes all its checks, or None if the only failing checks have not run yet. A Consul agent
-        that has just started reports a check as critical, with no output, until its first run. TTL checks are excepted:
-        Consul restores their state, so a critical one without output was set by the worker.
 
-    Raises:
-        TypeError, KeyError, ValueError, AttributeError: The response is malformed.
+def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
+    """Return the endpoints that may be upstreams.
+
+    The health of a live host's endpoints is unknown until its worker has written it, for example to new managers.
     """
-    if not isinstance(entries, list):
-        raise TypeError("expected a list of instances")
-    instances: dict[Instance, bool | None] = {}
-    for entry in entries:
-        checks = entry.get("Checks") or []
-        if any(str(c.get("CheckID", "")).startswith(("_node_maintenance", "_service_maintenance")) for c in checks):
-            continue
-        service = entry["Service"]
-        instance = (str(service.get("Address") or entry["Node"]["Address"]), int(service["Port"]))
-        failing = [c for c in checks if c.get("Status") != "passing"]
-        instances[instance] = not failing or (None if all(map(_has_not_run, failing)) else False)
-    return instances
+    started = [(endpoint, state is EndpointState.PASSING) for endpoint, state in network.endpoints(service)]
+    if any(passes for _, passes in started):
+        # Caddy's own check passes until they stop, so the grace for failing instances would prevent their drain.
+        started = [(e, passes) for e, passes in started if not network.health[e.host].shutting_down]
+    entry, unreported = network.table.services.get(service), set(network.live_hosts) - network.health.keys()
+    return [*started, *((e, None) for e in (entry.endpoints if entry else ()) if e.host in unreported and not e.draining)]
 
 
-def drop_unsupported_check(route: Route, service: str, entries: list[Any]) -> Route:
-    """Disable Caddy's health check on a route of `service` unless every serving instance is known to have its path.
+def instances_at(endpoints: Endpoints, port: int | None) -> dict[Instance, bool | None]:
+    """Return each endpoint's health, by the address and port to which `port` (default: the main port) leads."""
+    return {(e.address, e.target_port(number)): passes for e, passes in endpoints if (number := port or e.port)}
 
-    Routes change before instances do, so the old version would fail a check at the new path. Older worker agents do not
-    register the path. Failing instances count only if all instances fail, because a dead host's registration remains for
-    days.
+
+def drop_unsupported_check(route: Route, endpoints: Endpoints) -> Route:
+    """Disable Caddy's health check on a route unless every serving endpoint of its service has its path.
+
+    Routes change before instances do, so the old version would fail a check at the new path.
     """
-    if route.service != service or route.check_path is None:
+    if route.check_path is None or {e.check_path for e in _serving(endpoints)} <= {check_path_digest(route.check_path)}:
         return route
-    serving = [e for e in entries if any(passes is not False for passes in parse_instances([e]).values())]
-    digests = {(entry["Service"].get("Meta") or {}).get(keys.SERVICE_META_CHECK_PATH) for entry in serving or entries}
-    return route if digests <= {check_path_digest(route.check_path)} else replace(route, check_path=None)
+    return replace(route, check_path=None)
 
 
-def _has_not_run(check: Mapping[str, Any]) -> bool:
-    return check.get("Status") == "critical" and not check.get("Output") and check.get("Type") != "ttl"
+def _serving(endpoints: Endpoints) -> list[Endpoint]:
+    """Return the endpoints that are not known to fail, or all of them if all fail."""
+    return [e for e, passes in endpoints if passes is not False] or [e for e, _ in endpoints]
 
 
 def choose_upstreams(
@@ -66,7 +62,7 @@ def choose_upstreams(
     now: float,
     checked: bool,
 ) -> list[Instance]:
-    """Return the passing instances, plus current upstreams that are not checked yet or may recover shortly.
+    """Return the passing instances, plus current upstreams whose health is unknown or that may recover shortly.
 
     Reloads have a cost: they can drop connections that are being established. If Caddy's own check keeps requests away
     from a failing instance and another one passes, an instance can fail and recover without a reload.
@@ -75,7 +71,7 @@ def choose_upstreams(
     upstreams briefly, so that requests wait for them instead of all failing with 503.
 
     Args:
-        instances: The result of `parse_instances`.
+        instances: The result of `instances_at`.
         published: The service's upstreams in the running configuration.
         failing_since: When each failing instance started to fail, on the same clock as `now`.
         checked: Whether Caddy runs its own health check for the service.
@@ -87,5 +83,5 @@ def choose_upstreams(
 
 
 def effective_health(instances: Mapping[Instance, bool | None], upstreams: Collection[Instance]) -> dict[Instance, bool]:
-    """Return whether each instance passes. One that has not been checked yet passes if it is an upstream."""
+    """Return whether each instance passes. One of unknown health passes if it is an upstream."""
     return {i: i in upstreams if passes is None else passes for i, passes in instances.items()}

@@ -15,6 +15,7 @@ EVENTS = "nexus/events/"  # leadership.Event
 
 DESIRED = "nexus/wanted/"
 DESIRED_SERVICES = "nexus/wanted/services"  # spec.DesiredServices
+DESIRED_HOSTS = "nexus/wanted/hosts"  # network.DesiredHosts
 PREVIOUS_VERSIONS = "nexus/before/"  # spec.ServiceSpec; used only by the operator
 ROUTING = "nexus/services/"
 ROUTES = "nexus/services/routes"  # routes.RouteTable
@@ -27,10 +28,17 @@ BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display 
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
+STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
 ANONYMOUS_VOLUMES = "nexus/unkept"  # service -> volumes.AnonymousVolumes
 
 HOST_REQUESTS = "nexus/hosts/"  # hosts.Drain and Pause
 HOST_REQUEST_STATUS = "nexus/heeded"  # hosts.HostRequestStatus
+
+NETWORK = "nexus/network/"  # readable by all routers and balancers
+NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
+INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
+CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
+ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/told"  # alerts.AlertState
@@ -63,9 +71,7 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 # Names in Consul's catalog.
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
-NODE_META_ROLES = "nexus_roles"  # comma-separated
-NODE_META_LABEL_PREFIX = "label_"
-SERVICE_META_CHECK_PATH = "nexus_check_path"
+CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
 INSTANCE_PREFIX = "nexus-svc-"
 
 
@@ -169,11 +175,42 @@ def host_of(key: str) -> str:
     return key.split("/")[2]
 
 
-def instance_id(service: str) -> str:
-    """Return an instance's ID in Consul, which is also the name of its container."""
-    return INSTANCE_PREFIX + service
+def health_key(host: str) -> str:
+    """Return the key of a worker's `HostHealth`."""
+    return INSTANCE_HEALTH + host
 
 
-def unit_name(service: str) -> str:
-    """Return an instance's systemd unit. A host runs at most one instance of a service."""
-    return f"{instance_id(service)}.service"
+def confirmation_key(host: str, agent: str) -> str:
+    """Return the key of the `TableVersion` that a host's `router` or `balancer` agent has applied."""
+    return f"{CONFIRMATIONS}{host}/{agent}"
+
+
+def instance_name(service: str, slot: int) -> str:
+    """Return the name that identifies an instance on its host: `web` for slot 1, then `web.2`, `web.3` and so on."""
+    return service if slot == 1 else f"{service}.{slot}"
+
+
+def instance_place(host: str, slot: int) -> str:
+    """Return the name of an instance among those of its service, for the operator: `w1` for slot 1, then `w1/2`."""
+    return host if slot == 1 else f"{host}/{slot}"
+
+
+def service_of(instance: str) -> str:
+    """Return the service of an instance or a one-off run. A service's name contains no dot."""
+    return instance.partition(".")[0]
+
+
+def slot_of(instance: str) -> int:
+    """Return the slot in an instance's name, or 1 if it has none."""
+    suffix = instance.partition(".")[2]
+    return int(suffix) if suffix.isdecimal() else 1
+
+
+def instance_id(instance: str) -> str:
+    """Return the name of an instance's container and state directory."""
+    return INSTANCE_PREFIX + instance
+
+
+def unit_name(instance: str) -> str:
+    """Return an instance's systemd unit."""
+    return f"{instance_id(instance)}.service"

@@ -11,12 +11,15 @@ remove_containers() {
   image_records=$root/var/lib/nexus-worker/images  # records of the images that the cluster installed: see images.sh
   if ! docker_is_running; then
     if [ -n "$(ls "$image_records" 2>/dev/null)" ]; then say "left images of services: Docker is not running"; fi
+    if exists /run/nexus-router/docker-network; then say "left the Docker network nexus: Docker is not running"; fi
     return
   fi
   live docker ps --all --format '{{.Names}}' | { grep -E '^nexus-(svc|assets|passwd)-' || :; } | while read -r name; do
     live docker rm --force --volumes "$name" >/dev/null || :
     say "step remove the container $name"
   done
+  bridge=$(live docker network inspect --format '{{index .Options "com.docker.network.bridge.name"}}' nexus 2>/dev/null) || :
+  if [ "$bridge" = nexus0 ] && live docker network rm nexus >/dev/null; then say "step remove the Docker network nexus"; fi
   live docker volume ls --quiet | { grep '^nexus-' || :; } | while read -r name; do remove_volume_entry "$name"; done
   {
     find "$image_records" -type f -printf '%f\n' 2>/dev/null | tr + / | awk '{

@@ -27,7 +27,7 @@ stop_units() {
     for unit; do rm -f "$root/run/systemd/system/$unit"; done
     say "step stop $*"
   fi
-  disable_units consul.service caddy.service
+  disable_units nexus-dns.service nexus-router.service consul.service caddy.service
 }
 
 reload_units() {

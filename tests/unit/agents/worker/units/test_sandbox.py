@@ -16,7 +16,14 @@ from nexus_agents.worker.units.service import render_unit
 from .test_service import spec, values
 
 SOCKETS = ("/run/systemd/private", "/run/dbus/system_bus_socket", "/run/docker.sock", "/run/consul/a", "/run/nexus-consul/a")
-DIRECTORIES = ("/etc/nexus", "/etc/consul.d", "/run/nexus-worker", "/var/lib/nexus", "/var/lib/nexus-volumes")
+DIRECTORIES = (
+    "/etc/nexus",
+    "/etc/consul.d",
+    "/run/nexus-worker",
+    "/var/lib/nexus",
+    "/var/lib/nexus-router",
+    "/var/lib/nexus-volumes",
+)
 
 
 def is_below(path: str, settings: list[str]) -> bool:
@@ -31,7 +38,7 @@ def test_sandbox_hides_toolkit_files_and_control_sockets(user: str | None) -> No
         assert all(is_below(path, replaced) and not is_below(path, visible) for path in SOCKETS)
         assert all(is_below(path, replaced + inaccessible) and not is_below(path, visible) for path in DIRECTORIES)
         assert all(path.startswith("-") for path in inaccessible), "a missing path must not prevent the start"
-        assert is_below("/run/systemd/resolve/stub-resolv.conf", visible)
+        assert not is_below("/run/systemd/resolve/io.systemd.Resolve", visible)
 
 
 def test_service_keeps_its_own_mounts_at_hidden_paths() -> None:
