@@ -41,7 +41,7 @@ from .notices import Notices, collect_anonymous_volumes, read_notices, service_e
 from .placement.backoff import BackoffTracker
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
 from .release_commands import IndexedRelease, next_release_step, ready_specs
-from .stale_reports import ReportAges
+from .stale_reports import ReportAges, avoid_stale_hosts
 from .volume_store import backfill_operations, find_volume_copies, limit_actions, placement_operations
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
@@ -70,6 +70,7 @@ class PrimaryLoop:
     def start(self) -> None:
         self.invalidate()
         self._liveness.dead_since.clear()
+        self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -147,7 +148,8 @@ class PrimaryLoop:
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
         admission = Admission(self._network.planner(inputs), self._assignments, specs)
-        plan = plan_within_limits(replace(observed, backoffs=self._backoffs.reasons()), desired, admission)
+        trusted = avoid_stale_hosts(replace(observed, backoffs=self._backoffs.reasons()), desired, self._stale_reports)
+        plan = plan_within_limits(trusted, desired, admission)
         drain_blockers = {
             host: {**blockers, **self._one_off_blockers(host, releases)} for host, blockers in plan.drain_blockers.items()
         }

@@ -1,13 +1,18 @@
-"""Mark the reports that workers have stopped renewing, so that `status` and the alerts do not trust them.
+"""Mark the reports that workers have stopped renewing, so that placement, `status` and the alerts do not trust them.
 
 A reader cannot tell from a report's timestamp, because the worker's clock may be wrong. The primary sees whether it changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from ..protocol import keys
+from .placement.model import DesiredService, ObservedState
 
 STALE_AFTER = 35.0  # seconds; a worker reports at least every 10
+_BACKOFF_REASON = "its worker agent has stopped reporting"
 
 
 class ReportAges:
@@ -28,3 +33,22 @@ class ReportAges:
         return {
             host: at for (host, at), seen in self._first_seen.items() if now - seen > STALE_AFTER or marked.get(host) == at
         }
+
+
+def avoid_stale_hosts(
+    observed: ObservedState, desired: Mapping[str, DesiredService], stale: Collection[str]
+) -> ObservedState:
+    """Return the state on which to plan while the worker agents of the `stale` hosts do not report.
+
+    Their instances may still serve, but are neither checked nor stopped. A service that can move gets a backoff there, so
+    its replicas stay until their replacements are up. Any other instance counts as not passing, so that a drain or an
+    update does not rely on it.
+    """
+    movable = {name for name, s in desired.items() if s.count is not None and not (s.in_place or s.volumes)}
+    unverified = {
+        (name, host): replace(instance, passing=False)
+        for (name, host), instance in observed.instances.items()
+        if host in stale and keys.service_of(name) not in movable
+    }
+    backoffs = {(name, host): _BACKOFF_REASON for name in movable for host in stale}
+    return replace(observed, instances={**observed.instances, **unverified}, backoffs={**observed.backoffs, **backoffs})

@@ -96,12 +96,13 @@ class Primary:
         self.put(keys.DESIRED_SERVICES, {"services": {spec.name: spec for spec in specs}})
         return self.run()
 
-    def report(self) -> None:
+    def report(self, host: str = "m1") -> None:
         """Report that exactly the assigned instances run."""
         reports = {
-            n: make_instance_report(revision=s.revision, address=s.address, passing=True) for n, s in self.assigned().items()
+            n: make_instance_report(revision=s.revision, address=s.address, passing=True)
+            for n, s in self.assigned(host).items()
         }
-        self.put(keys.report_key("m1"), WorkerReport(services=reports, supports_jobs=True))
+        self.put(keys.report_key(host), WorkerReport(services=reports, supports_jobs=True))
         self.run()
 
     def confirm(self, *agents: tuple[str, str]) -> None:
@@ -446,3 +447,47 @@ def test_unchanged_report_is_marked_stale_until_it_is_renewed(primary: Primary, 
     assert marked_at(100) == {"m1": 5.5}
     primary.put(keys.report_key("m1"), WorkerReport(at=4.5))
     assert marked_at(101) == {}
+
+
+def stop_reporting(primary: Primary, monkeypatch: pytest.MonkeyPatch, *, new_term: bool = False) -> None:
+    """Let m1's report become stale."""
+    primary.put(keys.report_key("m1"), {**primary.get(keys.report_key("m1")), "at": 5.5})
+    for seconds in (0, STALE_AFTER + 1):
+        monkeypatch.setattr("nexus_agents.orchestrator.primary.now", lambda at=seconds: at)
+        if new_term:
+            primary.loop.start()
+        primary.run()
+
+
+def test_replica_leaves_a_worker_that_stopped_reporting_once_it_is_replaced(
+    primary: Primary, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    primary.deploy(service("web"), service("single", in_place=True))
+    primary.report()
+    primary.add_worker()
+    stop_reporting(primary, monkeypatch)
+    assert (set(primary.assigned()), set(primary.assigned("w2"))) == ({"web", "single"}, {"web"})
+    primary.report("w2")
+    assert set(primary.assigned()) == {"single"}
+
+
+@pytest.mark.parametrize("replicas", [Replicas(min=2, max=2), Replicas(all=True)])
+def test_drain_does_not_rely_on_a_stale_report(
+    primary: Primary, monkeypatch: pytest.MonkeyPatch, replicas: Replicas
+) -> None:
+    primary.add_worker()
+    primary.deploy(replace(service("web", network=NetworkMode.HOST), replicas=replicas))
+    primary.report()
+    primary.report("w2")
+    stop_reporting(primary, monkeypatch)
+    primary.put(f"{keys.HOST_REQUESTS}w2/{keys.DRAINED}", {})
+    primary.run()
+    assert set(primary.assigned("w2")) == {"web"}
+    primary.report()
+    assert not primary.assigned("w2")
+
+
+def test_time_between_terms_does_not_make_a_report_stale(primary: Primary, monkeypatch: pytest.MonkeyPatch) -> None:
+    primary.report()
+    stop_reporting(primary, monkeypatch, new_term=True)
+    assert not primary.get(keys.STALE_REPORTS)
