@@ -69,6 +69,12 @@ HARMLESS_PATTERNS = (
 )
 
 
+def journal_range(age: float | None) -> list[str]:
+    """Return journalctl's options for the last `age` seconds, or since boot if None. They are immune to clock skew."""
+    # Rounding up would include the errors that a unit logs while the deploy's last step restarts it.
+    return ["-b"] if age is None else ["--since", f"-{max(0, int(age * 1000))}ms"]
+
+
 def parse_log_lines(output: bytes) -> list[LogLine]:
     """Parse the output of `journalctl -o json`. The unit is in _SYSTEMD_UNIT, or in UNIT for systemd's own messages."""
     return [_parse_line(text) for text in output.decode("utf-8", "replace").split("\n") if text.strip()]

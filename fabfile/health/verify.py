@@ -34,6 +34,7 @@ from .log_errors import (
     HarmlessPattern,
     LogLine,
     classify_log_lines,
+    journal_range,
     parse_log_lines,
     summarize_log_errors,
 )
@@ -239,8 +240,8 @@ def _lines_after_token_ttl(
 
 
 def _fetch_error_lines(remote: Remote, units: Iterable[str], age: float | None) -> list[LogLine]:
-    """Fetch the error lines of the last `age` seconds, or since boot if None. A relative time is immune to clock skew."""
-    time_range = ["-b"] if age is None else ["--since", f"-{age:.0f}s"]
+    """Fetch the error lines of the last `age` seconds, or since boot if None."""
+    time_range = journal_range(age)
     unit_options = [argument for unit in units for argument in ("-u", unit)]
     format_options = ["--all", "--output=json", "--output-fields=MESSAGE,UNIT,_SYSTEMD_UNIT"]  # --all includes long messages
     argv = ["journalctl", "-q", "--no-pager", *format_options, *time_range, *unit_options, f"--grep={_ERROR_PATTERN}"]

@@ -9,7 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.health.log_errors import HARMLESS_PATTERNS, LogLine, classify_log_lines, parse_log_lines, summarize_log_errors
+from fabfile.health.log_errors import (
+    HARMLESS_PATTERNS,
+    LogLine,
+    classify_log_lines,
+    journal_range,
+    parse_log_lines,
+    summarize_log_errors,
+)
 
 RELOADED = LogLine(
     "caddy.service",
@@ -90,3 +97,8 @@ def test_outage_errors_count_only_while_recent() -> None:
     other = LogLine("consul.service", "[ERROR] agent.server.raft: no space left on device")
     assert classify_log_lines([booting, other], [], [booting])[0] == [booting, other]
     assert classify_log_lines([booting, other], [], [])[0] == [other]
+
+
+@pytest.mark.parametrize(("age", "since"), [(2.6, "-2600ms"), (0.0009, "-0ms"), (-3, "-0ms")])
+def test_journal_range_never_reaches_back_into_the_deploy(age: float, since: str) -> None:
+    assert journal_range(age) == ["--since", since]
