@@ -49,6 +49,8 @@ def wait_until_converged(
     report: Callable[[str], None],
     is_current: Callable[[ServicesHealth], bool],
     observe: Callable[[ServicesHealth], None] = lambda _: None,
+    *,
+    routed: bool = True,
 ) -> bool:
     """Wait until the services have converged, and the routers and balancers of all live hosts lead to them.
 
@@ -59,6 +61,7 @@ def wait_until_converged(
         report: Called with a line of text whenever the progress changes.
         is_current: Returns whether a reading already reflects the latest services.yml.
         observe: Called with each reading.
+        routed: False skips the wait for the routers and balancers.
 
     Returns:
         False on timeout, if placement is paused for the whole cluster, or if all pending services are stuck.
@@ -73,7 +76,7 @@ def wait_until_converged(
         services = [s for s in health.services if names is None or s.name in names]
         is_converged = is_current(health) and all(s.is_converged for s in services)
         converged = (converged or (time.monotonic(), health.network.version)) if is_converged else None
-        pending = _pending_routing(health, services, converged[1]) if converged else ""
+        pending = _pending_routing(health, services, converged[1]) if converged and routed else ""
         waited = time.monotonic() - converged[0] if converged else 0.0
         text = _summarize_progress(services)
         if pending and waited > _ROUTING_NOTICE_DELAY:

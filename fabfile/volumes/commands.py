@@ -254,7 +254,8 @@ def _restore_dump(context: VolumeContext, placement: Placement, service: Service
 
     def wait() -> bool:
         timeout = SERVICE_READY_TIMEOUT + context.survey.start_period(placement.name)
-        return wait_until_converged(context.fleet, {service.name}, timeout, print_message, lambda _: True)
+        # The restore command runs inside the instance, so another host's router must not make it revert.
+        return wait_until_converged(context.fleet, {service.name}, timeout, print_message, lambda _: True, routed=False)
 
     operations.restore_with_command(context, placement, service, content, wait)
 
