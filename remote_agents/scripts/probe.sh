@@ -59,7 +59,11 @@ machine() {
 
 network() {
   if command -v ip >/dev/null 2>&1; then ip -o addr show scope global 2>/dev/null || :; else say "lacks ip"; fi
-  for program in wg nft dnsmasq conntrack; do command -v "$program" >/dev/null 2>&1 || say "lacks $program"; done
+  for program in wg nft conntrack; do command -v "$program" >/dev/null 2>&1 || say "lacks $program"; done
+  # Before 2.88, dnsmasq keeps serving names that were removed from its hosts directory. Installing it upgrades it.
+  case "$(LC_ALL=C dnsmasq --version 2>/dev/null)" in
+    '' | 'Dnsmasq version 2.'[0-7][0-9][!0-9]* | 'Dnsmasq version 2.8'[0-7][!0-9]*) say "lacks dnsmasq" ;;
+  esac
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
     modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"

@@ -427,4 +427,6 @@ def test_missing_network_programs_are_reported(shell: str, root: Path, tmp_path:
     assert lacks() == required | (set() if Path("/sys/module/wireguard").is_dir() else {"wireguard"})
     for name in (*required, "wireguard-go"):
         put(programs, name, b"#!/bin/sh\n", 0o755)
-    assert lacks() == set()
+    for version, expected in (("2.79", {"dnsmasq"}), ("2.86", {"dnsmasq"}), ("2.88", set()), ("2.100", set())):
+        put(programs, "dnsmasq", f"#!/bin/sh\necho 'Dnsmasq version {version}  Copyright'\n".encode(), 0o755)
+        assert lacks() == expected
