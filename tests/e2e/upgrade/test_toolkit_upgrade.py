@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, RequestSample
 from fabfile.lab import demo_services
 from fabfile.lab.compose import NODES
 from nexus_agents.protocol import keys
@@ -24,6 +24,8 @@ _WORKERS = ("m1", "w1", "w2")
 _HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 _BOXED = LoadTarget("127.0.7.6", "boxed.lab.test")
 _DEPLOY_SECONDS = 500
+_RATE = 5  # requests per second
+_CADDY_INVOCATION = "systemctl show --property InvocationID caddy.service"
 # Commits whose clusters must upgrade with one deploy. The last one has the mesh, but no router.
 _COMMITS = {**RELEASE_COMMITS, "mesh only": "dfb73325f683a6d1299857cb647267c0dda1b3d8"}
 _WRITE_ONCE = "test -e /srv/data/id || cat /proc/sys/kernel/random/uuid >/srv/data/id"
@@ -60,17 +62,29 @@ def deploy_release(baseline: Baseline, tmp_path: Path, version: str, without: tu
     return lab
 
 
+def is_one_disconnection(failed: Sequence[RequestSample]) -> bool:
+    """Return whether the requests are consecutive, and none got a response."""
+    times = [sample.due_s for sample in failed]
+    are_consecutive = round((max(times) - min(times)) * _RATE) == len(failed) - 1
+    return are_consecutive and all(sample.error.startswith(("SSL", "Connection", "RemoteDisconnected")) for sample in failed)
+
+
 @contextmanager
-def services_undisturbed(lab: Lab, **started: int) -> Iterator[None]:
-    """Assert that the block fails no request, and starts exactly the given number of instances of each service."""
-    before = starts(lab)
+def services_undisturbed(lab: Lab, *, restarts_caddy: bool = False, **started: int) -> Iterator[None]:
+    """Assert that the block fails no request, and starts exactly the given number of instances of each service.
+
+    With `restarts_caddy`, one consecutive run of requests may fail to connect, because the lab has one load balancer.
+    """
+    before, caddy = starts(lab), lab.run("lb1", _CADDY_INVOCATION)
     for target in (_HELLO, _BOXED):  # the balancer issues its certificates after the deploy
         fetch = f"curl -fsk --resolve {target.domain}:443:127.0.0.1 https://{target.domain}"
         lab.eventually("lb1", fetch)
-    with LoadGenerator(_HELLO, rate=5) as hello, LoadGenerator(_BOXED, rate=5) as boxed:
+    with LoadGenerator(_HELLO, rate=_RATE) as hello, LoadGenerator(_BOXED, rate=_RATE) as boxed:
         yield
         lab.wait_healthy()
-    assert not (failed := [*hello.failed(), *boxed.failed()]), (len(failed), failed[:5])
+    assert (lab.run("lb1", _CADDY_INVOCATION) != caddy) == restarts_caddy
+    for failed in (hello.failed(), boxed.failed()):
+        assert not failed or (restarts_caddy and is_one_disconnection(failed)), (len(failed), failed[:20])
     assert starts(lab) - before == Counter(started)
 
 
@@ -90,7 +104,7 @@ def assert_only_the_mesh_is_open(lab: Lab) -> None:
 @pytest.mark.parametrize("version", _COMMITS)
 def test_upgrade_from_release_replaces_each_instance_once(baseline: Baseline, tmp_path: Path, version: str) -> None:
     lab = deploy_release(baseline, tmp_path, version)
-    with services_undisturbed(lab, hello=2, boxed=1):
+    with services_undisturbed(lab, restarts_caddy=version == "0.1.0", hello=2, boxed=1):
         upgrade(lab)
     assert_only_the_mesh_is_open(lab)
     rollback = lab.inv("rollback", "--yes")
