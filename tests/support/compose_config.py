@@ -39,11 +39,11 @@ def find_differences(compose: Path, file: Path, variables: Mapping[str, str]) ->
     config["services"] = {name: service for name, service in config["services"].items() if name in imported}
     for name in config["services"]:
         service = imported[name]
-        theirs, ours = _compose_settings(name, config), _imported_settings(service, services)
+        expected, actual = _compose_settings(name, config), _imported_settings(service, services)
         secrets = {f"env.{variable}" for variable in (*service.secrets, *service.secret_env)}
-        for key in (theirs.keys() | ours.keys()) - secrets:
-            if theirs.get(key) != ours.get(key):
-                differences[f"{name}.{key}"] = (theirs.get(key), ours.get(key))
+        for key in (expected.keys() | actual.keys()) - secrets:
+            if expected.get(key) != actual.get(key):
+                differences[f"{name}.{key}"] = (expected.get(key), actual.get(key))
     return differences
 
 

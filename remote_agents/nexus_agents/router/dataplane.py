@@ -92,7 +92,7 @@ class Dataplane:
 
     def _load(self, rules: str) -> None:
         generation = _ruleset_generation()
-        # Another program has changed some table. Loading both of ours again costs no more than comparing them.
+        # Another program has changed some table. Loading both managed tables again costs no more than comparing them.
         is_suspect = generation != self._generation
         if is_suspect or rules != self._rules:
             _run("nft", "--file", "-", stdin=(render_reset(self._settings) if is_suspect else "") + rules)
