@@ -22,6 +22,8 @@ ROUTES = "nexus/services/routes"  # routes.RouteTable
 
 ASSIGNMENTS = "nexus/placement/"  # assignments.Assignment and ReleaseAssignment
 RELEASES = "nexus/release/"  # assignments.ReleaseRecord
+ROLLOUTS = "nexus/rollouts/"  # rollouts.Rollout
+RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
 PLACEMENT_FAILURES = "nexus/misfits"  # service -> host -> assignments.PlacementFailure
 BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display only
@@ -108,6 +110,16 @@ def volume_marker_key(host: str, volume: str) -> str:
 def previous_version_key(service: str) -> str:
     """Return the key of the spec that `service.rollback` restores."""
     return PREVIOUS_VERSIONS + service
+
+
+def rollout_key(service: str) -> str:
+    """Return the key of a service's `Rollout`."""
+    return ROLLOUTS + service
+
+
+def restart_request_key(service: str) -> str:
+    """Return the key of a service's `RestartRequest`."""
+    return RESTART_REQUESTS + service
 
 
 def release_key(service: str) -> str:

@@ -19,6 +19,7 @@ class Scheme(StrEnum):
 
     HTTP = "http"
     HTTPS = "https"
+    H2C = "h2c"  # HTTP/2 without TLS, as used by gRPC
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +44,7 @@ class Route(Extensible):
     path: str = "/"
     check_path: str | None = None
     headers: Mapping[str, str | None] = field(default_factory=dict)  # None removes a default response header
-    timeout: float = 10.0  # seconds until the first byte of the response
+    timeout: float = 60.0  # seconds until the first byte of the response
     port: int | None = field(default=None, metadata=OPTIONAL)  # overrides the service's main port
     scheme: Scheme = field(default=Scheme.HTTP, metadata=OPTIONAL)
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
@@ -51,6 +52,7 @@ class Route(Extensible):
     strip: bool = field(default=False, metadata=OPTIONAL)  # remove the path prefix
     max_body: int = field(default=0, metadata=OPTIONAL)  # bytes; 0 is unlimited
     compress: bool = field(default=False, metadata=OPTIONAL)
+    sticky: bool = field(default=False, metadata=OPTIONAL)  # a cookie keeps each client on one instance
     accounts: Mapping[str, str] = field(default_factory=dict, repr=False, metadata=OPTIONAL)  # user -> bcrypt hash
     forward_auth: ForwardAuth | None = field(default=None, metadata=OPTIONAL)
     allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # networks

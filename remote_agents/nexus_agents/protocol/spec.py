@@ -20,6 +20,8 @@ from .keys import instance_name
 
 DEFAULT_JOB_TIMEOUT = 3600.0  # seconds
 DEFAULT_RELEASE_TIMEOUT = 300.0  # seconds
+DEFAULT_DRAIN_TIMEOUT = 30.0  # seconds
+DEFAULT_RESTART_AFTER = 60.0  # seconds; the default timeout of a route
 
 
 class CheckKind(StrEnum):
@@ -176,6 +178,12 @@ UNVERSIONED_KEYS = frozenset(
         "slot",
         "address",
         "aliases",
+        "auto_revert",
+        "drain_timeout",
+        "restart_after",
+        "depends_on",
+        "awaited_releases",
+        "restart_id",
     )
 )
 
@@ -202,7 +210,12 @@ class ServiceSpec(Extensible):
     replicas: Replicas = field(default_factory=Replicas)
     labels: Mapping[str, str] = field(default_factory=dict)  # a worker must have all of them
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
-    in_place: bool = field(default=False, metadata=OPTIONAL)  # two versions must never run at the same time
+    in_place: bool = field(default=False, metadata=OPTIONAL)  # stop-first: two versions never run on a host at once
+    auto_revert: bool = field(default=True, metadata=OPTIONAL)  # return to the previous version if this one fails
+    drain_timeout: float = field(default=DEFAULT_DRAIN_TIMEOUT, metadata=OPTIONAL)  # seconds for open requests to finish
+    restart_after: float = field(default=DEFAULT_RESTART_AFTER, metadata=OPTIONAL)  # seconds for which a check may fail
+    depends_on: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services that must be healthy before it is deployed
+    awaited_releases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services whose `release` must succeed first
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
     # None in specs of release 0.2.0, whose instances use ports of their host.
     network: NetworkMode | None = field(default=None, metadata=OPTIONAL)
@@ -237,6 +250,7 @@ class ServiceSpec(Extensible):
     run_id: str | None = field(default=None, metadata=wire("run", omit=True))  # only in assignments: one run of a job
     slot: int = field(default=1, metadata=OPTIONAL)  # only in assignments: distinguishes the instances on one host
     address: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments, in the mode CLUSTER
+    restart_id: str = field(default="", metadata=OPTIONAL)  # only in assignments: the `RestartRequest` that it satisfies
 
     @property
     def instance(self) -> str:
