@@ -11,9 +11,10 @@ from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
-from nexus_agents.protocol.spec import CheckKind, DesiredServices, PortProtocol, ServiceSpec, content_hash
+from nexus_agents.protocol.spec import CheckKind, DesiredServices, NetworkMode, PortProtocol, ServiceSpec, content_hash
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
@@ -38,6 +39,13 @@ KEY_TO_PARENT_FIELD: Mapping[str, str] = {
 }
 
 Message = TypeVar("Message", ServiceSpec, Route)
+
+
+class UpdateOrder(StrEnum):
+    """Whether a new instance starts before or after the one that it replaces stops."""
+
+    START_FIRST = "start-first"
+    STOP_FIRST = "stop-first"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +77,11 @@ class Service(ServiceSpec):
 
     # Derived from the other fields.
     revision: str = field(default="", init=False)
+    routed: bool = field(default=False, init=False)
     check_host: str | None = field(default=None, init=False)
     in_place: bool = field(default=False, init=False)
 
+    update: UpdateOrder | None = None  # None selects the default; `in_place` has the result
     route: ServiceRoute | None = None  # from `domain` and the keys that go with it
     routes: tuple[ServiceRoute, ...] = ()  # additional routes
     maintenance: MaintenancePage | None = None  # applies to all routes
@@ -90,11 +100,10 @@ class Service(ServiceSpec):
     key_lines: Mapping[KeyPath, int] = field(default_factory=dict, compare=False, repr=False)  # of the whole file
 
     def __post_init__(self) -> None:
+        object.__setattr__(self, "routed", bool(self.all_routes))
         hosts = (route.probe_host for route in self.all_routes if route.port is None and route.probe_host)
         object.__setattr__(self, "check_host", next(hosts, None) if self.check.kind == CheckKind.HTTP else None)
-        # Clients know a published port by its worker's address, and two instances would corrupt the data in a volume.
-        on_workers = any(port.public and not port.on_balancers for port in self.ports)
-        object.__setattr__(self, "in_place", on_workers or bool(self.pinned_volumes))
+        object.__setattr__(self, "in_place", bool(self.stop_first_reason))
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
 
     def spec(self) -> ServiceSpec:
@@ -107,6 +116,17 @@ class Service(ServiceSpec):
         path = ("services", self.name, *key)
         lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
         return ValidationError(path, message, next(filter(None, lines), self.line))
+
+    @property
+    def stop_first_reason(self) -> str:
+        """The setting that makes updates stop-first, such as `volume data`. Empty if they are start-first."""
+        if self.update:
+            return "update: stop-first" if self.update is UpdateOrder.STOP_FIRST else ""
+        if self.network == NetworkMode.HOST:
+            return "network: host"
+        # Two instances could corrupt the data, and many devices can be opened only once.
+        volumes = (f"volume {volume.source}" for volume in self.volumes if not (volume.read_only or volume.shared))
+        return next(volumes, "devices" if self.options.devices else "")
 
     @property
     def domain(self) -> str | None:
@@ -147,7 +167,7 @@ class Service(ServiceSpec):
                 _as_message(Route, route),
                 service=self.name,
                 check_path=None if route.port else self.check.path or None,  # another port may not serve that path
-                scheme=Scheme.HTTPS if (route.port or self.port) in self.https_ports else Scheme.HTTP,
+                scheme=self._scheme_of(route.port or self.port),
                 maintenance=None if self.maintenance is None else self.maintenance.page or True,
             )
             for route in self.all_routes
@@ -155,6 +175,9 @@ class Service(ServiceSpec):
         if self.route and self.static:
             entries[0] = replace(entries[0], static_sha256=self.static_sha256, static_only=self.is_static_site)
         return entries
+
+    def _scheme_of(self, port: int | None) -> Scheme:
+        return Scheme.HTTPS if port in self.https_ports else Scheme.H2C if port in self.h2c_ports else Scheme.HTTP
 
     def can_run_on(self, host: Host) -> bool:
         """Return whether the host is a worker with all the labels that the service requires."""

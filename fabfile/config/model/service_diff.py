@@ -12,12 +12,24 @@ from nexus_agents.protocol.spec import NetworkMode, ServiceSpec
 
 from .ports import describe_opened_ports
 from .routes import restrictions
-from .service import Published, Services, desired_services
+from .service import Published, Service, Services, desired_services
 from .versions import YAML_KEYS, flatten_options, without_rollback_marker
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
 # These have no key in services.yml.
-_INTERNAL_FIELDS = ("revision", "in_place", "check_host", "home_paths", "instead_of", "unverified", "run", "alone")
+_INTERNAL_FIELDS = (
+    "revision",
+    "in_place",
+    "awaited_releases",
+    "check_host",
+    "routed",
+    "home_paths",
+    "instead_of",
+    "unverified",
+    "run",
+    "alone",
+)
+_ROLLOUT_FIELDS = ("auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
 _ROUTE_KEYS = {
@@ -38,12 +50,17 @@ def diff_services(published: Published | None, services: Services) -> tuple[str,
     if services.source is None or published.digest == desired.digest:
         return ()
     before, after = published.services, desired.services
-    lines = [f"+ {name}{_describe_exposure(None, spec)}" for name, spec in after.items() if name not in before]
+    changed = {name for name, spec in after.items() if name not in before or before[name].revision != spec.revision}
+    lines = [
+        f"+ {name}{_describe_exposure(None, spec)}{_describe_waits(spec, changed)}"
+        for name, spec in after.items()
+        if name not in before
+    ]
     for name, spec in after.items():
         if name in before and before[name] != spec:
             old = before[name]
-            details = _describe_exposure(old, spec) + _describe_changed_keys(old, spec)
-            lines.append(f"~ {name} ({_describe_change(old, spec)}){details}")
+            details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
+            lines.append(f"~ {name} ({_describe_change(old, spec, services.service(name))}){details}")
     if published.routes is not None:
         for service in (s for s in services if s.name in before):
             old_routes = (route for route in published.routes if route.service == service.name)
@@ -59,23 +76,42 @@ def _describe_exposure(before: ServiceSpec | None, after: ServiceSpec) -> str:
     return f"{opened}{';' if opened else ':'} on the host's network, with one instance per host and no isolation"
 
 
-def _describe_change(before: ServiceSpec, after: ServiceSpec) -> str:
+def _describe_waits(spec: ServiceSpec, changed: set[str]) -> str:
+    """Return `; waits for db, the release command of web`. `changed` has the services that get a new version."""
+    awaited = [*spec.depends_on, *(f"the release command of {name}" for name in spec.awaited_releases if name in changed)]
+    return f"; waits for {', '.join(awaited)}" if awaited and spec.name in changed and not spec.rolled_back_from else ""
+
+
+def _describe_order(spec: ServiceSpec, service: Service) -> str:
+    if spec.in_place:
+        is_default = service.stop_first_reason and not service.update
+        return f"stop-first because of {service.stop_first_reason}" if is_default else "stop-first"
+    if spec.network == NetworkMode.HOST:
+        return "stop-first because of network: host, unless another worker is free"
+    return "start-first"
+
+
+def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) -> str:
     if after.schedule and before.schedule != after.schedule:
         return f"runs at {after.schedule.text}"
     if after.schedule and before.revision != after.revision:
         return "new version: takes effect on the next run"
     if before.revision != after.revision:
         release_step = "its release command runs, then " if after.release else ""
-        if after.in_place:
-            return f"new version: {release_step}it is restarted in place"
-        return f"new version: {release_step}its instances are replaced one by one"
+        return f"new version: {release_step}{_describe_order(after, service)}"
     if before.static_sha256 != after.static_sha256:
         return "new static files"
     if before.aliases != after.aliases:
         return "DNS names"
     if without_rollback_marker(before) == after:
         return "the rollback ends: services.yml describes the running version"
-    only_check_host = replace(before, check_host=after.check_host) == after
+    if before.in_place != after.in_place:
+        return f"future updates are {_describe_order(after, service)}"
+    if any(getattr(before, name) != getattr(after, name) for name in _ROLLOUT_FIELDS):
+        return "rollout settings"
+    if replace(before, routed=after.routed) == after:
+        return "it has a route" if after.routed else "it has no route"
+    only_check_host = replace(before, routed=after.routed, check_host=after.check_host) == after
     return f"its health check uses {after.check_host or 'no domain'}" if only_check_host else "placement"
 
 

@@ -24,6 +24,8 @@ YAML_KEYS = {
     "static_sha256": "static",
     "secret_env": "env",
     "https_ports": "scheme",
+    "h2c_ports": "scheme",
+    "restart_after": "check.restart_after",
     "internal": "networks",
 }
 
@@ -74,7 +76,7 @@ def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
         return "it used a different port"
     if current.ports != before.ports:
         return "it used different ports"
-    if current.https_ports != before.https_ports:
+    if (current.https_ports, current.h2c_ports) != (before.https_ports, before.h2c_ports):
         return "it used a different scheme"
     if _secret_names_in_env(current) != _secret_names_in_env(before):  # the hosts only have the current secrets
         return "it used different secrets"

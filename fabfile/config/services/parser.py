@@ -17,6 +17,7 @@ from typing import Any
 from voluptuous import Invalid, Optional, Required, Schema
 
 from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.routes import Scheme
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas
 
 from ...common.errors import InputError, KeyPath, ValidationError
@@ -27,11 +28,12 @@ from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.file_reader import FileReader, null_reader
 from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_for_keys
 from . import suggestions
-from .keys import container_options, health, image, network, ports, process, routes, schedule, source, volumes
+from .keys import container_options, health, image, network, ports, process, rollout, routes, schedule, source, volumes
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
 from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
+from .shared_releases import link_releases
 
 REFERENCE_HINT = "see docs/examples/services.yml for all keys"
 MINIMAL_FILE_HINT = "define at least one service under services: NAME: [PROGRAM, ARGUMENT]"
@@ -118,7 +120,8 @@ def parse_services(
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
     entries = (_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items())
-    services = Services(tuple(entries), source)
+    services = Services(link_releases(tuple(entries)), source)
+    schema.raise_if_errors(rollout.find_rollout_errors(services.entries), source.name, rollout.ROLLOUT_HINT)
     schema.raise_if_errors(
         (tree.error_at(*problem) for problem in volumes.find_nested_mount_errors(services.entries)),
         source.name,
@@ -171,6 +174,7 @@ def _find_cross_key_errors(tree: YamlDocument) -> Iterator[ValidationError]:
         for key, message in process.find_home_path_errors(services[name]):
             yield tree.error_at(("services", name, *key), message)
     yield from network.find_network_errors(services, tree)
+    yield from rollout.find_dependency_errors(services, tree)
     yield from ports.find_port_conflicts(mappings, tree)
     yield from routes.find_route_conflicts(mappings, tree)
     yield from volumes.find_volume_errors(mappings, tree)
@@ -254,7 +258,8 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     values["routes"] = routes.build_routes(values.pop("routes", []), service.get("port"), (*path, "routes"), tree)
     mappings = (*values.pop("ports", ()), *values.pop("publish", ()))
     values["ports"] = ports.with_routed_ports(mappings, (route.port for route in values["routes"]))
-    values["https_ports"] = routes.declared_https_ports(service)
+    values["https_ports"] = routes.ports_with_scheme(service, Scheme.HTTPS)
+    values["h2c_ports"] = routes.ports_with_scheme(service, Scheme.H2C)
     values.pop("scheme", None)
     values = source.apply_static_defaults(source.apply_source_defaults(values))
     values = image.with_image_build(container_options.group_container_options(values))
@@ -269,6 +274,8 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
             values["schedule"] = replace(values["schedule"], timeout=values.pop("timeout"))
     values.setdefault("check", HealthCheck(kind=CheckKind.TTL if service.get("port") is None else CheckKind.TCP))
     values = routes.with_main_route(values)
+    check = None if short_form else tree.value["services"][name].get("check")
+    values["restart_after"] = health.declared_restart_after(check) or rollout.default_restart_after(values)
     return Service(
         name=name,
         line=tree.line(path),

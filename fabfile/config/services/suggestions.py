@@ -16,7 +16,6 @@ from ...common.formatting import quote_value
 UNKNOWN_KEY_MESSAGE = "unknown key"
 
 _RESTART_EXPLANATION = "a service is always restarted when it exits"
-_START_ORDER_EXPLANATION = "services start in any order, and a service that exits is restarted until its dependencies are up"
 
 _KAMAL_TOP_KEYS = {"image", "servers", "registry", "proxy", "accessories", "builder"}
 _COMPOSE_TOP_KEYS = {"version", "name", "volumes", "secrets", "configs", "include"}
@@ -93,7 +92,12 @@ SERVICE_SUGGESTIONS = KeySuggestions(
             "TasksMax pids max_pids": "pids_limit",
             "deploy resources": "replicas, memory and cpu, each as a key of the service",
             "scale count instances": "replicas",
-            "stop_grace_period TimeoutStopSec kill_timeout drain_timeout": "stop_timeout",
+            "stop_grace_period TimeoutStopSec kill_timeout": "stop_timeout",
+            "After Requires Wants needs": "depends_on",
+            "update_config order strategy": "update: start-first or update: stop-first",
+            "failure_action rollback_config auto_rollback": "auto_revert",
+            "sticky_sessions session_affinity": "sticky",
+            "restart_after check_restart": "check: {…, restart_after: 2m}",
             "host": "domain for a DNS name, or labels to select the hosts that can run the service",
             "hosts machines servers x-machines placement constraint constraints node_selector": "labels",
             "proxy x-caddy": "domain, path, headers and timeout, each as a key of the service",
@@ -138,7 +142,6 @@ SERVICE_SUGGESTIONS = KeySuggestions(
     _expand_aliases(
         {
             "restart Restart restart_policy RestartSec": _RESTART_EXPLANATION,
-            "depends_on After Requires Wants": _START_ORDER_EXPLANATION,
             "logging log_driver": "output goes to the journal, which limits its size; view it with inv service.logs",
             "options": "each container option is a separate key",
             "extends": "use YAML anchors and merge keys: <<: *name",
@@ -161,11 +164,11 @@ CHECK_SUGGESTIONS = KeySuggestions(
             "test cmd command script": "exec",
             "grace grace_period start_grace initial_delay": "start_period",
             "period": "interval",
+            "retries": "restart_after, the time for which the check may fail",
         }
     ),
     _expand_aliases(
         {
-            "retries": "an instance is restarted after twice interval + timeout without a response",
             "port": "a check always uses the service's port",
             "type": "use http: /PATH, tcp: true or ttl: true",
             "disable": "use ttl: true to check only that the process is running",

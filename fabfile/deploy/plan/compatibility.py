@@ -13,7 +13,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import Route, Scheme
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...artifacts.model import parse_version
@@ -25,14 +25,18 @@ from ...config.model.versions import YAML_KEYS
 # Each host's identity file records the format of its agents. Release 0.1.0 has format 1; no release has 2 to 4.
 _RELEASE_0_2_FORMAT = 5
 NETWORK_FORMAT = 7  # instances have their own addresses
+_ROLLOUTS_FORMAT = 8
 # JSON keys added after release 0.2.0 -> the first format whose agents support the key. Give a new key the next number.
 SPEC_KEY_FORMATS: dict[str, int] = {  # of ServiceSpec and ContainerOptions
     "secret_paths": 6,
     # Every spec has `network`, which therefore also guards the limits of published ports.
     **dict.fromkeys(("network", "networks", "internal", "aliases", "hostname"), NETWORK_FORMAT),
+    **dict.fromkeys(
+        ("drain_timeout", "restart_after", "depends_on", "awaited_releases", "auto_revert", "h2c_ports"), _ROLLOUTS_FORMAT
+    ),
 }
 _SCRIPTS_FORMAT = 6  # executable files, and arguments of several lines
-ROUTE_KEY_FORMATS: dict[str, int] = {}
+ROUTE_KEY_FORMATS: dict[str, int] = {"sticky": _ROLLOUTS_FORMAT}
 SPEC_FORMAT = max([_RELEASE_0_2_FORMAT, *SPEC_KEY_FORMATS.values(), *ROUTE_KEY_FORMATS.values()])
 _FORMAT_1_KEYS = frozenset(
     (
@@ -54,8 +58,12 @@ _FORMAT_1_KEYS = frozenset(
     )
 )
 # Derived from other keys, whose names are more useful in an error message.
-_DERIVED_KEYS = frozenset(("in_place", "secrets_digest", "home_paths", "source_target"))
-_DISPLAY_NAMES = YAML_KEYS | {"secret_env": "secrets in env", "secret_paths": "file names in secret_files"}
+_DERIVED_KEYS = frozenset(("in_place", "routed", "secrets_digest", "home_paths", "source_target"))
+_DISPLAY_NAMES = YAML_KEYS | {
+    "secret_env": "secrets in env",
+    "secret_paths": "file names in secret_files",
+    "awaited_releases": "the shared release command",
+}
 _LAST_1X_MINOR = 22  # Consul 2.0 follows 1.22
 _MAX_MINOR_STEP = 2  # minor versions per upgrade
 
@@ -121,6 +129,8 @@ def _spec_features(spec: ServiceSpec) -> Features:
 def _route_features(route: Route) -> Features:
     """Return the features of the route that a load balancer must not ignore."""
     features = dict.fromkeys(restrictions(route), _RELEASE_0_2_FORMAT)
+    if route.scheme is Scheme.H2C:
+        features["scheme"] = _ROLLOUTS_FORMAT
     if any("*" in name for name in route.domains):
         features["wildcard domains"] = _RELEASE_0_2_FORMAT
     return features | {key: ROUTE_KEY_FORMATS[key] for key in to_data(route) if key in ROUTE_KEY_FORMATS}

@@ -86,6 +86,13 @@ CHECK_KEYS = (
         "1 min",
         range="up to 1 h; values below 1 min are treated as 1 min",
     ),
+    Key(
+        "restart_after",
+        duration_validator(1, 86400),
+        "how long the check may fail before the instance is restarted",
+        "1 min, or the longest `timeout` of its routes if that is longer",
+        range="1 s – 24 h; at least the `timeout` of each route",
+    ),
 )
 _CHECK_SCHEMA = Schema(schema.schema_for_keys(CHECK_KEYS, suggestions.suggest_check_key))
 
@@ -119,6 +126,14 @@ def validate_health_check(value: object) -> HealthCheck:
     if "exec" in values:
         return HealthCheck(kind=CheckKind.EXEC, command=tuple(values["exec"]), **{**_EXEC_CHECK_DEFAULTS, **durations})
     return HealthCheck(kind=kinds[0], path=values.get("http", ""), **durations)
+
+
+def declared_restart_after(check: object) -> float | None:
+    """Return the seconds in `restart_after` of a valid `check` as written, or None.
+
+    It is not a field of `HealthCheck`, because changing it must not replace instances.
+    """
+    return _CHECK_SCHEMA(check).get("restart_after") if isinstance(check, dict) else None
 
 
 @validator({"type": "string", "pattern": f"^{_PERCENT}$"}, "0% – 99%")

@@ -14,7 +14,7 @@ from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Schema
 
-from nexus_agents.protocol.routes import ForwardAuth
+from nexus_agents.protocol.routes import ForwardAuth, Scheme
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
@@ -73,11 +73,11 @@ def validate_header_value(value: object) -> Any:
     return value
 
 
-@validator({"enum": ["http", "https"]}, "`http` or `https`")
+@validator({"enum": [scheme.value for scheme in Scheme]}, "`http`, `https` or `h2c`")
 def validate_scheme(value: object) -> str:
-    """Accept `http` or `https`."""
-    if value not in ("http", "https"):
-        raise Invalid("is invalid; use http or https")
+    """Accept `http`, `https` or `h2c`."""
+    if value not in tuple(Scheme):
+        raise Invalid("is invalid; use http, https, or h2c for gRPC")
     return str(value)
 
 
@@ -132,8 +132,8 @@ def _auth_service_error(route: Mapping[str, Any], services: Mapping[str, Mapping
         return ""
     if "port" not in services.get(name, {}):
         return f"{quote_value(name)} is not a service with a port in this file; specify the authentication service"
-    uses_https = services[name].get("scheme") == "https"
-    return f"{quote_value(name)} uses https, but forward_auth requires plain HTTP" if uses_https else ""
+    scheme = services[name].get("scheme")
+    return f"{quote_value(name)} uses {scheme}, but forward_auth requires plain HTTP" if scheme in ("https", "h2c") else ""
 
 
 def _validate_route_domain(value: object) -> str:
@@ -228,6 +228,7 @@ ROUTE_OPTION_KEYS = (
     Key("strip", validators.validate_boolean, "remove the `path` prefix before forwarding a request", "`false`"),
     Key("max_body", validate_body_size, "the maximum request body size; larger requests get 413", "unlimited"),
     Key("compress", validators.validate_boolean, "compress text responses with zstd or gzip", "`false`"),
+    Key("sticky", validators.validate_boolean, "set a cookie that keeps each client on one instance", "`false`"),
     Key("allow_from", validators.validate_networks, "the networks that can connect; other clients get 403", "any address"),
     Key(
         "basic_auth",
@@ -315,7 +316,7 @@ ROUTE_KEYS = (
         "none",
         schema={"type": "object", "additionalProperties": validate_header_value.schema},
     ),
-    Key("timeout", validators.duration_validator(0.1, 3600), "how long the load balancer waits for the first byte", "10 s"),
+    Key("timeout", validators.duration_validator(0.1, 3600), "how long the load balancer waits for the first byte", "1 min"),
     Key("scheme", validate_scheme, "the protocol of that port", "`http`"),
     *ROUTE_OPTION_KEYS,
 )
@@ -369,10 +370,10 @@ def _route(values: Mapping[str, Any]) -> ServiceRoute:
     return ServiceRoute(domain=domain, aliases=tuple(aliases), **rest)
 
 
-def declared_https_ports(service: Mapping[str, Any]) -> tuple[int, ...]:
-    """Return the ports for which any route sets `scheme: https`. The scheme applies to all routes to that port."""
+def ports_with_scheme(service: Mapping[str, Any], scheme: Scheme) -> tuple[int, ...]:
+    """Return the ports for which any route sets this scheme. It applies to all routes to that port."""
     ports = [
-        route.get("port", service.get("port")) for _, route in _declared_routes(service) if route.get("scheme") == "https"
+        route.get("port", service.get("port")) for _, route in _declared_routes(service) if route.get("scheme") == scheme
     ]
     return tuple(sorted({port for port in ports if isinstance(port, int)}))
 
@@ -388,10 +389,10 @@ def find_route_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocum
         elif subpath and isinstance(port := route.get("port"), int) and port not in tcp_ports:
             message = f"{quote_value(port)} is not a TCP port of this service; list it in port, ports or publish"
             yield tree.error_at((*path, *subpath, "port"), message)
-        if route.get("scheme") == "http" and (port := route.get("port", service.get("port"))) in declared_https_ports(
-            service
-        ):
-            yield tree.error_at((*path, *subpath, "scheme"), f"is http, but another route uses https for port {port}")
+        port, scheme = route.get("port", service.get("port")), route.get("scheme")
+        used = next((other for other in (Scheme.HTTPS, Scheme.H2C) if port in ports_with_scheme(service, other)), scheme)
+        if scheme in tuple(Scheme) and scheme != used:
+            yield tree.error_at((*path, *subpath, "scheme"), f"is {scheme}, but another route uses {used} for port {port}")
 
 
 def find_route_conflicts(services: Mapping[str, Mapping[str, Any]], tree: YamlDocument) -> Iterator[ValidationError]:
@@ -470,7 +471,7 @@ DOMAIN_KEYS = (
         "timeout",
         validate_timeout,
         "how long the load balancer waits for the first byte; for a job, how long a run may take",
-        "10 s; for a job, 1 h",
+        "1 min; for a job, 1 h",
         range="100 ms – 1 h, or up to 168 h for a job; requires `domain` or `schedule`",
         unless="schedule",
         requires=(("domain", f"{_REQUIRES_DOMAIN_PREFIX} applies this timeout (a check has its own)"),),
@@ -479,9 +480,9 @@ DOMAIN_KEYS = (
         "scheme",
         validate_scheme,
         "the protocol of `port`. With `https`, the load balancers and the health check use TLS without verifying "
-        "the certificate",
+        "the certificate. `h2c` is HTTP/2 without TLS, for gRPC",
         "`http`",
-        range="`http` or `https`; requires `port`",
+        range="`http`, `https` or `h2c`; requires `port`",
         requires=(("port", "requires port"),),
     ),
 )

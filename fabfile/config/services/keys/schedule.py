@@ -68,6 +68,9 @@ KEYS_INVALID_FOR_JOBS: Mapping[str, str] = {
     "check": f"{_JOB_EXITS_REASON}, and its exit code shows whether it succeeded",
     "replicas": "each run uses one worker",
     "release": "run that step in the job's own command",
+    "update": "a new version takes effect on the next run",
+    "auto_revert": "a failed run never reverts a job",
+    "drain_timeout": f"{_JOB_EXITS_REASON}, so it has no requests to finish",
 }
 
 

@@ -47,7 +47,7 @@ SOURCE_MOUNT_PATH = "/run/source"  # keep in sync with remote_agents/nexus_agent
 # The keys that are valid for a service with static files and no program.
 _STATIC_SITE_KEYS = frozenset(
     ("static", "build", "domain", "path", "headers", "maintenance", *(key.name for key in ROUTE_OPTION_KEYS))
-)
+) - {"sticky"}
 
 
 def find_assets_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], str]]:
