@@ -37,6 +37,8 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
     if plan.ineligible_services:
         yield "ineligible", "; ".join(plan.ineligible_services)
     duration = f"{plan.hold} s" if plan.hold else "until the cluster recovers, or three times the guaranteed time"
+    if plan.fault.publishes_version:
+        duration = f"until shortly after the revert, at most {duration}"
     if plan.fault.injected_by == "script":
         yield "duration", f"{duration}; the host undoes the fault automatically after {plan.ttl} s"
     yield from (("first", f"inv {_format_command(argv, plan)}") for argv in plan.fault.commands_before)

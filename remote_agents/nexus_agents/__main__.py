@@ -7,6 +7,7 @@
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
 - `check`: the periodic drift check (`drift.check`).
+- `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `errand`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
@@ -67,6 +68,10 @@ def main(argv: list[str]) -> int:
         from .drift import check
 
         return check.main(argv[1:])
+    if argv[:1] == ["bad-release"] and len(argv) == 7:
+        from .chaos import bad_release
+
+        return bad_release.main(argv[1:])
     if argv == ["errand"]:
         from .alerts import sender
 

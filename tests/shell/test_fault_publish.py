@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import gzip
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,12 +11,13 @@ from typing import Any
 
 import pytest
 
+from fabfile.artifacts.agents import build_agents
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Service, Services, desired_routes, desired_services
-from fabfile.config.model.versions import build_rollback_spec, without_rollback_marker
+from fabfile.facts.paths import AGENT_ZIPAPP
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import from_data, to_data
-from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, ServiceSpec
+from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck
 from tests.shell.test_fault_sh import simulate_reboot
 from tests.sim.consul_model.backends import RealConsul, consul_binary
 from tests.support.hosts.fault_host import FaultyHost, faulty_host, wait_until
@@ -71,7 +73,10 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[ManagerHost]:
         assert isinstance(manager, ManagerHost)
         manager.consul = consul
         script = manager.script.read_text().replace("/run/consul/http.sock", str(consul.socket))
-        manager.script.write_text(script.replace("settimeout(TIMEOUT)", "settimeout(60)"))
+        manager.script.write_text(script)
+        agents = manager.root / AGENT_ZIPAPP.lstrip("/")
+        agents.parent.mkdir(parents=True, exist_ok=True)
+        agents.write_bytes(gzip.decompress(Path(build_agents(tmp_path / "cache").compressed_path).read_bytes()))
         settings = manager.root / "etc/nexus"
         settings.mkdir()
         (settings / "orchestrator.json").write_text("{}")
@@ -84,7 +89,7 @@ def host(consul: RealConsul, tmp_path: Path) -> Iterator[ManagerHost]:
 
 @pytest.mark.parametrize("name", ["web", "api"])
 def test_bad_release_is_published_and_reverted(host: ManagerHost, name: str) -> None:
-    """The bad version has another command and revision and no release command. The good one becomes the previous version."""
+    """The bad version has another command and revision and no release command. The previous version is untouched."""
     original, previous = host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key(name))
     host.arm_and_inject("bad-release", name)
     assert host.observe() == "present"
@@ -92,22 +97,10 @@ def test_bad_release_is_published_and_reverted(host: ManagerHost, name: str) -> 
     assert {key for key in old | bad if old.get(key) != bad.get(key)} == (
         {"command", "revision", "release"} if name == "web" else {"options", "revision"}
     )
-    assert host.get(keys.previous_version_key(name)) == old
+    assert host.get(keys.previous_version_key(name)) == previous
     assert host.get(keys.DESIRED_SERVICES)["digest"] != original["digest"]
     assert host.revert() == ("reverted",)
     assert (host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key(name))) == (original, previous)
-
-
-def test_revert_after_rollback_restores_original_state(host: ManagerHost) -> None:
-    original = host.get(keys.DESIRED_SERVICES)
-    host.arm_and_inject("bad-release", "web")
-    bad, good = (from_data(ServiceSpec, data) for data in (host.spec(), host.get(keys.previous_version_key("web"))))
-    specs = {**original["services"], "web": build_rollback_spec(bad, good)}
-    host.put(keys.DESIRED_SERVICES, {"digest": "another", "services": specs})
-    host.put(keys.previous_version_key("web"), without_rollback_marker(bad))
-    assert host.observe() == "present"
-    assert host.revert() == ("reverted",)
-    assert (host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key("web"))) == (original, OLDER)
 
 
 def test_revert_preserves_deploy_made_during_fault(host: ManagerHost) -> None:
@@ -152,6 +145,8 @@ def test_invalid_target_or_non_manager_host_is_refused(host: ManagerHost) -> Non
     host.deploy(Service(name="web", check=HealthCheck(kind=CheckKind.TTL), command=("run",)))
     assert "ttl health check" in host.arm("bad-release", "web").lines[0]
     assert host.arm("bad-release", "gone").lines == ("refused gone is not a service in this cluster",)
+    (host.root / AGENT_ZIPAPP.lstrip("/")).write_text("raise SystemExit(2)")  # a usage error
+    assert "too old" in host.arm("bad-release", "web").lines[0]
     (host.root / "etc/nexus/orchestrator.json").unlink()
     assert host.arm("bad-release", "web").lines[0].startswith("refused this host is not a manager")
     assert not host.fault_dir.exists()

@@ -150,8 +150,7 @@ def test_assembled_script_is_independent_of_listing_order(directory: Path, monke
     names = sorted(paths)
     middle = [name for name in names if name not in (FIRST_PART, LAST_PART)]
     expected = "\n".join(paths[name].read_text() for name in (FIRST_PART, *middle, LAST_PART))
-    for program in ("bad_release", "expire_certificate"):
-        expected = expected.replace(f"@{program}.py@\n", load_python_script(program))
+    expected = expected.replace("@expire_certificate.py@\n", load_python_script("expire_certificate"))
     expected = expected.replace("@remove_routing.sh@\n", (LIBRARY / "remove_routing.sh").read_text())
     assert all(name.endswith(".sh") and not name.startswith(".") for name in names)
     for order in (sorted, lambda paths: sorted(paths, reverse=True)):

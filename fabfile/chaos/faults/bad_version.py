@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from nexus_agents.protocol.rollouts import RolloutState
 from nexus_agents.protocol.spec import CheckKind
 
+from ...common.formatting import sanitize_line
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
-from ...health.services import ServiceHealth, ServicesHealth
-
-_FAILED_STATES = ("looping", "failed")  # states of an instance that was started and then exited
+from ...health.services import SERVING_STATES, ServiceHealth, ServicesHealth
 
 
 def ineligible_services(
@@ -31,27 +31,30 @@ def _ineligible_reason(service: Service | None, health: ServiceHealth, cluster: 
     if service.schedule:
         return "is a scheduled job and serves no requests"
     if service.in_place:
-        cause = "has a volume" if any(volume.is_pinned for volume in service.volumes) else "publishes ports"
-        return f"{cause}, so a new version replaces the old one in place"
+        return "is updated stop-first, so a bad version would interrupt it"
+    if not service.auto_revert:
+        return "has auto_revert: false"
     if service.check.kind == CheckKind.TTL:
         return "has a ttl check, which a bad version may pass"
     if not health.passing:
         return "has no passing instance"
-    occupied = {instance.host for instance in health.instances}
+    occupied = {instance.host for instance in health.instances} if service.is_one_per_host else set()
     if not any(service.can_run_on(h) and alive.get(h.name, True) and h.name not in occupied for h in cluster.hosts):
-        return "has an instance on every worker, so a new version replaces an old one in place"
+        return "has no worker on which a new version could start beside the old one"
     return ""
 
 
-def version_failure_reason(current: ServiceHealth, baseline: ServiceHealth) -> str:
-    """Return where and why the new version failed, as `HOST: REASON`, or an empty string if that is not known yet."""
-    failures = [(i.host, i.note) for i in current.instances if i.current and not i.passing and i.state in _FAILED_STATES]
-    failures += [entry for entry in current.backoff_hosts if entry not in baseline.backoff_hosts]
-    return next((f"{host}: {reason}" for host, reason in failures if reason), "")
+def revert_reason(current: ServiceHealth, baseline: ServiceHealth) -> str:
+    """Return where and why the new version failed, as `HOST: REASON`. Empty until it is reverted and has no instance."""
+    rollout = current.rollout
+    if rollout is None or rollout.state is not RolloutState.REVERTED or rollout.failure is None:
+        return ""
+    if rollout == baseline.rollout or not all(instance.passing for instance in current.instances):
+        return ""
+    return sanitize_line(f"{rollout.failure.host}: {rollout.failure.detail or rollout.failure.cause}")
 
 
 def replaced_instances(current: ServiceHealth, baseline: ServiceHealth) -> tuple[str, ...]:
-    """Return the hosts whose passing old instance is gone or was replaced by a new one that does not serve."""
-    replaced_states = (*_FAILED_STATES, "starting")
-    remaining = {(i.host, i.slot) for i in current.instances if not (i.current and i.state in replaced_states)}
-    return tuple(i.host for i in baseline.instances if i.passing and (i.host, i.slot) not in remaining)
+    """Return the places, such as `w1/2`, whose old instance is gone or was replaced by one that is not running."""
+    remaining = {i.place for i in current.instances if i.state in SERVING_STATES}
+    return tuple(i.place for i in baseline.instances if i.passing and i.place not in remaining)

@@ -51,7 +51,7 @@ Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3"
 #   unit_restarted: the unit's main PID changed, or systemd counted another restart.
 #   service_waits: the cluster reports why the target service is waiting, as shown in `service.list` and the events.
 #   config_differs: the checksum of `file` changed. Afterwards the file must be restored, with the same main PID.
-#   version_failed: the target service's new version was tried, and the cluster reports why it failed.
+#   version_reverted: the primary has reverted the target service's new version and removed its instances.
 #   none: no detection is required.
 Detection: TypeAlias = Literal[
     "instance_not_passing",
@@ -60,7 +60,7 @@ Detection: TypeAlias = Literal[
     "unit_restarted",
     "service_waits",
     "config_differs",
-    "version_failed",
+    "version_reverted",
     "none",
 ]
 # When the cluster counts as recovered. The time is measured from the injection, and detection must come first.
@@ -172,6 +172,7 @@ class Fault:
         no_power_switch_hint: The alternative to suggest outside the lab.
         losses: What is unavailable during the fault.
         recovers_in_place: By design, what is lost restarts immediately on the same host.
+        awaits_restart: The service's `restart_after` is the minimum recovery time, and is added to the guaranteed one.
         checks_dns: Recovery also requires that a lookup on the target succeeds with the instances' resolver.
         no_moves_for: No instance may move, and the drill observes that for at least this many seconds. 0 allows moves.
         commands_before: Like `commands`, but run before the fault.
@@ -210,6 +211,7 @@ class Fault:
     no_power_switch_hint: str = ""
     losses: frozenset[Loss] = frozenset()
     recovers_in_place: bool = False
+    awaits_restart: bool = False
     checks_dns: bool = False
     no_moves_for: int = 0
     injected_by: Injection = "script"

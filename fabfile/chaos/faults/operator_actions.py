@@ -13,8 +13,8 @@ from .model import Fault
 DEPLOY_FAULTS = (
     Fault(
         name="bad-release",
-        description="Publishes a version of a service that exits immediately, then rolls it back like service.rollback.",
-        measures="Whether the old version keeps serving, and how quickly the cluster is steady after the rollback.",
+        description="Publishes a version of a service that exits immediately, and later withdraws it.",
+        measures="Whether the old version keeps serving, and how quickly the cluster reverts the new one.",
         target_kinds=("service",),
         default_target="service:NAME",
         targets_instance=True,
@@ -23,12 +23,12 @@ DEPLOY_FAULTS = (
         role="manager",
         ttl=90,
         hold=40,
-        detection="version_failed",
+        detection="version_reverted",
         recovery="steady_after",
         # Both limits are estimates.
         guarantee=DrillGuarantee(
-            "the old version keeps serving with no failed requests; the cluster reports why the new one fails within "
-            "30 s; one command rolls it back, and the cluster is steady within 10 s",
+            "the old version keeps serving with no failed requests; the new one is reverted automatically within 30 s; "
+            "the cluster is steady within 10 s of the undo",
             10,
             30,
             failed_requests=0,

@@ -38,16 +38,19 @@ PROCESS_FAULTS = (
     Fault(
         name="hang-service",
         description="Freezes all processes of one instance (SIGSTOP, or docker pause), so it is running but unresponsive.",
-        measures="How quickly the failing check triggers a restart and the instance passes again.",
+        measures="How quickly the instance stops getting requests, and whether its restart waits for restart_after.",
         target_kinds=("service", "one", "host"),
         default_target="one",
         targets_instance=True,
         unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
+        awaits_restart=True,
         ttl=90,
         detection="instance_not_passing",
         recovery="steady",
-        guarantee=DrillGuarantee("restarted and passing within 30 s", 30),
+        guarantee=DrillGuarantee(
+            "out of the load balancer within 5 s; restarted only after restart_after, and passing 30 s later", 30, 5
+        ),
         gameday_position=20,
     ),
     Fault(

@@ -17,11 +17,8 @@ from nexus_agents.protocol.drills import Verdict
 from ...common.errors import HostError, NexusError
 from ...config.model.service import Objective
 from ...consul_client import lock
-from ...consul_client.api import query_first_server
-from ...deploy.previous_versions import apply_service_rollback, plan_service_rollback
 from ...health import queries
 from ...health.history import Trace
-from ...health.queries import manager_remotes
 from ...health.verify import fetch_trace
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
@@ -113,8 +110,6 @@ def run_drill(
         finally:
             if run.fault_at_s is not None and (plan.fault.injected_by == "wipe" or not run.abort_reason):
                 commands.run_after_fault()
-                if plan.fault.publishes_version:
-                    roll_back_version(run, fleet)
             _undo(run, driver, target_remotes)
             # The undo used every connection again. If none had been lost, the abort had another cause.
             run.connection_lost = run.connection_lost and (
@@ -174,24 +169,6 @@ def _undo(run: DrillRun, driver: FaultDriver, target_remotes: Sequence[Remote]) 
     run.problems += [f"the undo failed on {error.host}: {error.message}" for error in errors]
     for error in errors:
         run.add_event(elapsed_seconds(run), "abort", f"THE UNDO FAILED on {error.host}: {error.message}. Run inv chaos.heal")
-
-
-def roll_back_version(run: DrillRun, fleet: Fleet) -> None:
-    """Roll back the bad version like `inv service.rollback`, and start the recovery clock.
-
-    A failure is recorded as a problem of the run. The host's own undo follows in either case.
-    """
-    name = str(run.plan.target.service)
-    try:
-        consul, rollback = query_first_server(
-            manager_remotes(fleet), lambda consul: (consul, plan_service_rollback(consul, name))
-        )
-        started_s = elapsed_seconds(run)
-        apply_service_rollback(consul, rollback)
-    except NexusError as error:
-        run.problems.append(f"the rollback failed: {error}")
-        return
-    run.mark_healed(started_s, f"rolled back (inv service.rollback {name})")
 
 
 def build_record(
@@ -281,7 +258,7 @@ def _final_verdict(
         measurement_errors=[*known_errors, *errors],
         objective=_load_objective(run),
     )
-    problems = "; ".join(run.problems)
+    problems = "; ".join([*run.problems, *run.late_request_problems(samples)])
     if findings:
         return verdict, f"{reason} {problems}".rstrip()
     if problems:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.drills import DrillGuarantee
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
+from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
@@ -78,7 +79,8 @@ class DrillPlan:
         refusal_reasons: What the fault takes down. If not empty, `force_reason` explains why the drill runs anyway.
         unmanaged_containers: Containers not managed by Nexus Ops that the drill stops and later restarts.
         stopped_services: Services that are down during the drill, because their data is on the target.
-        ineligible_services: Services that are ineligible as a target, each with the reason, such as `db has a volume, …`.
+        ineligible_services: Services that are ineligible as a target, each with the reason, such as `db has a ttl check, …`.
+        restart_after: Seconds before which the target instance must not be restarted, or 0.
     """
 
     fault: Fault
@@ -97,6 +99,7 @@ class DrillPlan:
     unmanaged_containers: tuple[str, ...] = ()
     stopped_services: tuple[str, ...] = ()
     ineligible_services: tuple[str, ...] = ()
+    restart_after: float = 0.0
 
     @property
     def hold(self) -> int:
@@ -202,7 +205,24 @@ def plan_drill(
         stopped_services=stopped,
         ineligible_services=tuple(f"{name} {reason}" for name, reason in ineligible.items()),
     )
+    if fault.awaits_restart:
+        plan = _with_restart_delay(plan, state.services)
     return replace(plan, ttl=_resolve_ttl(plan, request.ttl))
+
+
+def _with_restart_delay(plan: DrillPlan, services: Services) -> DrillPlan:
+    """Add the target's `restart_after` to the recovery limit. Raises RefusedError if no fault may last that long."""
+    name, guarantee = plan.target.service, plan.expectation.guarantee
+    delay = next((s.spec().restart_after for s in services if s.name == name), DEFAULT_RESTART_AFTER)
+    limit = delay + (guarantee.recover_s or 0)
+    if limit + UNDO_MARGIN > catalog.MAX_TTL:
+        raise RefusedError(
+            Refusal.SERVICE_INELIGIBLE,
+            f"{name} has a restart_after of {delay:g} s, and a fault may last at most {catalog.MAX_TTL} s",
+            "choose another target; nothing was injected",
+        )
+    guarantee = replace(guarantee, text=f"{guarantee.text} (restart_after: {delay:g} s)", recover_s=limit)
+    return replace(plan, expectation=replace(plan.expectation, guarantee=guarantee), restart_after=delay)
 
 
 def _ineligible_services(fault: Fault, state: ClusterState) -> dict[str, str]:

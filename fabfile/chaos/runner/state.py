@@ -8,13 +8,14 @@ from dataclasses import dataclass, field
 from ...config.model.cluster import Cluster
 from ...health.services import ServiceHealth
 from ..faults import bad_version
-from ..verdict.record import EventKind, PrimaryChange, TimelineEvent
+from ..verdict.record import EventKind, PrimaryChange, Sample, TimelineEvent
 from .load import RequestSample
 from .plan import UNDO_MARGIN, DrillPlan
 from .prober import PROBE_INTERVAL, Observation, unhealthy_hosts, unsettled_services
 
 WAIT_FACTOR = 3.0  # a drill waits this multiple of the guaranteed recovery time, and at least MIN_WAIT seconds
 MIN_WAIT = 30.0
+REVERTED_WAIT = 5.0  # seconds for which a bad version stays published after its revert, while the old one must keep serving
 # A drill aborts if the failed requests of the last ABORT_WINDOW seconds exceed both this fraction and this count.
 ABORT_WINDOW = 10.0
 MAX_FAILED_SHARE = 0.5
@@ -60,9 +61,9 @@ class DrillRun:
         if self.plan.expectation.detection == "none":
             self.detected_s = 0.0  # no detection is required
 
-    def mark_healed(self, at_s: float, text: str = "") -> None:
-        """Record the undo. `text` replaces the default description of the event."""
-        text = text or ("fault undone" if self.repair_started_s is None else "commands finished")
+    def mark_healed(self, at_s: float) -> None:
+        """Record the undo."""
+        text = "fault undone" if self.repair_started_s is None else "commands finished"
         self.healed_at_s = at_s
         self.add_event(at_s, "healed", text)
 
@@ -90,6 +91,9 @@ class DrillRun:
             self.error_s = round(max(self.error_s, gap), 2)
             since = "fault" if not self.plan.hold else "undo" if self.repair_started_s is None else "first command"
             self.add_event(received_s, "recovered", f"{self.recovered_s:.1f} s after the {since}")
+            if self.healed_at_s is None and self.recovered_s < self.plan.restart_after:
+                limit = f"its restart_after of {self.plan.restart_after:g} s"
+                self._add_problem(received_s, f"{self.plan.target.instance} was restarted before {limit}")
 
     def _track_primary(self, observation: Observation, at_s: float) -> None:
         last_epoch = self.primaries[-1].epoch if self.primaries else 0
@@ -112,10 +116,10 @@ class DrillRun:
     def _track_old_version(self, observation: Observation, at_s: float) -> None:
         """Record a problem if an old instance stops while the new version is failing."""
         if self.plan.fault.publishes_version and self.healed_at_s is None and observation.complete:
-            for host in bad_version.replaced_instances(
+            for place in bad_version.replaced_instances(
                 self._target_service(observation), self._target_service(self.baseline)
             ):
-                self._add_problem(at_s, f"the old instance of {self.plan.target.service} on {host} stopped serving")
+                self._add_problem(at_s, f"the old instance of {self.plan.target.service} on {place} stopped serving")
 
     def _track_moves(self, observation: Observation, at_s: float) -> None:
         """Record a problem if an instance leaves its host although the guarantee excludes that."""
@@ -145,6 +149,17 @@ class DrillRun:
         hosts = self.plan.target.hosts if self.plan.fault.checks_dns else ()
         return [f"names do not resolve on {h}" for h in hosts if "Lookup=ok" not in observation.watch_output.get(h, "")]
 
+    def late_request_problems(self, samples: Sequence[Sample]) -> list[str]:
+        """Return a clause if requests failed that were sent after a hung instance had to be out of the load balancer.
+
+        Earlier requests may be stuck in it. In a forced drill on the last instance, all of them are.
+        """
+        limit = self.plan.expectation.guarantee.detect_s
+        if not self.plan.fault.awaits_restart or self.plan.refusal_reasons or limit is None or self.fault_at_s is None:
+            return []
+        failed = sum(not ok and at_s > self.fault_at_s + limit + self.error_s for at_s, _, ok in samples)
+        return [f"{failed} of the requests sent more than {limit:g} s after the fault failed"] if failed else []
+
     def _add_problem(self, at_s: float, problem: str) -> None:
         """Record a problem unless it is already recorded."""
         if problem not in self.problems:
@@ -167,12 +182,12 @@ class DrillRun:
             case "instance_not_passing":
                 instances = [i for i in self._target_service(observation).instances if i.slot == self.plan.target.slot]
                 return observation.complete and not any(i.host in hosts and i.passing for i in instances)
-            case "version_failed":
-                reason = bad_version.version_failure_reason(
-                    self._target_service(observation), self._target_service(baseline)
-                )
+            case "version_reverted":
+                reason = bad_version.revert_reason(self._target_service(observation), self._target_service(baseline))
                 if reason:
-                    self.add_event(observation.received_at - self.started_at, "note", f"the new version failed on {reason}")
+                    self.add_event(
+                        observation.received_at - self.started_at, "note", f"reverted after a failure on {reason}"
+                    )
                 return bool(reason)
             case "service_waits":
                 return any(s.waiting_reason for s in health.services if s.name == self.plan.target.service)
@@ -228,6 +243,8 @@ class DrillRun:
     @property
     def max_fault_s(self) -> float:
         """The maximum number of seconds from the fault to its undo."""
+        if self.plan.fault.publishes_version and self.detected_s is not None:
+            return min(self.plan.hold, self.detected_s + REVERTED_WAIT)
         limit = self.plan.expectation.guarantee.recover_s or MIN_WAIT
         return float(self.plan.hold or min(self.plan.ttl - UNDO_MARGIN / 2, max(MIN_WAIT, WAIT_FACTOR * limit)))
 
@@ -235,7 +252,8 @@ class DrillRun:
         """Return why the fault must be undone immediately, or an empty string to continue."""
         expectation, losses = self.plan.expectation, self.plan.fault.losses
         if expectation.guarantee.failed_requests is not None or not losses & {"balancer", "instances"}:
-            recent = [s for s in samples if s.due_s > now_s - ABORT_WINDOW]
+            # By completion time: a request that the load balancer holds fails long after it was sent.
+            recent = [s for s in samples if s.due_s + s.ms / 1000 > now_s - ABORT_WINDOW]
             failed = sum(not s.ok for s in recent)
             if failed > MIN_FAILED_REQUESTS and failed > MAX_FAILED_SHARE * len(recent):
                 return f"{failed} of the last {len(recent)} requests failed"

@@ -36,6 +36,7 @@ KV_PREFIXES = (
     keys.REPLICA_COUNTS,
     keys.BLOCKED_SERVICES,
     keys.RELEASES,
+    keys.ROLLOUTS,
     keys.HOST_REQUESTS,
     keys.VOLUMES,
     keys.DRILL_HOLD,

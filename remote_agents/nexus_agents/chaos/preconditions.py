@@ -39,6 +39,8 @@ def find_blockers(values: KvSnapshot, checks: Checks, now: float) -> Iterator[st
     for name, volume in values.below(VolumePlacement, keys.VOLUMES).items():
         if volume.hold or volume.restoring:
             yield f"an operation on volume {name} is in progress"
+    for name in values.names(keys.ROLLOUTS):
+        yield f"the rollout of {name} is in progress or has failed"
     yield from find_problems(values, checks)
     for host in sorted({check["Node"] for check in checks}):  # ignores the reports of removed hosts
         if (report := values.get(DriftReport, keys.drift_report_key(host))) and report.differences:

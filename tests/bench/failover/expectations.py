@@ -72,8 +72,10 @@ _PRIMARY = (
 EXPECTATIONS = (
     Expectation("kill-service", MAIN, "service process killed: passing again", "60 s", "10 s", 10, 2),
     Expectation("kill-service", NOTICED, "service process killed: detected", "10 s"),
-    Expectation("hang-service", MAIN, "service hung (SIGSTOP): passing again", "60 s", "30 s", 30, 15),
-    Expectation("hang-service", NOTICED, "service hung: detected", "10 s"),
+    Expectation(
+        "hang-service", MAIN, "service hung (SIGSTOP): passing again", "60 s", "restart_after (60 s) + 30 s", 90, 65
+    ),
+    Expectation("hang-service", NOTICED, "service hung: detected", "10 s", "5 s", 5),
     Expectation(
         "worker-off",
         MAIN,

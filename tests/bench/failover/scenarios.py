@@ -56,7 +56,7 @@ def kill_service(lab: LabCluster) -> Measurement:
 
 
 def hang_service(lab: LabCluster) -> Measurement:
-    return _signal_service(lab, "STOP", 90)
+    return _signal_service(lab, "STOP", 120)
 
 
 def _signal_service(lab: LabCluster, signal: str, limit: float) -> Measurement:

@@ -156,24 +156,24 @@ _CONNECT_TO_M1 = f"python3 -c 'import socket; socket.create_connection((\"{_M1}\
 
 # Columns: the fault, its arguments, the host ("hello" means a host of that service), and a command that succeeds while
 # the fault is active. The command is empty for kills, which are detected by a new main PID.
-# The brackets keep a grep pattern from matching its own command line.
+# $unit is the affected unit. The brackets keep a grep pattern from matching its own command line.
 FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("kill-service", {}, "hello", ""),
-    ("hang-service", {}, "hello", "ps -o stat= -p $(systemctl show -P MainPID nexus-svc-hello) | grep -q ^T"),
+    ("hang-service", {}, "hello", "ps -o stat= -p $(systemctl show -P MainPID $unit) | grep -q ^T"),
     (
         "exhaust-service",
         {},
         "hello",
         "awk '/Max open files/ && $4 < 100 { found = 1 } END { exit !found }' "
-        "/proc/$(systemctl show -P MainPID nexus-svc-hello)/limits",
+        "/proc/$(systemctl show -P MainPID $unit)/limits",
     ),
     (
         "slow-disk",
         {},
         "hello",
-        "grep -q ' 200000$' /sys/fs/cgroup/blkio/system.slice/nexus-svc-hello.service/"
+        "grep -q ' 200000$' /sys/fs/cgroup/blkio/system.slice/$unit/"
         "blkio.throttle.read_bps_device "
-        "|| grep -q 'rbps=200000 ' /sys/fs/cgroup/system.slice/nexus-svc-hello.service/io.max",
+        "|| grep -q 'rbps=200000 ' /sys/fs/cgroup/system.slice/$unit/io.max",
     ),
     ("kill-agent", {}, "w2", ""),
     ("kill-balancer", {}, "lb1", ""),
@@ -232,11 +232,12 @@ def _case_error(lab: Lab, host: str, name: str, arguments: dict[str, str], _: st
 def _check_fault(lab: Lab, host: str, name: str, arguments: dict[str, str], probe: str) -> None:
     fault = catalog.GAMEDAY_FAULTS[name]
     values = catalog.resolve_arguments(fault, arguments)
-    service = "hello" if fault.targets_instance else None
-    unit = catalog.affected_unit(fault, values, service) or ""
+    target = instances(lab, "hello", host)[0].name if fault.targets_instance else None
+    unit = catalog.affected_unit(fault, values, target) or ""
+    probe = probe.replace("$unit", unit)
     cluster, _ = load_hosts_file(str(lab.inventory), os.environ, Path.cwd())
     args = catalog.script_arguments(
-        fault, values, service, targets.peer_addresses(fault, host, Target((host,), service, host), cluster, ADDRESSES)
+        fault, values, target, targets.peer_addresses(fault, host, Target((host,), None, host), cluster, ADDRESSES)
     )
     before, pid = settled_state(lab, host), main_pid(lab, host, unit) if unit else ""
     # The TTL outlasts the waits below, so the undo timer cannot hide a revert that does nothing.
@@ -343,8 +344,14 @@ def test_kill_service_and_kill_primary_drills_pass(steady_lab: Lab, tmp_path: Pa
     assert "kill-primary" in steady_lab.inv_ok("chaos.report")
 
 
-def test_bad_release_fails_no_request_and_is_rolled_back(steady_lab: Lab) -> None:
-    """The old version keeps serving on the same hosts. After the rollback, the cluster matches services.yml."""
+def test_hang_service_drill_waits_for_restart_after(steady_lab: Lab) -> None:
+    """The restart_after of hello is 10 s."""
+    record = run_drill(steady_lab, "hang-service", "--target", "service:hello")
+    assert (record["verdict"], record["promise"]["detect_s"], record["promise"]["recover_s"]) == ("PASS", 5, 40)
+
+
+def test_bad_release_fails_no_request_and_is_reverted(steady_lab: Lab) -> None:
+    """The old version keeps serving on the same hosts. After the undo, the cluster matches services.yml."""
     published = steady_lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}")
     before = {name: service_hosts(steady_lab, name) for name in ("hello", "boxed")}
     for name, reason in (("hello", "it is a drill"), ("boxed", "/bin/sh")):  # that image has no shell to print the message
@@ -352,14 +359,13 @@ def test_bad_release_fails_no_request_and_is_rolled_back(steady_lab: Lab) -> Non
         assert record["verdict"] == "PASS", record["why"]
         assert record["requests"]["failed"] == 0
         texts = [event["text"] for event in record["timeline"]]
-        assert any("the new version failed on" in text and reason in text for text in texts), texts
-        assert f"rolled back (inv service.rollback {name})" in texts
+        assert any("reverted after a failure on" in text and reason in text for text in texts), texts
         assert service_hosts(steady_lab, name) == before[name]
     assert steady_lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}") == published
     assert steady_lab.inv("plan").returncode == 0
 
 
-def test_bad_release_is_reverted_when_the_operator_is_killed(steady_lab: Lab, tmp_path: Path) -> None:
+def test_bad_release_is_withdrawn_when_the_operator_is_killed(steady_lab: Lab, tmp_path: Path) -> None:
     """After SIGKILL, the undo timer on a manager restores the published services byte for byte."""
     published = steady_lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}")
     drill_process = BackgroundDrill(steady_lab, tmp_path / "log", "bad-release", "--ttl", "50", "--no-load")

@@ -60,6 +60,7 @@ def test_healthy_cluster_has_no_blockers() -> None:
         (keys.DESIRED_SERVICES, {"services": {"web": 1}}, "the desired services are unreadable"),
         (keys.BLOCKED_SERVICES, {"db": "waits"}, "db waits"),
         (keys.release_key("web"), {"state": "running"}, "the release command of web"),
+        (keys.rollout_key("web"), {"state": "monitoring"}, "the rollout of web"),
         (keys.STALE_REPORTS, {"w2": RUNNING_REPORT.at}, "w2 has stopped reporting"),
         (keys.REPLICA_COUNTS, {"web": 3}, None),
         (keys.assignment_key("w2"), Assignment(epoch=1, services={}), "web has 1 of 2 instances"),

@@ -21,7 +21,7 @@ def expectation_for(fault: str, *hosts: str, primary: str | None = "m1") -> tupl
     ("key", "detect", "recover", "failed"),
     [
         ("kill-service", None, 10, None),
-        ("hang-service", None, 30, None),
+        ("hang-service", 5, 30, None),
         ("stop-host", None, 30, 0),
         ("stop-primary", None, 2, None),
         ("kill-primary", None, 5, None),

@@ -16,7 +16,7 @@ from fabfile.chaos.runner.plan import UNDO_MARGIN, DrillPlan
 from fabfile.chaos.runner.prober import Observation, steady_state_problems
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.runner.waits import require_not_held
-from fabfile.chaos.verdict.record import RequestStats
+from fabfile.chaos.verdict.record import RequestStats, Sample
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
@@ -136,8 +136,35 @@ def test_healthy_state_before_detection_is_not_a_recovery() -> None:
     assert (run.detected_s, run.recovered_s) == (None, None)
     run.observe(observation(5, services_health(service("api", 1, "w2"), service("web", 3, "m1", "-w1", "w2"))))
     assert (run.detected_s, run.recovered_s) == (3.0, None)
-    run.observe(observation(9))
-    assert run.recovered_s == 7.0
+    run.observe(observation(69))
+    assert (run.recovered_s, run.problems) == (67.0, [])
+
+
+@pytest.mark.parametrize(
+    ("failing_at", "passing_at", "verdict"), [(5, 69, "PASS"), (5, 9, "FAIL"), (9, 69, "FAIL"), (5, 95, "FAIL")]
+)
+def test_hung_instance_is_withdrawn_quickly_and_restarted_late(failing_at: int, passing_at: int, verdict: str) -> None:
+    hung = services_health(service("api", 1, "w2"), service("web", 3, "m1", "-w1", "w2"))
+    observations = (observation(at, hung if failing_at <= at < passing_at else HEALTHY) for at in range(3, 97))
+    run = injected_run(plan("hang-service", "service:web@w1", load=False), *observations)
+    assert _final_verdict(run, RequestStats(), (), None, ())[0] == verdict
+
+
+def test_only_requests_that_are_stuck_in_the_hung_instance_may_fail() -> None:
+    run = injected_run(plan("hang-service", "service:web@w1"), at=2)
+    assert not run.late_request_problems([Sample(6, 15_000, False), Sample(9, 1, True)])
+    assert run.late_request_problems([Sample(9, 15_000, False)])
+
+
+def test_hang_outlasts_the_services_restart_after() -> None:
+    def plan_with(restart_after: int) -> DrillPlan:
+        text = f"services: {{web: {{command: [a], port: 80, check: {{tcp: true, restart_after: {restart_after}s}}}}}}"
+        return plan("hang-service", "service:web", replace(SNAPSHOT, services=parse_services(text, Path("services.yml"))))
+
+    slow = plan_with(300)
+    assert slow.expectation.guarantee.recover_s == 330 < make_run(slow).max_fault_s < slow.ttl
+    with refused(Refusal.SERVICE_INELIGIBLE, naming="restart_after"):
+        plan_with(3600)
 
 
 def test_lost_host_recovery_requires_all_replicas_elsewhere() -> None:
@@ -193,6 +220,8 @@ def test_drill_stops_on_failing_requests_or_loss_of_other_host() -> None:
     run = injected_run(plan("kill-consul", "w1"), observation(3))
     assert "45 of the last 60 requests failed" in run.stop_reason(8.0, failing)
     assert run.stop_reason(30.0, failing) == ""
+    held = [replace(sample, ms=15_000) for sample in failing]
+    assert "45 of the last 60 requests failed" in run.stop_reason(23.0, held)
     assert injected_run(plan("kill-balancer"), observation(3)).stop_reason(8.0, failing) == ""
     run = injected_run(plan("kill-consul", "w1"), *(observation(n, w2=False) for n in (3, 4)))
     assert run.stop_reason(5.0, []) == ""

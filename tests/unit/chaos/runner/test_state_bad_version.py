@@ -15,7 +15,10 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.rollouts import Rollout, RolloutFailure, RolloutState
+from tests.support.messages import make_spec
 from tests.support.refusals import refused
+from tests.support.samples.cluster import make_cluster
 from tests.support.samples.drill_cluster import SNAPSHOT, WITH_VOLUMES, plan, service, services_health
 
 from .test_state import injected_run, observation
@@ -30,11 +33,13 @@ def cluster_with(entry: str, *hosts: str) -> ClusterState:
 
 
 def during_rollout(
-    *old: str, new: InstanceHealth | None = None, backoff_hosts: tuple[tuple[str, str], ...] = ()
+    *old: str, new: InstanceHealth | None = None, state: RolloutState = RolloutState.UPDATING
 ) -> ServicesHealth:
     """Return the health while the bad version is desired: the `old` instances pass but are outdated."""
     instances = (*(InstanceHealth(host, InstanceState.RUNNING, True, False) for host in old), *([new] if new else []))
-    return services_health(ServiceHealth("web", 2, instances, backoff_hosts))
+    failure = None if state is RolloutState.UPDATING else RolloutFailure(host="w2", instance="web", detail=REASON)
+    rollout = Rollout(revision="bad", state=state, previous=make_spec(), failure=failure)
+    return services_health(ServiceHealth("web", 2, instances, rollout=rollout))
 
 
 FAILING = InstanceHealth("w2", InstanceState.CRASH_LOOP, False, True, REASON)
@@ -55,20 +60,24 @@ def test_bad_release_targets_routed_service_and_standby_manager() -> None:
     assert (drill_plan.target.service, drill_plan.target.hosts, drill_plan.hold) == ("web", ("m3",), 40)
     assert drill_plan.expectation.guarantee.failed_requests == 0
     drill_plan = plan("bad-release", snapshot=WITH_VOLUMES)
-    assert drill_plan.target.service == "api"
-    assert sorted(drill_plan.ineligible_services) == [
-        "db has a volume, so a new version replaces the old one in place",
-        "web has an instance on every worker, so a new version replaces an old one in place",
-    ]
+    assert drill_plan.target.service == "web"
+    assert drill_plan.ineligible_services == ("db is updated stop-first, so a bad version would interrupt it",)
+
+
+def test_bad_release_runs_on_a_single_host() -> None:
+    state = cluster_with("{command: [a], port: 8080, domain: web.test}", "m1")
+    single = replace(state, cluster=make_cluster(m1="manager worker loadbalancer"), raft_leader="m1", alive={"m1": True})
+    drill_plan = plan("bad-release", snapshot=single)
+    assert (drill_plan.target.hosts, drill_plan.expectation.guarantee.failed_requests) == (("m1",), 0)
 
 
 @pytest.mark.parametrize(
     ("entry", "hosts", "cause"),
     [
-        ("{command: [a], volumes: ['web:/srv/a']}", ["w1"], "volume"),
-        ("{image: a, publish: [53]}", ["w1"], "ports"),
+        ("{command: [a], volumes: ['web:/srv/a']}", ["w1"], "stop-first"),
+        ("{command: [a], port: 8080, auto_revert: false}", ["w1"], "auto_revert"),
         ("{command: [a]}", ["w1"], "ttl check"),
-        ("{command: [a], port: 8080, replicas: all}", ["m1", "w1", "w2"], "every worker"),
+        ("{command: [a], port: 8080, network: host, update: start-first}", ["m1", "w1", "w2"], "no worker"),
         ("{command: [a], port: 8080}", ["-w1"], "no passing instance"),
         ("{command: [a], schedule: '@daily'}", ["w1"], "scheduled job"),
     ],
@@ -84,24 +93,27 @@ def test_bad_release_rejects_target_with_host() -> None:
         plan("bad-release", "service:api@w2")
 
 
-def test_bad_release_is_detected_by_failure_and_recovers_after_rollback() -> None:
-    """A starting instance is not a detection. A failed one may already have been removed from its worker."""
+def test_bad_release_is_detected_by_its_revert_and_recovers_after_the_undo() -> None:
     run = make_run(
-        CONVERGED,
-        during_rollout("m1", "w1", new=replace(FAILING, state="starting", note="")),
         during_rollout("m1", "w1", new=FAILING),
+        during_rollout("m1", "w1", new=FAILING, state=RolloutState.REVERTED),
+        during_rollout("m1", "w1", state=RolloutState.REVERTED),
     )
-    assert run.detected_s == 3.0
-    assert f"the new version failed on w2: {REASON}" in [m.text for m in run.events]
-    for at in (20, 35):
-        run.observe(observation(at, during_rollout("m1", "w1")))
-    run.mark_healed(42.0, "rolled back")
-    run.observe(observation(43, during_rollout("m1", "w1")))
+    assert (run.detected_s, run.max_fault_s) == (3.0, 8.0)
+    assert f"reverted after a failure on w2: {REASON}" in [m.text for m in run.events]
+    run.mark_healed(10.0)
+    run.observe(observation(11, during_rollout("m1", "w1", state=RolloutState.REVERTED)))
     assert run.recovered_s is None
-    run.observe(observation(44, CONVERGED))
+    run.observe(observation(12, CONVERGED))
     assert run.recovered_s == 2.0
     assert _final_verdict(run, RequestStats(), (), None, ())[0] == "PASS"
-    assert make_run(during_rollout("m1", "w1", backoff_hosts=(("w2", REASON),))).detected_s == 1.0
+
+
+def test_failure_without_a_revert_fails_the_drill() -> None:
+    run = make_run(during_rollout("m1", "w1", state=RolloutState.FAILED))
+    run.mark_healed(10.0)
+    run.observe(observation(12, CONVERGED))
+    assert _final_verdict(run, RequestStats(), (), None, ())[0] == "FAIL"
 
 
 @pytest.mark.parametrize("new", [FAILING, replace(FAILING, host="w1", state="starting")])

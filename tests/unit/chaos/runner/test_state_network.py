@@ -46,7 +46,7 @@ def test_replicas_must_share_the_survivors_unless_they_use_the_host_network(sett
 
 
 def test_bad_version_must_not_displace_a_second_replica() -> None:
-    assert replaced_instances(service("web", 2, "w1"), service("web", 2, "w1", "w1")) == ("w1",)
+    assert replaced_instances(service("web", 2, "w1"), service("web", 2, "w1", "w1")) == ("w1/2",)
 
 
 def test_kill_mesh_fails_on_a_move_but_not_on_autoscaling() -> None:
