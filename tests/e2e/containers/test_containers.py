@@ -36,11 +36,12 @@ def test_deploy_reinstalls_docker_client_without_restarting_containers(services_
     [host] = service_hosts(services_lab, "boxed")
     if "apt-get: ok" not in services_lab.run(host, "apt-get update -qq >/dev/null 2>&1 && echo apt-get: ok", check=False):
         pytest.skip("the lab hosts cannot reach their apt sources")
-    before = services_lab.run(host, "docker inspect -f '{{.State.Pid}}' nexus-svc-boxed")
+    show_pid = "docker inspect -f '{{.State.Pid}}' " + instance(services_lab, "boxed").container
+    before = services_lab.run(host, show_pid)
     services_lab.run(host, "mv /usr/bin/docker /usr/bin/docker.off")
     try:
         services_lab.deploy()
-        assert services_lab.run(host, "docker inspect -f '{{.State.Pid}}' nexus-svc-boxed") == before
+        assert services_lab.run(host, show_pid) == before
     finally:
         services_lab.run(host, "[ -e /usr/bin/docker ] || cp /usr/bin/docker.off /usr/bin/docker; rm -f /usr/bin/docker.off")
     assert services_lab.inv("plan").returncode == 0

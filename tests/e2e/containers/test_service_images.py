@@ -14,6 +14,7 @@ from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.lab import demo_services
 from fabfile.lab.compose import container_name
 from tests.e2e.containers.test_containers import _REGISTRY, WORKERS, is_serving, start_registry
+from tests.e2e.support.instances import instance, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 TOKEN = "lab-token-5b1f"
@@ -53,8 +54,8 @@ def services_yml(services_lab: Lab) -> Iterator[Path]:
 def index_pages(lab: Lab, service: str) -> set[str]:
     """Return the index pages of the service's instances."""
     return {
-        lab.run(host, f"docker exec nexus-svc-{service} /bin/busybox cat /www/index.html").strip()
-        for host in service_hosts(lab, service)
+        lab.run(target.host, f"docker exec {target.container} /bin/busybox cat /www/index.html").strip()
+        for target in instances(lab, service)
     }
 
 
@@ -123,8 +124,8 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab,
         lab.inv_ok("secrets.set", "LAB_TOKEN", "--file", str(value))
         assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
         lab.deploy()
-        [host] = service_hosts(lab, "boxed")
-        assert f"{image}@sha256:" in lab.run(host, "docker inspect -f '{{.Config.Image}}' nexus-svc-boxed")
+        boxed = instance(lab, "boxed")
+        assert f"{image}@sha256:" in lab.run(boxed.host, "docker inspect -f '{{.Config.Image}}' " + boxed.container)
         assert lab.inv("plan").returncode == 0
         for worker in WORKERS:
             paths = lab.run(worker, f"grep -rlsF {LOGIN} /run /root /etc --exclude-dir=lab-registry", check=False).split()

@@ -24,6 +24,7 @@ from tests.e2e.support.cluster_state import (
     primary,
     running_pids,
 )
+from tests.e2e.support.instances import instance
 from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import (
     HOSTS,
@@ -62,7 +63,7 @@ def _shell(command: str) -> str:
 _RECOVERED = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p != {before} &&
   nsenter -n -t $p curl -sf -m 1 127.0.0.1:8080 >/dev/null &&
   curl -sf -m 1 -H "X-Consul-Token: $(cat /etc/nexus/secret-worker-token)" \
-  --unix-socket /run/consul/http.sock 'localhost/v1/kv/{key}?raw' | grep -E '"hello": *[{{][^}}]*"passing": *true'
+  --unix-socket /run/consul/http.sock 'localhost/v1/kv/{key}?raw' | grep -E '"{name}": *[{{][^}}]*"passing": *true'
 """
 
 
@@ -74,18 +75,19 @@ def test_instance_recovers_from_50_consecutive_kills(services_lab: Lab) -> None:
     eventually(lambda: is_settled(services_lab))
     assert "crashed" not in services_lab.inv_ok("service.list")
     assert len(load.failed()) <= len(load.samples) // 4  # requests in flight may fail
-    eventually(lambda: len(running_pids(services_lab, "nexus-svc-hello.service")) == 2)
+    eventually(lambda: len(running_pids(services_lab, "hello")) == 2)
     # Reset the count. Otherwise, one more kill in a later test would continue this crash loop.
-    services_lab.run(host, "systemctl restart nexus-svc-hello.service")
+    services_lab.run(host, f"systemctl restart {instance(services_lab, 'hello', host).unit}")
     eventually(lambda: "manual restart" in " ".join(services_lab.inv("service.list").stderr.split()))
     eventually(lambda: is_settled(services_lab))
 
 
 def kill_repeatedly(lab: Lab, host: str, times: int) -> None:
-    unit = "nexus-svc-hello.service"
+    target = instance(lab, "hello", host)
+    unit = target.unit
     for _ in range(times):
         before = lab.run(host, f"systemctl show -P MainPID {unit}; systemctl kill -s KILL {unit}").split()[0]
-        lab.eventually(host, _RECOVERED.format(unit=unit, before=before, key=keys.health_key(host)))
+        lab.eventually(host, _RECOVERED.format(unit=unit, name=target.name, before=before, key=keys.health_key(host)))
         time.sleep(0.5)  # the worker polls twice a second, and five exits with no pass in between count as a crash loop
 
 
@@ -102,7 +104,7 @@ def token_files(lab: Lab) -> dict[str, str]:
 def test_interrupted_token_rotation_resumes_and_revokes_old_tokens(services_lab: Lab) -> None:
     """All tokens are replaced, including the management token. Neither Consul nor any service is restarted."""
     old, pids = services_lab.secrets(), consul_pids(services_lab)
-    service_pids = running_pids(services_lab, "nexus-svc-hello.service")
+    service_pids = running_pids(services_lab, "hello")
     files = token_files(services_lab)
     services_lab.kill_at(r"m\d +done: ", "secrets.rotate", "tokens", "--yes")
     wait_until_idle(services_lab)
@@ -117,7 +119,7 @@ def test_interrupted_token_rotation_resumes_and_revokes_old_tokens(services_lab:
     assert is_token_rejected(services_lab, str(old["management"]))
     assert not is_token_rejected(services_lab, str(new["management"]))
     assert consul_pids(services_lab) == pids
-    assert running_pids(services_lab, "nexus-svc-hello.service") == service_pids
+    assert running_pids(services_lab, "hello") == service_pids
     services_lab.wait_healthy()
     assert_hung_process_is_restarted(services_lab)  # the worker and the catalog mirror must use their new tokens
 
@@ -131,11 +133,12 @@ def passing_instances(lab: Lab, service: str) -> str:
 def assert_hung_process_is_restarted(services_lab: Lab) -> None:
     """Freeze an instance. The servers must see its check fail, and the worker agent must restart it."""
     host = service_hosts(services_lab, "hello")[0]
-    before = running_pids(services_lab, "nexus-svc-hello.service")[host]
-    eventually(lambda: f'"hello@{host}"' in passing_instances(services_lab, "hello"))
-    services_lab.run(host, "systemctl kill -s STOP nexus-svc-hello.service")
-    eventually(lambda: f'"hello@{host}"' not in passing_instances(services_lab, "hello"))
-    eventually(lambda: running_pids(services_lab, "nexus-svc-hello.service").get(host) not in (None, before))
+    before = running_pids(services_lab, "hello")[host]
+    target = instance(services_lab, "hello", host)
+    eventually(lambda: f'"{target.name}@{host}"' in passing_instances(services_lab, "hello"))
+    services_lab.run(host, f"systemctl kill -s STOP {target.unit}")
+    eventually(lambda: f'"{target.name}@{host}"' not in passing_instances(services_lab, "hello"))
+    eventually(lambda: running_pids(services_lab, "hello").get(host) not in (None, before))
     eventually(lambda: is_settled(services_lab))
     for host in HOSTS:
         log = "journalctl -u consul -o cat --since -5s | grep -E 'ACL not found|blocked by ACLs'"
@@ -269,15 +272,15 @@ def test_primary_keeps_writing_after_the_raft_leader_fails(services_lab: Lab) ->
 
 def test_services_keep_running_without_managers(services_lab: Lab) -> None:
     """Instances are untouched, a killed one restarts, and the cluster recovers automatically when the managers return."""
-    pids = running_pids(services_lab, "nexus-svc-hello.service")
+    pids = running_pids(services_lab, "hello")
     for host in MANAGERS:
         services_lab.run(host, "systemctl stop nexus-orchestrator consul")
     try:
         time.sleep(12)  # longer than any agent timer; bench.failover stops them for two minutes
-        assert running_pids(services_lab, "nexus-svc-hello.service") == pids
+        assert running_pids(services_lab, "hello") == pids
         host = next(h for h in pids if h != "m1")
-        services_lab.run(host, "systemctl restart nexus-worker; systemctl kill -s KILL nexus-svc-hello.service")
-        eventually(lambda: running_pids(services_lab, "nexus-svc-hello.service").get(host) not in (None, pids[host]))
+        services_lab.run(host, f"systemctl restart nexus-worker; kill -KILL {pids[host]}")
+        eventually(lambda: running_pids(services_lab, "hello").get(host) not in (None, pids[host]))
         assert "specify its worker with --host" in services_lab.inv("service.exec", "hello", "--", "true").stderr
         services_lab.inv_ok("service.exec", "hello", "--host", host, "--", "true")
     finally:
@@ -291,20 +294,20 @@ def test_services_keep_running_without_managers(services_lab: Lab) -> None:
 def test_killed_consul_agent_does_not_restart_services(services_lab: Lab) -> None:
     """The instances keep their PIDs and are reported as ready again."""
     host = next(h for h in service_hosts(services_lab, "hello") if h != "m1")
-    pid = running_pids(services_lab, "nexus-svc-hello.service")[host]
+    pid = running_pids(services_lab, "hello")[host]
     agent = consul_pids(services_lab)[host]
     services_lab.run(host, "systemctl kill -s KILL consul")
     eventually(lambda: consul_pids(services_lab)[host] not in ("0", agent))
     eventually(lambda: host in service_hosts(services_lab, "hello"))
     time.sleep(5)
-    assert running_pids(services_lab, "nexus-svc-hello.service")[host] == pid
+    assert running_pids(services_lab, "hello")[host] == pid
     eventually(lambda: is_settled(services_lab))
 
 
 def test_container_recovers_from_a_kill_and_a_docker_restart(services_lab: Lab) -> None:
     host = service_hosts(services_lab, "boxed")[0]
     first = services_lab.run(host, "docker ps -q --filter name=nexus-svc-boxed").strip()
-    services_lab.run(host, "docker kill nexus-svc-boxed")
+    services_lab.run(host, f"docker kill {first}")
     running_container = "docker ps -q --filter name=nexus-svc-boxed"
     eventually(lambda: services_lab.run(host, running_container).strip() not in ("", first))
     services_lab.run(host, "systemctl stop docker.socket docker")
@@ -319,11 +322,11 @@ def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: La
     shutil.copy(ROOT / "tasks.py", tmp_path)
     with (tmp_path / "remote_agents" / "nexus_agents" / "common" / "runtime.py").open("a") as source:
         source.write("# newer\n")
-    pids = running_pids(services_lab, "nexus-svc-hello.service")
+    pids = running_pids(services_lab, "hello")
     with LoadGenerator(HELLO, rate=20) as load:
         assert "restart nexus-worker" in services_lab.deploy_from(tmp_path)
         time.sleep(3)
-    assert running_pids(services_lab, "nexus-svc-hello.service") == pids
+    assert running_pids(services_lab, "hello") == pids
     assert load.failed() == []
     services_lab.deploy()
 
@@ -341,11 +344,9 @@ def test_agents_run_under_another_python_version(services_lab: Lab, tmp_path: Pa
         eventually(lambda: primary(services_lab)[0] != "")
         services_lab.inv_ok("promote", "m1", "--yes")
         services_lab.inv_ok("service.scale", "hello", "3", "--yes")
-        pid = running_pids(services_lab, "nexus-svc-hello.service")["m1"]
+        pid = running_pids(services_lab, "hello")["m1"]
         services_lab.run("m1", f"kill -9 {pid}")
-        eventually(
-            lambda: running_pids(services_lab, "nexus-svc-hello.service").get("m1", pid) != pid and is_settled(services_lab)
-        )
+        eventually(lambda: running_pids(services_lab, "hello").get("m1", pid) != pid and is_settled(services_lab))
         services_lab.inv_ok("service.scale", "hello", "2", "--yes")
         assert primary(services_lab)[0] == "m1"
         for unit in units:
@@ -364,7 +365,7 @@ def test_scale_restart_logs_and_crash_loop(services_lab: Lab, tmp_path: Path) ->
     try:
         services_lab.inv_ok("service.scale", "hello", "3", "--yes")
         assert file.read_text() == before.replace("replicas: 2", "replicas: 3")
-        assert len(running_pids(services_lab, "nexus-svc-hello.service")) == 3
+        assert len(running_pids(services_lab, "hello")) == 3
         with LoadGenerator(HELLO, rate=10) as load:
             services_lab.inv_ok("service.restart", "hello", "--yes")
         assert load.failed() == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from tests.e2e.support.cluster_state import running_pids
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 
@@ -26,7 +27,7 @@ def test_lost_check_update_is_resent_promptly(services_lab: Lab) -> None:
     """The worker retries a status change that it could not write because the servers were unreachable."""
     lab = services_lab
     host = next(h for h in service_hosts(lab, "hello") if h != "m1")  # m1's Consul agent is itself a server
-    pid = lab.run(host, "systemctl show -P MainPID nexus-svc-hello").strip()
+    pid = running_pids(lab, "hello")[host]
     lab.run(host, f"kill -STOP {pid}")
     eventually(lambda: host not in service_hosts(lab, "hello"))
     try:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from tests.e2e.support.cluster_state import running_instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts, services
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -40,10 +41,10 @@ def test_replicas_spread_again_after_a_drain_and_lose_no_request(drain_lab: Lab)
     with LoadGenerator(HELLO, rate=10) as load:
         lab.inv_ok("host.drain", "m1", "--yes")
         lab.inv_ok("host.drain", "w1", "--yes")
-        assert {"nexus-svc-hello.service", "nexus-svc-hello.2.service"} <= set(service_units(lab, "w2"))
+        assert len(running_instances(lab, "hello", ["w2"])) == 2
         lab.inv_ok("host.undrain", "w1")
         eventually(lambda: ready_instances(lab) == ["w1", "w2"])
-        eventually(lambda: "nexus-svc-hello.2.service" not in service_units(lab, "w2"))
+        eventually(lambda: len(running_instances(lab, "hello", ["w2"])) == 1)
     assert not load.failed(), load.failed()[:5]
 
 

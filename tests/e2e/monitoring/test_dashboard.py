@@ -111,7 +111,7 @@ def test_restart_runs_only_after_confirmation(client: DashboardClient, services_
         client.post("answer", {"number": prompt["number"], "text": answer})
         finished = next(value for name, value in stream if name == "run" and value["code"] is not None)
         assert finished["code"] == code, finished["output"]
-    assert lab.run(host, pid) != before
+    eventually(lambda: lab.run(host, pid) != before)
     assert "service.restart hello" in lab.inv_ok("audit")
 
 

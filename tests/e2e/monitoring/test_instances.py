@@ -18,7 +18,8 @@ def test_commands_tell_instances_apart(services_lab: Lab) -> None:
         assert "crowd.2[" in lab.inv_ok("service.logs", "crowd")
         before = running_instances(lab, "crowd")
         lab.inv_ok("service.restart", "crowd", "--yes")
-        assert [pid != before[key] for key, pid in running_instances(lab, "crowd").items()] == [True] * 4
+        eventually(lambda: len(running_instances(lab, "crowd")) == 4)
+        assert not before.items() & running_instances(lab, "crowd").items()
 
 
 def test_verify_names_a_service_that_listens_only_on_localhost(services_lab: Lab) -> None:

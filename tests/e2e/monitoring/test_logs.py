@@ -13,7 +13,7 @@ from tests.e2e.support.lab import ROOT, Lab, eventually
 def test_logs_are_merged_by_time_and_filtered_by_service(services_lab: Lab) -> None:
     lines = [json.loads(line) for line in services_lab.inv_ok("logs", "--json", "--since", "1d").splitlines()]
     assert [line["at"] for line in lines] == sorted(line["at"] for line in lines)
-    units = {line["unit"] for line in lines}
+    units = {line["unit"].partition(".")[0] for line in lines}
     assert {"consul", "caddy", "nexus-worker", "nexus-balancer", "nexus-orchestrator", "nexus-svc-hello"} <= units
     assert {"nexus-router", "nexus-dns"} <= units
     service_lines = services_lab.inv_ok("logs", "--service", "hello", "--json", "--since", "1d").splitlines()

@@ -18,6 +18,8 @@ from tests.e2e.support.lab import RELEASES, ROOT, Lab, plain_services
 from tests.support.caddy.binaries import caddy_binary
 
 _RECOVERY_SECONDS = 20  # how long the cluster may take to recover without a deploy
+# Ends a `check` line. With the defaults, a test would wait 60 s for a held request or the restart of a hung instance.
+_SHORT_TIMEOUTS = "timeout: 1s, restart_after: 10s}\n    timeout: 10s\n"
 
 
 def log(text: str) -> None:
@@ -126,7 +128,7 @@ class Baseline:
         file = self.lab.inventory.with_name("services.yml")
         if services:
             demo_services.ensure_demo_image()
-            file.write_text(plain_services())
+            file.write_text(plain_services().replace("timeout: 1s}\n", _SHORT_TIMEOUTS))
         else:
             file.unlink(missing_ok=True)
         output = self.lab.deploy()

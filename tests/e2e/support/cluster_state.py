@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.config.model.network import BRIDGE_DEVICE, LAB_RANGE, MESH_DEVICE
@@ -26,21 +26,16 @@ def is_settled(lab: Lab) -> bool:
     return lab.inv("service.list").returncode == 0
 
 
-def running_pids(lab: Lab, unit: str) -> dict[str, str]:
-    """Return the unit's main PID on each worker where it runs."""
-    pids = {}
-    for host in WORKERS:
-        pid = lab.run(host, f"systemctl show -P MainPID {unit}", check=False).strip()
-        if pid not in ("", "0"):
-            pids[host] = pid
-    return pids
+def running_pids(lab: Lab, service: str) -> dict[str, str]:
+    """Return the main PID by worker, for a service with at most one instance on each."""
+    return {host: pid for (host, _), pid in running_instances(lab, service).items()}
 
 
-def running_instances(lab: Lab, service: str) -> dict[tuple[str, str], str]:
+def running_instances(lab: Lab, service: str, hosts: Iterable[str] = WORKERS) -> dict[tuple[str, str], str]:
     """Return the main PID of each running instance by (host, unit), as systemd reports it. Stopped workers are skipped."""
     patterns = shlex.join((keys.unit_name(service), keys.unit_name(f"{service}.[0-9]*")))
     pids = {}
-    for host in WORKERS:
+    for host in hosts:
         for block in lab.run(host, f"systemctl show -p Id -p MainPID {patterns}", check=False).split("\n\n"):
             unit = dict(re.findall(r"^(\w+)=(.*)$", block, re.M))
             if unit.get("MainPID", "0") != "0":
