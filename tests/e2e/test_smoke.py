@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.chaos.runner.load import LoadGenerator, fetch, make_tls_context
+from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from fabfile.lab import compose, demo_services
 from nexus_agents.protocol import keys
 from tests.e2e.support import volumes
@@ -35,9 +35,20 @@ from tests.e2e.support.cluster_state import (
     running_instances,
 )
 from tests.e2e.support.instances import http_get, instance, instances, run_in_network, service_address
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, extra_services, service_host, service_hosts
+from tests.e2e.support.lab import (
+    HOSTS,
+    MANAGERS,
+    Lab,
+    eventually,
+    extra_services,
+    service_host,
+    service_hosts,
+    service_lines,
+)
 from tests.e2e.support.security_checks import with_metrics_from
 from tests.e2e.support.ssh_sessions import counting_sessions
+from tests.support import versioned_server
+from tests.support.mixed_load import MixedLoad
 
 pytestmark = pytest.mark.smoke
 NETWORK_SERVICES = """\
@@ -73,7 +84,7 @@ def no_failed_request(samples: int = 20) -> Iterator[None]:
 def greetings() -> set[bytes]:
     """Return the first word of several responses from hello, enough to reach every instance."""
     context = make_tls_context(HELLO)
-    return {fetch(HELLO, context)[1].partition(b" ")[0] for _ in range(12)}
+    return {fetch(HELLO, context)[1].partition(b" ")[0] for _ in range(30)}
 
 
 @pytest.fixture
@@ -165,6 +176,28 @@ def test_rolling_update_and_service_rollback_lose_no_request(cluster: Lab) -> No
     finally:
         file.write_text(original)
         cluster.deploy()
+
+
+def test_only_instance_is_replaced_on_its_host_and_survives_a_broken_version(cluster: Lab) -> None:
+    target, file = LoadTarget(HELLO.address, "solo.lab.test"), cluster.inventory.with_name("services.yml")
+    command = ["python3", "-c", f"exec({Path(versioned_server.__file__).read_text()!r})"]
+
+    def solo(**env: str) -> str:
+        entry = {"command": command, "port": 8080, "check": "/", "domain": target.domain, "labels": {"host": "w1"}}
+        return service_lines({"solo": {**entry, "env": env}})
+
+    with extra_services(cluster, solo(VERSION="one")) as others:
+        with MixedLoad(target) as load:  # handshakes fail until Caddy has issued the certificate
+            eventually(lambda: load.serves("one"))
+        with MixedLoad(target) as load:
+            file.write_text(others + solo(VERSION="two"))
+            cluster.inv_ok("service.deploy", "--yes")
+            file.write_text(others + solo(VERSION="three", FAILURE="import"))
+            broken = cluster.inv("service.deploy", "--yes")
+            eventually(lambda: list(running_instances(cluster, "solo")) == [("w1", keys.unit_name("solo.2"))])
+    assert (broken.returncode, "ModuleNotFoundError" in broken.stderr) == (1, True), broken.stderr
+    assert load.failed() == []
+    assert load.serves("two")
 
 
 def test_host_rollback_restores_the_previous_generation(cluster: Lab, tmp_path: Path) -> None:
