@@ -71,16 +71,32 @@ def balancer(
     _publish({"bench.balancer": benchmark.measure(cluster, count, print_message)}, report)
 
 
-@command(help=_HELP)
+@command(
+    help={
+        **_HELP,
+        "runs": "number of one-line changes per tool (default: 3)",
+        "deploys": "number of deploys with a slow request in flight (default: 20)",
+    }
+)
 def change(
-    c: Context, runs: int = 5, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    runs: int = 3,
+    deploys: int = 20,
+    inventory_: str = "",
+    report: str = "",
+    yes: bool = False,
+    debug: bool = False,
 ) -> None:
-    """Compare the time to serve a source change with Docker Compose over SSH. Needs the deployed lab."""
+    """Compare deploys on one host under load with Docker Compose and Nomad. Wipes the lab's spare node."""
     from tests.bench.change import benchmark as change_benchmark
+    from tests.bench.maintenance.benchmark import require_spare
 
     cluster, count = _load_lab(inventory_, runs)
-    confirm(f"Temporarily add a service to cluster {cluster.name} and a container to {change_benchmark.HOST}?", yes)
-    _publish({"bench.change": change_benchmark.measure(cluster, count, print_message)}, report)
+    if deploys < 1:
+        raise InputError([f"--deploys: must be at least 1, not {deploys}"], "--deploys 20")
+    require_spare(cluster)
+    confirm("Wipe the lab's spare node (127.0.7.7)?", yes)
+    _publish({"bench.change": change_benchmark.measure(cluster, count, deploys, print_message)}, report)
 
 
 @command(help=_HELP)

@@ -1,1 +1,1 @@
-"""bench.change: time from a source change to the new response, compared with Docker Compose."""
+"""bench.change: deploys on one host under load, compared with Docker Compose and Nomad."""

@@ -1,146 +1,208 @@
-"""Measure the time from a source change to the new response, compared with Docker Compose over SSH."""
+"""Measure deploys on one host under load, and compare a large Django site's with Docker Compose and Nomad."""
 
 from __future__ import annotations
 
+import json
+import secrets
+import shutil
 import subprocess
-import tempfile
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-import yaml
+import pytest
 
+from fabfile.artifacts.binaries import load_pins
+from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
-from fabfile.lab import demo_services, engine
-from fabfile.lab.compose import NODES, container_name
-from fabfile.lab.nodes import STATE_DIRECTORY
-from tests.bench.change import page_poller
-from tests.bench.change.compose_page import PORT as COMPOSE_PORT
-from tests.bench.change.compose_page import ComposePage
-from tests.bench.change.report import COMPOSE, NEXUS, NOTES, Change, changes_table, parse_change
-from tests.bench.harness import machine
-from tests.bench.harness.measure import Progress
-from tests.bench.harness.stats import Sample
-from tests.bench.harness.targets import lab_targets
-from tests.bench.harness.tools import WORK
-from tests.bench.lab.cluster import LabCluster
-from tests.bench.lab.project import BenchProject
+from fabfile.lab.compose import SPARE
+from tests.bench.change import django_site, peers, report
+from tests.bench.change.report import Run, SiteResult
+from tests.bench.harness import machine, tools
+from tests.bench.harness.measure import Progress, run
+from tests.bench.harness.wipe import wipe
+from tests.bench.lab.project import check_exit_code
+from tests.bench.network.density import NOMAD, SPARE_NODE, find_nomad, run_on_node, write_spare_inventory
+from tests.support import versioned_server, websocket_service
+from tests.support.caddy.binaries import caddy_binary
+from tests.support.mixed_load import MixedLoad, Response
 
-HOST = "w1"  # runs the Compose container
-SERVICE, DOMAIN, PORT = "bench-page", "page.lab.test", 8098
-_STEADY_TIMEOUT = 180.0  # seconds to wait for a steady state before each run
-_POLL_AFTER = 3.0  # seconds for which polling continues after the command
+COMPOSE = "Docker Compose"
+_WORK = tools.WORK / "change"
+_SITE = _WORK / "site"
+_COUNTER_TABLE = "inet bench_change"
 
 
-@dataclass(frozen=True, slots=True)
-class DeployMethod:
-    """One way to deploy the page.
-
-    Attributes:
-        page: The source file to change.
-        command: Deploys the change.
-        endpoint: The address, port and domain that page_poller.py requests.
-    """
-
-    page: Path
-    command: Callable[[], Sample]
-    endpoint: tuple[str, int, str]
+def _target(service: str, port: int = 443) -> LoadTarget:
+    return LoadTarget(SPARE_NODE.cluster, f"{service}.lab.test", django_site.URL_PATH, port, tls=port == 443)
 
 
-def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
-    """Deploy the page with both tools, run `count` rounds, clean up, and return the parts of the Markdown section.
+def services(version: str, *, with_site: bool = False) -> str:
+    """Return a services.yml with the WebSocket service, this version of the small server, and optionally the site."""
+    entries: dict[str, Mapping[str, Any]] = {
+        "echo": {"command": ["python3", "-c", f"exec({websocket_service.PROGRAM!r})"]},
+        "small": {"source": "./small", "command": ["python3", "versioned_server.py"], "env": {"VERSION": version}},
+    }
+    if with_site:
+        entries["site"] = {"source": "./site", "command": ["python3", "app/serve.py"]}
+    common = {"port": 8080, "check": {"http": django_site.URL_PATH, "interval": "1s", "timeout": "1s"}}
+    return json.dumps(
+        {"services": {name: {**entry, **common, "domain": _target(name).domain} for name, entry in entries.items()}}
+    )
+
+
+def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> list[str]:
+    """Return the parts of the Markdown section. Wipes the spare node before and after.
+
+    Args:
+        runs: The number of one-line changes per tool.
+        deploys: The length of the series of deploys with a slow request in flight.
 
     Raises:
-        NexusError: The lab is not running, did not reach a steady state in time, or a change was never served.
+        NexusError: Nomad or the default Caddy is unavailable, a command failed, or a version was never served.
     """
-    work = WORK / "change"
-    with closing(LabCluster(cluster)) as lab, tempfile.TemporaryDirectory(prefix="nxb") as sockets:
-        demo_services.ensure_demo_image([HOST])
-        project = BenchProject(cluster, work)
-        target = next(t for t in lab_targets(cluster, work) if t.name == HOST)
-        compose = ComposePage(target, work / "compose", Path(sockets))
-        node = next(node for node in NODES if node.name == HOST)
-        balancer = cluster.hosts_with_role("loadbalancer")[0].name
-        methods = {
-            NEXUS: DeployMethod(
-                work / "page/index.html", lambda: project.inv("service.deploy", "--yes"), ("127.0.0.1", 443, DOMAIN)
-            ),
-            COMPOSE: DeployMethod(compose.page, compose.up, (node.cluster, COMPOSE_PORT, DOMAIN)),
-        }
-        try:
-            for method in methods.values():
-                write_page(method.page, "version 0")
-            project.deploy(services(project.shipped))
-            compose.up()
-            changes: dict[str, list[Change]] = {name: [] for name in methods}
-            for number in range(1, count + 1):
-                for name, method in methods.items():
-                    lab.wait_until_steady(_STEADY_TIMEOUT)
-                    changes[name].append(change(method, f"version {number}", poller_argv(balancer, method)))
-                    progress(f"  round {number}/{count}  {name}: {summary(changes[name][-1])}")
-            version = lab.watcher().version()
-        finally:
-            try:
-                project.deploy(project.shipped)
-            finally:
-                compose.remove()
-    return [f"{machine.size()}. Consul {version}. {count} rounds.\n", changes_table(changes), NOTES]
-
-
-def services(shipped: str) -> str:
-    """Add the page to the text of services.yml. It is served by busybox, which the lab's hosts have installed."""
-    document = yaml.safe_load(shipped) or {}
-    page = {
-        "source": "./page",
-        "command": ["busybox", "httpd", "-f", "-p", str(PORT), "-h", "."],
-        "port": PORT,
-        "check": {"http": "/", "interval": "1s", "timeout": "1s"},
-        "replicas": 2,
-        "domain": DOMAIN,
-    }
-    return yaml.safe_dump({**document, "services": {**(document.get("services") or {}), SERVICE: page}}, sort_keys=False)
-
-
-def write_page(page: Path, text: str) -> None:
-    page.parent.mkdir(parents=True, exist_ok=True)
-    page.write_text(f"{text}\n")
-
-
-def poller_argv(host: str, method: DeployMethod) -> list[str]:
-    """Return the argv that runs page_poller.py on a lab node."""
-    script = Path(page_poller.__file__).read_text(encoding="utf-8")
-    return ["docker", "exec", "--interactive", container_name(host), "python3", "-c", script, *map(str, method.endpoint)]
-
-
-def change(method: DeployMethod, text: str, poller: list[str], after: float = _POLL_AFTER) -> Change:
-    """Write `text` to the page and deploy it while the poller runs. Raises NexusError if it is never served."""
-    write_page(method.page, text)
-    env = engine.docker_environment(STATE_DIRECTORY)
-    with subprocess.Popen(poller, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env) as process:
-        assert process.stdin is not None and process.stdout is not None  # noqa: PT018  both are pipes
-        try:
-            if process.stdout.readline().strip() != "ready":
-                raise NexusError("the page poller failed to start", " ".join(poller[:4]))
-            print("now", file=process.stdin, flush=True)
-            started = time.monotonic()
-            method.command()
-            seconds = time.monotonic() - started
-            time.sleep(after)
-            process.stdin.close()
-            output = process.stdout.read()
-        finally:
-            process.kill()
+    nomad, caddy_version = find_nomad(progress), load_pins("caddy").default
+    host = write_spare_inventory(cluster, _WORK, "change", ("manager", "worker", "loadbalancer"))
+    _prepare_project(caddy_version, progress)
+    results = {}
+    wipe([host])
     try:
-        return parse_change(output, text, seconds)
-    except ValueError as error:
-        address, port, _ = method.endpoint
-        raise NexusError(f"{address}:{port}: {error}", "run inv service.list to check that the lab is unmodified") from error
+        _deploy(services("first"), command="deploy")
+        with MixedLoad(_target("small")) as load:
+            wait_until_serving(load, "first")
+        with closing(websocket_service.EchoSocket(_target("echo"))) as websocket, _ssh_counter() as uploaded:
+            opened_at = time.monotonic()
+            series = _measure_series(deploys, progress)
+            for name, port, deployer in (
+                (tools.NEXUS, 443, _nexus(f"v{deploys}")),
+                (COMPOSE, peers.COMPOSE_PORT, peers.compose(host, _SITE, _WORK)),
+                (NOMAD, peers.NOMAD_PORT, peers.nomad(host, _SITE, nomad)),
+            ):
+                progress(f"bench.change: {name}")
+                with deployer as deploy:
+                    results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
+            open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
+    finally:
+        wipe([host])
+    nomad_version = subprocess.run([nomad, "version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
+    head = f"{machine.size()}. Caddy {caddy_version}. {nomad_version}. Changes per tool: {runs}."
+    site = f"Site: {django_site.describe(_SITE)}.\n"
+    return [f"{head}\n{site}", report.site_table(results), report.goals(results, deploys, series, open_for), report.NOTES]
 
 
-def summary(result: Change) -> str:
-    """Format one run: `new after 3.20 s, only new after 5.10 s; 0 of 160 requests failed`."""
-    times = f"new after {result.first:.2f} s, only new after {result.only:.2f} s"
-    return f"{times}; {result.failed} of {result.sent} requests failed"
+def _prepare_project(caddy_version: str, progress: Progress) -> None:
+    try:
+        caddy = caddy_binary(caddy_version, _WORK)
+    except pytest.skip.Exception as error:
+        raise NexusError(f"Caddy {caddy_version} is not available: {error}") from error
+    with (_WORK / "hosts.yml").open("a") as inventory:
+        inventory.write(f"caddy: {json.dumps({'binary': caddy})}\n")
+    shutil.rmtree(_WORK / "state", ignore_errors=True)
+    (_WORK / "small").mkdir(exist_ok=True)
+    shutil.copy(versioned_server.__file__, _WORK / "small")
+    host_python = run_on_node(SPARE, "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
+    django_site.build(_SITE, host_python, progress)
+
+
+def _deploy(text: str, check: tools.Check = check_exit_code, command: str = "service.deploy") -> float:
+    """Deploy `text` as services.yml, and return the command's seconds."""
+    (_WORK / "services.yml").write_text(text)
+    return run(tools.inv(command, (command, "--yes"), _WORK / "hosts.yml", check, _WORK / "state"), _WORK).wall
+
+
+@contextmanager
+def _nexus(small_version: str) -> Iterator[peers.Deploy]:
+    yield lambda check: _deploy(services(small_version, with_site=True), check)
+    _deploy(services(small_version))
+
+
+@contextmanager
+def _ssh_counter() -> Iterator[Callable[[], int]]:
+    """Yield a function that returns the bytes that the spare node has received on its SSH port."""
+
+    def read() -> int:
+        listing = json.loads(run_on_node(SPARE, f"nft --json list counter {_COUNTER_TABLE} received"))
+        return int(listing["nftables"][-1]["counter"]["bytes"])
+
+    rules = f"""add table {_COUNTER_TABLE}
+flush table {_COUNTER_TABLE}
+add counter {_COUNTER_TABLE} received
+add chain {_COUNTER_TABLE} input {{ type filter hook input priority 0; }}
+add rule {_COUNTER_TABLE} input tcp dport 22 counter name received
+"""
+    run_on_node(SPARE, "nft -f -", rules.encode())
+    try:
+        yield read
+    finally:
+        run_on_node(SPARE, f"nft delete table {_COUNTER_TABLE}")
+
+
+def _measure_series(deploys: int, progress: Progress) -> list[Response]:
+    with MixedLoad(_target("small")) as load:
+        for number in range(1, deploys + 1):
+            load.post(f"/slow/{report.SLOW_SECONDS}")
+            seconds = _deploy(services(f"v{number}"))
+            wait_until_serving(load, f"v{number}")
+            progress(f"  deploy {number}/{deploys}: {seconds:.1f} s; {report.failures(load.responses)} requests failed")
+    return load.responses
+
+
+def wait_until_serving(load: MixedLoad, version: str, timeout: float = 90) -> None:
+    """Wait until only this version responds. Raises NexusError after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
+    while not load.serves(version):
+        if time.monotonic() > deadline:
+            last = next((r.error or r.body[:80] for r in reversed(load.responses)), "none")
+            raise NexusError(f"version {version} was never served; the last response: {last}")
+        time.sleep(0.1)
+
+
+@dataclass(frozen=True)
+class SiteBench:
+    """The measurements of one tool. `uploaded` returns the total bytes that the host has received."""
+
+    directory: Path
+    deploy: peers.Deploy
+    target: LoadTarget
+    uploaded: Callable[[], int]
+
+    def measure(self, runs: int, progress: Progress) -> SiteResult:
+        """Deploy the site, then `runs` times a changed and an unchanged one, and finally a broken version."""
+        progress(f"  first deploy: serves after {self.change().serving_after:.1f} s")
+        changed, unchanged = [], []
+        for _ in range(runs):
+            changed.append(last := self.change())
+            unchanged.append(self._run(lambda _: None))
+            progress(
+                f"  serves after {last.serving_after:.1f} s ({last.overhead:.1f} s without start-up), "
+                f"{last.uploaded / 1e3:,.0f} kB, {report.failures(last.responses)} requests failed; "
+                f"no change: {unchanged[-1].seconds:.1f} s"
+            )
+        django_site.set_version(self.directory, None)
+        broken = self._run(lambda _: time.sleep(3), may_fail=True)
+        progress(f"  broken version: exit code {broken.exit_code}, {report.failures(broken.responses)} requests failed")
+        return SiteResult(changed, unchanged, broken)
+
+    def change(self) -> Run:
+        """Deploy a one-line change that no cache contains, and wait until it is served."""
+        version = secrets.token_hex(4)
+        django_site.set_version(self.directory, version)
+        return self._run(lambda load: wait_until_serving(load, version))
+
+    def _run(self, wait: Callable[[MixedLoad], None], *, may_fail: bool = False) -> Run:
+        codes = []
+
+        def check(code: int, output: str) -> str:
+            codes.append(code)
+            return "" if may_fail else check_exit_code(code, output)
+
+        with MixedLoad(self.target) as load:
+            before, started_at = self.uploaded(), time.monotonic()
+            self.deploy(check)
+            seconds, uploaded = time.monotonic() - started_at, self.uploaded() - before
+            wait(load)
+        return Run(started_at, seconds, uploaded, codes[0], load.responses)

@@ -1,65 +1,127 @@
-"""Turn the polled responses of bench.change into its table."""
+"""Turn the responses that bench.change recorded into its tables and goals."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median
 
-from tests.bench.harness.report import format_number, table
+from tests.bench.harness.report import format_number, goal_line, table
 from tests.bench.harness.stats import spread
+from tests.bench.harness.tools import NEXUS
+from tests.support.mixed_load import Response
 
-NEXUS, COMPOSE = "inv service.deploy", "docker compose up --build -d"
-_COLUMNS = ("", "runs as", "first new s (min–max)", "only new s (min–max)", "command s (min–max)", "failed of sent")
-_RUNS = {NEXUS: "two instances on two hosts, behind the load balancer", COMPOSE: "one container on one host"}
-
-NOTES = """One line of a web page is changed and then deployed with one command. Both tools run the same program, busybox's
-web server on a lab host, and both connect from this machine over SSH. The load balancer's host requests the page 20 times
-per second, each time on a new connection, from the start of the command until 3 s after it ends.
-
-- *first new*, *only new*: the time from the start of the command until the new text is first served, and until nothing
-  else is served. *failed*: no complete 200 response within 2 s.
-- *inv service.deploy*: the page is the `source` of a service. The command uploads it to all workers and replaces the
-  instances one at a time, waiting for each health check. It ends when all instances are ready.
-- *docker compose*: `DOCKER_HOST=ssh://…`, with one SSH connection per run, as Docker recommends. The image is built on the
-  host, where everything except the page is cached. The old container stops before the new one starts. The command does
-  not wait for a response.
-- Kamal is not included: it is a Ruby gem and needs an image registry, which the lab does not have.
+SLOW_SECONDS = 20  # of the request that is in flight during each deploy of the series
+NOTES = f"""\
+- All tools deploy one instance to the same lab node over SSH. The load is 20 requests per second without retries: GET and
+  POST, each on kept and on new connections. Times are medians (min–max) from the start of the command.
+- The series deploys a small server that exits immediately on SIGTERM. A POST that takes {SLOW_SECONDS} s starts before each
+  deploy. The WebSocket is opened before the series, and checked after all measurements.
+- *start-up* is the time that the site reports for loading Django and Wagtail, without cached bytecode. No migration runs.
+  *uploaded* is all traffic to the node's SSH port. The broken version has a bad import, and the load continues for 3 s
+  after its command.
+- Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
+  the new version for 5 s.
+- Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
+  container first and does not wait for the new one. Without BuildKit, it uploads the whole build context every time.
+- Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
+  reloads. Nomad does not upload code, so it gets the best case: only the changed file is sent, without scanning the tree.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
-    """One run. `first` and `only` (see NOTES) and `command` (its end) are seconds from the start of the command."""
+class Run:
+    """One command under load.
 
-    first: float
-    only: float
-    command: float
-    failed: int
-    sent: int
+    Attributes:
+        started_at: A time.monotonic() value.
+        seconds: The duration of the command.
+        uploaded: The bytes that the host received over SSH.
+    """
+
+    started_at: float
+    seconds: float
+    uploaded: int
+    exit_code: int
+    responses: Sequence[Response]
+
+    def _first_new(self) -> Response:
+        final = next(r for r in reversed(self.responses) if not r.error)
+        return next(r for r in self.responses if not r.error and r.body.split()[0] == final.body.split()[0])
+
+    @property
+    def serving_after(self) -> float:
+        """The seconds until the first response of the version that served last."""
+        return self._first_new().received_at - self.started_at
+
+    @property
+    def overhead(self) -> float:
+        """`serving_after` without the start-up time, which is the second word of a response."""
+        return self.serving_after - float(self._first_new().body.split()[1])
 
 
-def parse_change(output: str, new: str, command: float) -> Change:
-    """Parse the output of page_poller.py. Raises ValueError if the last response is not the text `new`."""
-    responses: list[tuple[float, str | None]] = [(at, text) for at, text in json.loads(output)]
-    if not responses or responses[-1][1] != new:
-        raise ValueError(f"the last response is {responses[-1][1] if responses else None!r}, not {new!r}")
-    first = next(at for at, text in responses if text == new)
-    others = [index for index, (_, text) in enumerate(responses) if text != new]
-    only = responses[others[-1] + 1 if others else 0][0]
-    return Change(first, only, command, sum(text is None for _, text in responses), len(responses))
+@dataclass(frozen=True, slots=True)
+class SiteResult:
+    """One tool's runs with the Django site."""
+
+    changed: Sequence[Run]
+    unchanged: Sequence[Run]
+    broken: Run
 
 
-def changes_table(changes: Mapping[str, Sequence[Change]]) -> str:
-    """Render a table with one row per command."""
-    rows = []
-    for name, runs in changes.items():
-        times = [[c.first for c in runs], [c.only for c in runs], [c.command for c in runs]]
-        lost = f"{sum(c.failed for c in runs)} of {sum(c.sent for c in runs)}"
-        rows.append([name, _RUNS[name], *map(_seconds, times), lost])
-    return table(_COLUMNS, rows)
+def failures(responses: Sequence[Response]) -> str:
+    """Format the number of failed requests: `2 of 1,300`."""
+    return f"{_count_failed(responses):,} of {len(responses):,}"
 
 
-def _seconds(values: Sequence[float]) -> str:
+def site_table(results: Mapping[str, SiteResult]) -> str:
+    """Render one column per tool."""
+    columns = [_site_column(result) for result in results.values()]
+    return table(("", *results), [[row, *(column[row] for column in columns)] for row in columns[0]])
+
+
+def _site_column(result: SiteResult) -> dict[str, str]:
+    changed, broken = result.changed, result.broken
+    return {
+        "one-line change: new version serves, s": _spread([run.serving_after for run in changed]),
+        "one-line change: the same without start-up, s": _spread([run.overhead for run in changed]),
+        "one-line change: command, s": _spread([run.seconds for run in changed]),
+        "one-line change: uploaded, kB": f"{median(run.uploaded for run in changed) / 1e3:,.0f}",
+        "one-line change: failed requests": failures([response for run in changed for response in run.responses]),
+        "no change: command, s": _spread([run.seconds for run in result.unchanged]),
+        "broken version: failed requests": failures(broken.responses),
+        "broken version: command": f"exit code {broken.exit_code} after {format_number(broken.seconds)} s",
+        "broken version: site afterwards": "down" if broken.responses[-1].error else "up",
+    }
+
+
+def goals(results: Mapping[str, SiteResult], deploys: int, series: Sequence[Response], websocket: float | None) -> str:
+    """Render the goals of Nexus Ops. `websocket` is the number of seconds that it stayed open, or None if it was closed."""
+    own = results[NEXUS]
+    loads = {
+        f"in a series of {deploys} deploys": series,
+        "during the one-line changes": [response for run in own.changed for response in run.responses],
+        "when the new version fails to start": own.broken.responses,
+    }
+    lines = [
+        f"- {'MISSED' if _count_failed(responses) else 'met'}: no failed request {when}: {failures(responses)}\n"
+        for when, responses in loads.items()
+    ]
+    verdict, state = ("MISSED", "closed") if websocket is None else ("met", f"open after {websocket:.0f} s")
+    lines.append(f"- {verdict}: a WebSocket to another service stays open: {state}\n")
+    for name, limit, values in (
+        ("one-line change, seconds without start-up", 3, [run.overhead for run in own.changed]),
+        ("one-line change, MB uploaded", 1, [run.uploaded / 1e6 for run in own.changed]),
+        ("no change, seconds", 1.5, [run.seconds for run in own.unchanged]),
+    ):
+        lines.append(goal_line(f"{name} (at most {limit})", limit, median(values), more_is_better=False))
+    return "".join(lines)
+
+
+def _count_failed(responses: Sequence[Response]) -> int:
+    return sum(bool(response.error) for response in responses)
+
+
+def _spread(values: Sequence[float]) -> str:
     stats = spread(values)
     return f"{format_number(stats.median)} ({format_number(stats.low)}–{format_number(stats.high)})"

@@ -6,18 +6,16 @@ import subprocess
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from statistics import median
 
 import yaml
 
 from fabfile.config.model.cluster import Cluster
-from fabfile.lab.compose import NODES, SPARE
+from fabfile.lab.compose import NODES
 from tests.bench.harness import machine
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table
-from tests.bench.harness.targets import lab_targets, nexus_inventory
 from tests.bench.harness.tools import NEXUS, WORK
 from tests.bench.harness.wipe import wipe
 from tests.bench.lab.cluster import LabCluster
@@ -100,14 +98,8 @@ def _measure_paths(lab: LabCluster, progress: Progress) -> str:
 
 
 def _measure_startups(cluster: Cluster, nomad: Path, runs: int, progress: Progress) -> Startups:
-    directory = WORK / "density"
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    host = replace(cluster.host(CLIENT), name=SPARE, ssh=_NODES[SPARE].ssh, roles=("manager", "worker"))
-    single = replace(cluster, name="density", hosts=(host,), network_range=cluster.network)
-    target = replace(lab_targets(single, directory)[0], known_hosts=directory / "known_hosts")
-    target.known_hosts.write_text(f"{host.ssh} {run_on_node(SPARE, 'cat /etc/ssh/ssh_host_ed25519_key.pub')}")
-    inventory = directory / "hosts.yml"
-    inventory.write_text(nexus_inventory(single, [target]))
+    inventory = WORK / "density/hosts.yml"
+    target = density.write_spare_inventory(cluster, inventory.parent, "density", ("manager", "worker"))
     startups = defaultdict(list)
     try:
         for tool in (NEXUS, NOMAD) * runs:

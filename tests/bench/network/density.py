@@ -10,21 +10,24 @@ import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fabfile.common.errors import NexusError
-from fabfile.lab.compose import SPARE
+from fabfile.config.model.cluster import Cluster, Role
+from fabfile.lab.compose import NODES, SPARE
 from tests.bench.harness import tools
 from tests.bench.harness.measure import Progress, run
+from tests.bench.harness.targets import Target, lab_targets, nexus_inventory
 from tests.bench.lab.project import check_exit_code
 from tests.e2e.support.namespaces import exec_argv
 
 NOMAD, NOMAD_VERSION = "Nomad", "1.11.3"
+SPARE_NODE = next(node for node in NODES if node.name == SPARE)
 _HERE = Path(__file__).parent
 _NOMAD_UNIT = "nexus-bench-nomad"
-_NOMAD_DIRECTORY = f"/var/tmp/{_NOMAD_UNIT}"
-_NOMAD = f"{_NOMAD_DIRECTORY}/nomad"
+NOMAD_DIRECTORY = f"/var/tmp/{_NOMAD_UNIT}"
+_NOMAD = f"{NOMAD_DIRECTORY}/nomad"
 _PLATFORM_UNITS = r"/(consul|nexus-(orchestrator|worker|router|dns|alerts|metrics|netns@.*))\.service$"
 _TIMEOUT = 300  # seconds
 _SECOND = 10**9  # Nomad's durations are nanoseconds
@@ -44,7 +47,7 @@ def find_nomad(progress: Progress) -> Path:
     prefix = tools.WORK / f"nomad-{NOMAD_VERSION}"
     program = Path(shutil.which("nomad") or prefix / "bin/nomad")
     if not program.exists() and shutil.which("micromamba"):
-        progress(f"bench.network: installing Nomad {NOMAD_VERSION}")
+        progress(f"bench: installing Nomad {NOMAD_VERSION}")
         argv = ["micromamba", "create", "-y", "-q", "-p", os.fspath(prefix), "-c", "conda-forge", f"nomad={NOMAD_VERSION}"]
         subprocess.run(argv, check=False)
     if not program.exists():
@@ -59,6 +62,17 @@ def run_on_node(node: str, script: str, stdin: bytes = b"") -> str:
     if problem := check_exit_code(result.returncode, (result.stdout + result.stderr).decode(errors="replace")):
         raise NexusError(f"{node}: {script.splitlines()[0][:80]}: {problem}")
     return result.stdout.decode()
+
+
+def write_spare_inventory(lab: Cluster, directory: Path, name: str, roles: tuple[Role, ...]) -> Target:
+    """Write hosts.yml and known_hosts for a cluster that consists of the spare node, and return that node."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    host = replace(lab.hosts[0], name=SPARE, ssh=SPARE_NODE.ssh, roles=roles)
+    single = replace(lab, name=name, hosts=(host,), network_range=lab.network)
+    target = replace(lab_targets(single, directory)[0], known_hosts=directory / "known_hosts")
+    target.known_hosts.write_text(f"{host.ssh} {run_on_node(SPARE, 'cat /etc/ssh/ssh_host_ed25519_key.pub')}")
+    (directory / "hosts.yml").write_text(nexus_inventory(single, [target]))
+    return target
 
 
 def memory(node: str, file: str, pattern: str) -> float:
@@ -121,7 +135,7 @@ def measure_nexus(inventory: Path, counts: Sequence[int]) -> Iterator[tuple[int,
 def measure_nomad(program: Path, counts: Sequence[int]) -> Iterator[tuple[int, Startup]]:
     """Start each number of services with a new Nomad agent on the spare node."""
     for count in counts:
-        with _nomad_agent(program):
+        with nomad_agent(program):
             started = time.monotonic()
             run_on_node(SPARE, f"{_NOMAD} job run -json -", nomad_job(count).encode())
             seconds = time.monotonic() - started
@@ -130,9 +144,11 @@ def measure_nomad(program: Path, counts: Sequence[int]) -> Iterator[tuple[int, S
 
 
 @contextmanager
-def _nomad_agent(program: Path) -> Iterator[None]:
+def nomad_agent(program: Path) -> Iterator[None]:
+    """Run a new Nomad agent on the spare node. Its binary is in NOMAD_DIRECTORY, which is removed afterwards."""
+
     def script(verb: str) -> None:
-        run_on_node(SPARE, f"sh -s {verb} {_NOMAD_UNIT} {_NOMAD_DIRECTORY}", (_HERE / "nomad.sh").read_bytes())
+        run_on_node(SPARE, f"sh -s {verb} {_NOMAD_UNIT} {NOMAD_DIRECTORY}", (_HERE / "nomad.sh").read_bytes())
 
     script("stop")
     try:

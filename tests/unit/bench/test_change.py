@@ -1,118 +1,84 @@
-"""bench.change: polling a real page while it changes, the resulting timings, and the Docker Compose files."""
+"""bench.change: its load against a real server, its report, and the files that it generates."""
 
 from __future__ import annotations
 
 import subprocess
-import sys
 import threading
-import time
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-import yaml
 
+from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
-from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.services import parser
-from tests.bench.change import benchmark, compose_page, page_poller, report
-from tests.bench.change.report import COMPOSE, NEXUS, Change, parse_change
-from tests.bench.harness.stats import Sample
+from tests.bench.change import benchmark, peers, report
+from tests.bench.change.report import Run, SiteResult
 from tests.bench.harness.targets import Target
-from tests.support.local_servers import wait
-
-RESPONSES = '[[0.05, "old"], [0.1, null], [0.2, "new"], [0.25, "old"], [0.3, "new"], [0.35, "new"]]'
-
-
-def test_responses_are_parsed_into_timings_and_failures() -> None:
-    """The timings are the first new response, and the first one after the last old or failed response."""
-    assert parse_change(RESPONSES, "new", 0.2) == Change(0.2, 0.3, 0.2, failed=1, sent=6)
-    assert parse_change('[[0.1, "new"]]', "new", 1).only == 0.1
-    for output, message in ((RESPONSES, "is 'new', not 'newer'"), ("[]", "is None, not")):
-        with pytest.raises(ValueError, match=message):
-            parse_change(output, "newer", 1)
+from tests.bench.harness.tools import NEXUS
+from tests.support import versioned_server
+from tests.support.local_servers import free_ports
+from tests.support.mixed_load import MixedLoad, Response
+from tests.support.polling import wait_for
 
 
-def test_table_has_a_row_for_each_command() -> None:
-    runs = [Change(1, 2, 3, 0, 100), Change(2, 3, 4, 5, 100), Change(3, 4, 5, 1, 100)]
-    rows = report.changes_table({NEXUS: runs, COMPOSE: runs[:1]}).splitlines()
-    assert rows[2].endswith("| 2.00 (1.00–3.00) | 3.00 (2.00–4.00) | 4.00 (3.00–5.00) | 6 of 300 |")
-    assert rows[3].startswith("| docker compose up --build -d | one container on one host | 1.00 (1.00–1.00) |")
+def run_with(*bodies: str) -> Run:
+    """Return a run with one response per second. An empty body is a failure."""
+    responses = [Response("GET", False, 100, at, body, "" if body else "status 503") for at, body in enumerate(bodies, 101)]
+    return Run(started_at=100, seconds=2, uploaded=40_000, exit_code=0, responses=responses)
+
+
+def test_change_is_timed_until_the_first_new_response() -> None:
+    run = run_with("old 9.0", "", "new 0.5", "old 9.0", "new 0.5", "")
+    assert (run.serving_after, run.overhead, report.failures(run.responses)) == (3, 2.5, "2 of 6")
+
+
+def test_report_shows_an_outage_and_missed_goals() -> None:
+    good = run_with("old 1", "new 1")
+    results = {NEXUS: SiteResult(changed=[good], unchanged=[good], broken=run_with("new 1", ""))}
+    assert report.site_table(results).splitlines()[-1].endswith("| down |")
+    verdicts = [line.split()[1] for line in report.goals(results, 20, good.responses, None).splitlines()]
+    assert verdicts == ["met:", "met:", "MISSED:", "MISSED:", "met:", "met:", "MISSED:"]
 
 
 @pytest.fixture
-def method(tmp_path: Path) -> Iterator[benchmark.DeployMethod]:
-    """A server that reloads its page on command, and returns 503 while it does."""
-    page, current = tmp_path / "index.html", ["old"]
-
-    served: list[str] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            text = current[0]
-            self.send_response(200 if text else 503)
-            self.end_headers()
-            self.wfile.write(text.encode())
-            served.append(text)
-
-        def log_request(self, *_: object) -> None:
-            pass
-
-    def command() -> Sample:
-        for next_text in ("", page.read_text()):
-            wait(lambda: current[0] in served)
-            time.sleep(0.3)
-            served.clear()
-            current[0] = next_text
-        wait(lambda: current[0] in served)
-        return Sample(0, 0, 0, 0)
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield benchmark.DeployMethod(page, command, ("127.0.0.1", server.server_port, "page.test"))
-        server.shutdown()
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[LoadTarget]:
+    monkeypatch.setenv("VERSION", "one")
+    with versioned_server.Server(("127.0.0.1", 0), versioned_server.Handler) as running:
+        threading.Thread(target=running.serve_forever, args=(0.01,), daemon=True).start()
+        yield LoadTarget("127.0.0.1", "site.test", port=running.server_port, tls=False)
+        running.shutdown()
 
 
-def poller_argv(method: benchmark.DeployMethod) -> list[str]:
-    return [sys.executable, page_poller.__file__, *map(str, method.endpoint)]
+def test_load_sends_every_kind_of_request_and_waits_for_slow_ones(server: LoadTarget) -> None:
+    with MixedLoad(server, rate=200) as load:
+        benchmark.wait_until_serving(load, "one")
+        with pytest.raises(NexusError, match="two was never served"):
+            benchmark.wait_until_serving(load, "two", timeout=0)
+        slow = load.post("/slow/0.1")
+    assert slow.done()
+    assert len({(response.method, response.kept) for response in load.responses}) == 4
+    assert load.failed() == []
 
 
-def test_change_is_timed_from_the_start_of_the_command(method: benchmark.DeployMethod) -> None:
-    start = time.monotonic()
-    result = benchmark.change(method, "new", poller_argv(method), after=0)
-    assert 0.55 < result.first == result.only < time.monotonic() - start
-    assert result.command >= 0.6
-    assert 0 < result.failed < result.sent
+def test_load_counts_refused_connections() -> None:
+    with MixedLoad(LoadTarget("127.0.0.1", "site.test", port=free_ports(1)[0], tls=False), rate=200) as load:
+        wait_for(lambda: len(load.responses) > 12)
+    assert load.failed() == load.responses
+    assert not load.serves("")
 
 
-def test_change_that_is_never_served_is_an_error(method: benchmark.DeployMethod) -> None:
-    def deploy_the_old_page() -> Sample:
-        method.page.write_text("old")
-        return method.command()
-
-    with pytest.raises(NexusError, match="is 'old', not 'new'"):
-        benchmark.change(
-            benchmark.DeployMethod(method.page, deploy_the_old_page, method.endpoint), "new", poller_argv(method), after=0
-        )
-    with pytest.raises(NexusError, match="poller failed to start"):
-        benchmark.change(method, "new", ["true"])
-
-
-def test_page_service_extends_the_shipped_services() -> None:
-    path = RESOURCES_DIR / "services.yml"
-    parsed = {s.name: s for s in parser.parse_services(benchmark.services(path.read_text()), path)}
-    assert {s.name for s in parser.parse_services(path.read_text(), path)} | {benchmark.SERVICE} == set(parsed)
-    assert compose_page.PORT not in {s.port for s in parsed.values()}
+def test_generated_services_are_valid(tmp_path: Path) -> None:
+    parsed = parser.parse_services(benchmark.services("v1", with_site=True), tmp_path / "services.yml")
+    assert {service.name for service in parsed} == {"echo", "small", "site"}
 
 
 def test_ssh_config_uses_the_lab_key_and_known_hosts(tmp_path: Path) -> None:
     """`ssh -G` prints the settings as ssh parses them."""
     config = tmp_path / "config"
     target = Target("w1", "127.0.7.4", 22, "root", tmp_path / "a key", tmp_path / "known_hosts", tmp_path)
-    config.write_text(compose_page.ssh_config(target, tmp_path))
+    config.write_text(peers.ssh_config(target, tmp_path))
     result = subprocess.run(["ssh", "-G", "-F", str(config), "127.0.7.4"], capture_output=True, text=True, check=True)
     assert {f"identityfile {tmp_path}/a key", f"userknownhostsfile {tmp_path}/known_hosts", "controlpersist 1"} <= set(
         result.stdout.splitlines()
     )
-    assert yaml.safe_load(compose_page._FILES["compose.yml"])["services"]["page"]["ports"] == ["8099:8081"]
