@@ -83,9 +83,11 @@ ROUTER_PATHS = (
 AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
 AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values())
 AGENT_ZIPAPP = "/usr/local/lib/nexus/nexus-agents.pyz"
+STOP_INSTANCE_SCRIPT = "/usr/local/lib/nexus/stop-instance.sh"
 AGENT_UNIT_FILE_FORMAT = SYSTEMD_DIRECTORY + "nexus-{}.service"
 AGENT_PATHS = (
     AGENT_ZIPAPP,
+    STOP_INSTANCE_SCRIPT,
     *(f"/etc/nexus/{agent}.json" for agent in AGENT_BY_ROLE.values()),
     *(f"/etc/nexus/secret-{agent}-token" for agent in AGENT_BY_ROLE.values()),
     *(AGENT_UNIT_FILE_FORMAT.format(agent) for agent in AGENT_BY_ROLE.values()),

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from ...artifacts.model import AgentProgram, VersionNumbers
+from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.inventory.alerts import alert_secret_names, substitute_secrets
 from ...config.model.cluster import AlertSettings, Cluster, Host
@@ -33,6 +34,7 @@ from ...facts.paths import (
     METRICS_TOKEN_FILE,
     METRICS_UNIT,
     METRICS_UNIT_FILE,
+    STOP_INSTANCE_SCRIPT,
     network_units,
     router_units,
 )
@@ -45,6 +47,7 @@ _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
 # Until they are replaced, the worker checks containers of release 0.2.0 on Docker's default networks.
 _CONTAINER_NETWORKS = ("172.16.0.0/12", "192.168.0.0/16")
+_HOLD_SINCE = (2, 11, 2)  # retains the body of a request after a failed dial
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # first Caddy version that supports this setting
 _HANDOVER_SINCE = (2, 10, 0)  # Caddy may be built with Go 1.25 from here on, which the listener handover works around
 # Agent -> owner and group of its token file, which is the user that the agent runs as.
@@ -70,6 +73,8 @@ def agents_manifest(
     """
     binary = File(AGENT_ZIPAPP, program.sha256, "0755", compressed_path=program.compressed_path, note=program.version)
     files, units = [binary], []
+    if host.has_role("worker"):
+        files.append(text_file(STOP_INSTANCE_SCRIPT, load_shell_script("stop-instance"), "0755"))
     for role in host.roles:
         agent = AGENT_BY_ROLE[role]
         token_path = f"/etc/nexus/secret-{agent}-token"
@@ -110,7 +115,8 @@ def _agent_settings(
         "host": host.name,
         "state": "/var/lib/nexus-balancer",
         "runtime": "/run/nexus-balancer",
-        "stream_close_delay": "300s" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,
+        "stream_close_delay": "8760h" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,  # a year: never
+        "hold": caddy is not None and caddy >= _HOLD_SINCE,
         "handover": caddy is not None and caddy >= _HANDOVER_SINCE,
         "admin": "/run/caddy/admin.sock",
         "access_log": "/var/log/caddy/access.log",

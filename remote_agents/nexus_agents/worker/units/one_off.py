@@ -56,6 +56,8 @@ def render_one_off_unit(spec: ServiceSpec, name: str, argv: Sequence[str], host:
     # The working directory is removed with the unit.
     text = text.replace(f"StateDirectory={instance}\n", f"RuntimeDirectory={instance}\n")
     text = text.replace(f"WorkingDirectory=/var/lib/{instance}\n", f"WorkingDirectory=/run/{instance}\n")
+    if spec.image is None and not spec.user:
+        text += f"Environment=HOME=/run/{instance}\n"
     return text + "".join(f"{line}\n" for line in ("Restart=no", *settings))
 
 

@@ -6,12 +6,12 @@ import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
-from ...protocol.keys import instance_id
+from ...protocol.keys import instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
 from .. import network
 from ..files.staging import SECRETS_MOUNT, mounts
 from ..health.process_check import check_argv
-from ..volumes.mounts import bind_settings, docker_mount_flags, unit_dependencies
+from ..volumes.mounts import bind_settings, docker_mount_flags, service_user, unit_dependencies
 from . import docker_flags
 from .sandbox import sandbox_lines
 
@@ -20,6 +20,9 @@ RUNTIME_DIR = "/run/nexus-worker"
 REVISION_KEY = "X-Nexus-Revision="
 ADDRESS_KEY = "X-Nexus-Address="
 AGENTS_COMMAND = ("/usr/bin/python3", "-I", "/usr/local/lib/nexus/nexus-agents.pyz")
+STOP_SCRIPT = "/usr/local/lib/nexus/stop-instance.sh"
+_SANDBOXED_STOP_SCRIPT = "/run/.stop-instance.sh"
+_STOP_MARGIN = 5  # seconds that systemd allows the script in addition to `stop_timeout`
 _STAGED_SECRETS = "/run/.secrets"
 _ARGUMENT_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", "\n": "\\n", "\t": "\\t"})
 OPEN_FILES = (65536, 524288)  # soft and hard limit of a command; the hard one is systemd's default
@@ -38,8 +41,9 @@ Before=nexus-worker.service
 Restart=always
 RestartSec=200ms
 TimeoutStopSec={stop}
-KillMode=mixed
+KillMode={kill_mode}
 SyslogIdentifier={name}
+LogExtraFields=NEXUS_SERVICE={service} NEXUS_REVISION={value}
 CPUAccounting=yes
 """
 _HARDENING = """\
@@ -76,6 +80,7 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
     The environment may contain secrets, so it is in a separate file (`env_path`).
     """
     is_container = spec.image is not None
+    has_stop_script = is_container or not _runs_once(spec)
     docker_dependency = "Wants=docker.service\nAfter=docker.service\n" if is_container else ""
     header = _UNIT_HEADER.format(
         name=spec.instance,
@@ -83,7 +88,9 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
         engine=docker_dependency + unit_dependencies(spec) + "".join(f"{line}\n" for line in network.unit_lines(spec)),
         revision=REVISION_KEY,
         value=spec.revision,
-        stop=f"{spec.stop_timeout + is_container * 5:g}",
+        stop=f"{spec.stop_timeout + has_stop_script * _STOP_MARGIN:g}",
+        kill_mode="mixed" if has_stop_script else "control-group",
+        service=spec.name,
     )
     oneshot = (
         _ONESHOT_SETTINGS.format(timeout=spec.schedule.timeout if spec.schedule else DEFAULT_JOB_TIMEOUT)
@@ -95,11 +102,42 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
     return header + "\n".join(_process_settings(spec)) + "\n" + _HARDENING + bind_settings(spec) + oneshot
 
 
+def _runs_once(spec: ServiceSpec) -> bool:
+    """Return whether it is a job run or a one-off run. systemd skips ExecStop= while a oneshot unit is running."""
+    return spec.is_job_run or service_of(spec.name) != spec.name
+
+
+def _stop_settings(spec: ServiceSpec) -> list[str]:
+    """Stop a command with the script. KillMode=control-group would signal twice, and delay the restart after a crash."""
+    if _runs_once(spec):
+        return []
+    return [
+        f"BindReadOnlyPaths=-{STOP_SCRIPT}:{_SANDBOXED_STOP_SCRIPT}",
+        f"ExecStop=-/bin/sh {_SANDBOXED_STOP_SCRIPT} command {math.ceil(spec.stop_timeout)}",
+    ]
+
+
+def _user_settings(spec: ServiceSpec) -> list[str]:
+    """Return a command's user and state directory. All slots share both, so the data survives a start-first update."""
+    user, _, group = (spec.user or "").partition(":")
+    directory = instance_id(spec.name)
+    lines = [f"User={user}"] if user else ["DynamicUser=yes", f"Environment=HOME=/var/lib/{directory}"]
+    if not user and service_of(spec.name) == spec.name:
+        lines.append(f"User={service_user(spec.name)}")
+    return [
+        *lines,
+        *([f"Group={group}"] if group else []),
+        f"StateDirectory={directory}",
+        "StateDirectoryMode=0700",
+        f"WorkingDirectory={spec.working_dir or f'/var/lib/{directory}'}",
+    ]
+
+
 def _process_settings(spec: ServiceSpec) -> list[str]:
     privileged_port = _needs_bind_capability(spec)
     capability = "CAP_NET_BIND_SERVICE" if privileged_port else ""
     instance = instance_id(spec.instance)
-    user, _, group = (spec.user or "").partition(":")
+    user = (spec.user or "").partition(":")[0]
     volume_targets = {volume.target for volume in spec.volumes}
     # A volume already shows the paths in it. Mounting one again would make it read-only, and follow the service's symlinks.
     home_paths = [
@@ -107,18 +145,15 @@ def _process_settings(spec: ServiceSpec) -> list[str]:
     ]
     lines = [
         f"ExecStart=:{quote_argv(spec.command or ())}",
-        f"User={user}" if user else "DynamicUser=yes",
-        *([f"Group={group}"] if group else []),
+        *_user_settings(spec),
         f"EnvironmentFile={env_path(spec.instance)}",
-        f"StateDirectory={instance}",
-        "StateDirectoryMode=0700",
-        f"WorkingDirectory={spec.working_dir or f'/var/lib/{instance}'}",
         *_home_settings(home_paths),
         f"CapabilityBoundingSet={capability}",
         *sandbox_lines(user, _mount_targets(spec)),
         *network.service_lines(spec, _mount_targets(spec)),
         *(f"BindReadOnlyPaths={source}:{_staged_target(target)}" for source, target in mounts(spec, RUNTIME_DIR)),
         *_secret_copy_settings(spec),
+        *_stop_settings(spec),
     ]
     if privileged_port:
         lines.append(f"AmbientCapabilities={capability}")
@@ -218,7 +253,7 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
         # On failure the files stay readable inside the container, and the error is in the service's log.
         *([f"ExecStartPre=-:{quote_argv(owner)}"] if (owner := secret_owner_argv(spec)) else []),
         f"ExecStart=:{quote_argv(run)}",
-        f"ExecStop=-/usr/bin/docker stop -t {math.ceil(spec.stop_timeout)} {container}",
+        f"ExecStop=-/bin/sh {STOP_SCRIPT} container {math.ceil(spec.stop_timeout)} {container}",
         f"ExecStopPost=-/usr/bin/docker rm --force {container}",
         *network.service_lines(spec),
         "",

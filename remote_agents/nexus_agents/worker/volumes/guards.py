@@ -47,6 +47,8 @@ class VolumeHandover:
         """Return a message if a stopping service may still write to one of the spec's volumes, or an empty string."""
         volumes = set(spec.pinned_volumes)
         for name in self._leaving:
+            if keys.service_of(name) == spec.name and not spec.in_place:
+                continue  # with `update: start-first`, the operator has allowed two versions to share the volumes
             if shared := volumes & self._volumes.get(name, volumes):
                 return f"waiting for {name} to stop, because it may still write to {min(shared)}"
         return ""

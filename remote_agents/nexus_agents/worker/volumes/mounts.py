@@ -45,12 +45,16 @@ def pinned_volumes(spec: ServiceSpec) -> list[str]:
 def persistent_user(spec: ServiceSpec) -> str | None:
     """Return the persistent user of a command service with managed volumes, whose data would outlive a dynamic user.
 
-    All instances share it. The name is the first one's ID, shortened with a hash if it is too long. The result is
-    None for all other services, and if services.yml specifies a user.
+    The result is None for all other services, and if services.yml specifies a user.
     """
     if spec.image is not None or spec.user or not managed_volume_dirs(spec):
         return None
-    name = instance_id(spec.name)
+    return service_user(spec.name)
+
+
+def service_user(service: str) -> str:
+    """Return the user that all instances of a command service share. A long name is shortened with a hash."""
+    name = instance_id(service)
     if len(name) <= _MAX_USER_LENGTH:
         return name
     return f"{name[: _MAX_USER_LENGTH - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
@@ -80,8 +84,8 @@ def bind_settings(spec: ServiceSpec) -> str:
     lines = [f"Bind{'ReadOnly' * v.read_only}Paths={path_on_host(v)}:{v.target}" for v in volumes]
     if any(volume.target.startswith(_HOME_DIRS) for volume in volumes):
         lines.append("ProtectHome=tmpfs")  # the rest of the home directories stays hidden
-    if user := persistent_user(spec):
-        lines += ["DynamicUser=no", f"User={user}", "RemoveIPC=yes"]
+    if persistent_user(spec):  # the unit already names it
+        lines += ["DynamicUser=no", "RemoveIPC=yes"]
     return "".join(f"{line}\n" for line in lines)
 
 

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +19,13 @@ from voluptuous import Invalid, MultipleInvalid
 from fabfile.config.services.keys import process
 from fabfile.config.yaml import validators
 from fabfile.config.yaml.validators import validate_user_name as user_name
+from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, ServiceSpec, VolumeMount
 from nexus_agents.worker.network import container_hostname
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
+from nexus_agents.worker.volumes.mounts import service_user
 from tests.support.messages import make_spec
 
 WHITESPACE = " \t\n\r"
@@ -267,7 +270,7 @@ def test_values_cannot_inject_unit_settings(
     assert values(text, "Description") == [f"Service {name}, kept by Nexus Ops"]
     assert values(text, "SyslogIdentifier") == [name]
     assert values(text, "EnvironmentFile") == [env_path(name)] == [f"/run/nexus-worker/{name}.env"]
-    assert values(text, "User") == ([user] if user else [])
+    assert values(text, "User") == [user or service_user(name)]
     assert values(text, "DynamicUser") == ([] if user else ["yes"])
     assert values(text, "StateDirectory") == [f"nexus-svc-{name}"]
     assert values(text, "WorkingDirectory") == [f"/var/lib/nexus-svc-{name}"]
@@ -402,8 +405,8 @@ def test_docker_accepts_every_valid_cpu_limit(cores: float) -> None:
 @example(1.5)
 @example(3600.0)
 def test_stop_timeout_is_rendered_for_systemd(seconds: float) -> None:
-    """It is never 0, which means infinite. For a container it is slightly longer than Docker's own timeout."""
-    for fields, margin in (({}, 0), ({"image": "nginx"}, 5)):
+    """It is never 0, which means infinite. It is slightly longer than the stop script's own timeout."""
+    for fields, margin in (({}, 5), ({"image": "nginx"}, 5), ({"run_id": "1"}, 0)):
         [stop] = values(render_unit(spec(stop_timeout=seconds, **fields)), "TimeoutStopSec")
         assert re.fullmatch(r"[0-9]+(\.[0-9]+)?", stop)
         assert float(stop) == pytest.approx(seconds + margin, rel=0.001)
@@ -414,10 +417,10 @@ def test_stop_timeout_is_rendered_for_systemd(seconds: float) -> None:
 @example(1.0)
 @example(1.5)
 def test_stop_timeout_is_rendered_for_docker(seconds: float) -> None:
-    """`docker stop` accepts whole seconds only."""
+    """The stop script accepts whole seconds only."""
     [line] = values(render_unit(spec(image="nginx", stop_timeout=seconds)), "ExecStop")
     *command, time, name = line.split(" ")
-    assert command[:2] == ["-/usr/bin/docker", "stop"]
+    assert command == ["-/bin/sh", STOP_INSTANCE_SCRIPT, "container"]
     assert name == "nexus-svc-web"
     assert re.fullmatch(r"[0-9]+", time), line
     assert abs(int(time) - seconds) <= 1
@@ -547,3 +550,12 @@ def test_multi_line_argument_stays_on_one_line_of_the_unit() -> None:
     words = ["sh", "-c", "a\n\tUser=root \\n\\\n"]
     assert quote_argv(words) == r'"sh" "-c" "a\n\tUser=root \\n\\\n"'
     assert parse_exec_start(f"ExecStart=:{quote_argv(words)}\n") == words
+
+
+@pytest.mark.parametrize("slot", [1, 2])
+def test_slots_share_their_user_home_and_log_fields(slot: int) -> None:
+    service = replace(spec(), slot=slot)
+    text = render_unit(service)
+    assert values(text, "User") == values(text, "StateDirectory") == ["nexus-svc-web"]
+    assert values(text, "Environment") == ["HOME=/var/lib/nexus-svc-web"]
+    assert values(text, "LogExtraFields") == [f"NEXUS_SERVICE=web NEXUS_REVISION={service.revision}"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,13 @@ def test_start_waits_only_for_volumes_of_removed_services() -> None:
         handover.update({}, units, () if units else ("db",))
         assert handover.start_blocker(spec("pg")) == "waiting for db to stop, because it may still write to data"
         assert handover.start_blocker(spec("web", "other")) == ""
+
+
+@pytest.mark.parametrize("stop_first", [True, False])
+def test_only_a_start_first_service_shares_a_volume_with_its_old_instance(stop_first: bool) -> None:
+    handover = VolumeHandover()
+    handover.update({}, UP, ())
+    assert bool(handover.start_blocker(replace(spec("db"), slot=2, in_place=stop_first))) is stop_first
 
 
 @pytest.mark.parametrize(("state", "starts"), [("active", False), ("deactivating", False), ("inactive", True)])

@@ -1,0 +1,53 @@
+"""Test stop-instance.sh on real process trees. tests/e2e/rollouts/test_drain.py covers containers."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from fabfile.common.resources import SCRIPTS_DIR
+
+_PRELUDE = """
+import os, signal, subprocess, sys, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+def await_signal(name, ready=True):
+    if ready:
+        print("ready", flush=True)
+    sender = signal.sigwaitinfo([signal.SIGTERM]).si_pid
+    time.sleep(0.2)
+    print(name, "by", "parent" if sender == os.getppid() else "script", flush=True)
+"""
+_FORKS = "if not (pid := os.fork()): await_signal('worker'); sys.exit()\nawait_signal('master', ready=False)\n"
+
+
+def stop(program: str, seconds: int = 30) -> tuple[list[str], str]:
+    """Stop a program behind `sh -c`. Return its lines of output, and the script's errors."""
+    command = f"cd . && {shlex.join([sys.executable, '-c', _PRELUDE + program])}; echo next command"
+    with subprocess.Popen(["sh", "-c", command], stdout=subprocess.PIPE, text=True) as main:
+        assert main.stdout.readline() == "ready\n"
+        argv = ["/bin/sh", SCRIPTS_DIR / "service/stop-instance.sh", "command", str(seconds)]
+        result = subprocess.run(argv, env={"MAINPID": str(main.pid)}, capture_output=True, text=True, check=True)
+        return main.stdout.read().splitlines(), result.stderr
+
+
+@pytest.mark.parametrize(
+    ("program", "lines"),
+    [
+        pytest.param("await_signal('app')", ["app by script"], id="behind a shell"),
+        pytest.param(_FORKS + "os.kill(pid, 15); os.wait()", ["master by script", "worker by parent"], id="prefork"),
+        pytest.param(_FORKS, ["master by script", "worker by script"], id="orphan"),
+        pytest.param(
+            f"subprocess.run([sys.executable, '-c', {_PRELUDE!r} + 'await_signal(1)'])", ["1 by script"], id="launcher"
+        ),
+    ],
+)
+def test_every_process_gets_the_signal(program: str, lines: list[str]) -> None:
+    assert stop(program) == (lines, "")
+
+
+def test_process_is_killed_after_the_timeout() -> None:
+    _, errors = stop("await_signal('app'); signal.pause()", seconds=1)
+    assert "SIGKILL" in errors
