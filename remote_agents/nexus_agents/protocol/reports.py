@@ -87,6 +87,8 @@ class InstanceReport:
     # Whether the check of the unit's revision passes. None if it is not checked, and in reports of release 0.2.0.
     passing: bool | None = field(default=None, metadata=wire(omit=True, lenient=True))
     check_output: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))  # of a failing check
+    check_timed_out: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it may only be busy
+    drilled: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # a drill's fault affects its process
     # The progress of an image pull, in the state PULLING. Both are 0 until Docker has listed the layers.
     pulled_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))
     total_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))

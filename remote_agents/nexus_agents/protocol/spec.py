@@ -171,6 +171,7 @@ UNVERSIONED_KEYS = frozenset(
         "schedule",
         "static_sha256",
         "check_host",
+        "routed",
         "in_place",
         "instead_of",
         "unverified",
@@ -210,6 +211,7 @@ class ServiceSpec(Extensible):
     replicas: Replicas = field(default_factory=Replicas)
     labels: Mapping[str, str] = field(default_factory=dict)  # a worker must have all of them
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
+    routed: bool = field(default=False, metadata=OPTIONAL)  # load balancers send it requests, which a drain waits for
     in_place: bool = field(default=False, metadata=OPTIONAL)  # stop-first: two versions never run on a host at once
     auto_revert: bool = field(default=True, metadata=OPTIONAL)  # return to the previous version if this one fails
     drain_timeout: float = field(default=DEFAULT_DRAIN_TIMEOUT, metadata=OPTIONAL)  # seconds for open requests to finish
@@ -224,6 +226,7 @@ class ServiceSpec(Extensible):
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names
     hostname: str | None = field(default=None, metadata=OPTIONAL)  # of its containers; also a DNS name
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     working_dir: str | None = field(default=None, metadata=OPTIONAL)
     home_paths: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # readable paths below /home and /root
     options: ContainerOptions = field(default_factory=ContainerOptions, metadata=OPTIONAL)
@@ -266,6 +269,11 @@ class ServiceSpec(Extensible):
     def is_one_per_host(self) -> bool:
         """Whether two instances on one host would use the same ports, or write to a host path that is not `shared`."""
         return self.uses_host_ports or any(not (v.is_named or v.read_only or v.shared) for v in self.volumes)
+
+    @property
+    def waits_for_others(self) -> bool:
+        """Whether other services determine when a new version may start."""
+        return bool(self.depends_on or self.awaited_releases)
 
     @property
     def is_job(self) -> bool:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,17 +24,20 @@ from ..protocol.network import InstanceHealth
 from ..protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import ServiceSpec
 from . import network, systemd
+from .drain import Drains
 from .files import staging
 from .health.checks import HealthChecks
 from .health.failure_reason import MAX_REASON_LENGTH, FailureReasons
 from .health.publisher import HealthPublisher
 from .health.restarts import RestartTracker
 from .images.anonymous_volumes import AnonymousVolumeCache
+from .images.present import find_present
 from .images.pulls import Pull
 from .jobs import JobRunner
 from .lifecycle import (
     DRAIN_TIME,
     WITHDRAWAL_TIMEOUT,
+    Drain,
     Evaluation,
     InstanceHistory,
     Step,
@@ -51,6 +57,8 @@ from .volumes.guards import VolumeHandover, VolumeHistory
 POLL_INTERVAL = 1.0  # seconds between reconciliations while nothing changes
 BUSY_POLL_INTERVAL = 0.2  # the same while instances start or stop
 BUSY_PERIOD = 10.0  # seconds after the last step or assignment for which that interval can apply
+LAUNCH_POLL_INTERVAL, LAUNCH_PERIOD = 0.05, 1.0  # the same while an instance waits for the router or for systemd
+MANY_INSTANCES = 10  # above this, reconciliations are spaced out
 FIRST_CHECKS_TIMEOUT = 5.0  # seconds to wait for the first results of instances that ran before the agent started
 RESTART_SUFFIX = ".restart"  # of the file with which restart.sh requests the restart of an instance
 _TRANSIENT_STATES = (InstanceState.PULLING, InstanceState.WAITING, InstanceState.STARTING, InstanceState.STOPPING)
@@ -86,6 +94,8 @@ class WorkerAgent:
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
         self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
+        self._drains = Drains(self._runtime_dir / "drains.json", settings["address"])
+        self._is_launching = False
         self._leaving: set[str] = set()  # instances whose units are removed once they have stopped
         self._address_holders: dict[str, str] = {}  # address -> the instance that uses it
         self._unit_poll = UnitPoller()
@@ -119,7 +129,8 @@ class WorkerAgent:
             began = now()
             self._reconcile()
             # On a busy host, changes accumulate, so that the agent does not query systemd for each of them.
-            sleep(min(now() - began, POLL_INTERVAL / 2))
+            if len(self._histories) > MANY_INSTANCES:
+                sleep(min(now() - began, POLL_INTERVAL / 2))
             self._changed.wait(self._poll_interval())
         if systemd.is_host_stopping():
             log("the host is shutting down: draining its instances")
@@ -137,6 +148,10 @@ class WorkerAgent:
         self._changed.set()
 
     def _poll_interval(self) -> float:
+        if self._is_launching and now() - self._acted_at < LAUNCH_PERIOD:
+            return LAUNCH_POLL_INTERVAL
+        if any(history.draining_since is not None for history in self._histories.values()):
+            return BUSY_POLL_INTERVAL
         report = self._reporter.last_report()
         is_busy = report is None or any(instance.state in _TRANSIENT_STATES for instance in report.services.values())
         return BUSY_POLL_INTERVAL if is_busy and now() - self._acted_at < BUSY_PERIOD else POLL_INTERVAL
@@ -195,7 +210,15 @@ class WorkerAgent:
         self._checks.sync(specs, units)
         is_health_known = self._is_health_known()
         restart_requests = {path.stem for path in self._runtime_dir.glob(f"*{RESTART_SUFFIX}")}
-        evaluations = self._evaluate(assignments, units, pulls, restart_requests)
+        present = find_present(s for n, s in specs.items() if n not in pulls and _needs_start(s, units.get(n, _NO_UNIT)))
+        evaluations = self._evaluate(assignments, units, {**present, **pulls}, restart_requests)
+        self._is_launching = any(
+            units.get(name, _NO_UNIT).queued or evaluation.wait_reason is WaitReason.NETWORK_NOT_READY
+            for name, evaluation in evaluations.items()
+        )
+        for name in restart_requests & {n for n, history in self._histories.items() if history.draining_since is not None}:
+            with contextlib.suppress(OSError):  # restart.sh continues to wait while the file grows
+                os.truncate(self._runtime_dir / f"{name}{RESTART_SUFFIX}", 1)
         if is_health_known:  # before the steps, which can take seconds
             self._publish_health(units, evaluations)
         self._execute([evaluation.step for evaluation in evaluations.values() if evaluation.step], specs)
@@ -235,8 +258,7 @@ class WorkerAgent:
         evaluations = {}
         for name in sorted(units.keys() | specs.keys() | unreadable.keys()):
             unit, spec = units.get(name, _NO_UNIT), specs.get(name)
-            # Restarts from before the agent started do not count as crashes.
-            history = self._histories.get(name) or InstanceHistory(now(), unit.active == "active", unit.restarts)
+            history = self._history(name, unit)
             if name in self._leaving:
                 evaluations[name] = Evaluation(history, None, False, InstanceState.STOPPING)
             elif name in unreadable:
@@ -252,8 +274,12 @@ class WorkerAgent:
                     history=history,
                     now=now(),
                     pull=pulls.get(name),
-                    blocker=self._start_blocker(spec) if spec and (unit.is_stopped or not unit.matches(spec)) else None,
-                    withdrawn_at=self._publisher.withdrawn_at(name),
+                    blocker=self._start_blocker(spec) if spec and _needs_start(spec, unit) else None,
+                    drain=Drain(
+                        withdrawn_at=self._publisher.withdrawn_at(name),
+                        timeout=self._drains.settings(name).timeout,
+                        open_requests=partial(self._drains.open_requests, name, unit),
+                    ),
                     restart=name in restart_requests,
                 )
                 self._restarts.observe(name, evaluation)
@@ -262,7 +288,18 @@ class WorkerAgent:
                 )
         self._histories = {name: evaluation.history for name, evaluation in evaluations.items()}
         self._restarts.save()
+        self._drains.update(specs, units, self._histories)
         return evaluations
+
+    def _history(self, name: str, unit: Unit) -> InstanceHistory:
+        """Return an instance's history. Restarts from before the agent started, and those by drills, are not failures."""
+        history = self._histories.get(name)
+        if history is None:
+            since = self._drains.settings(name).since
+            return InstanceHistory(now(), unit.active == "active", unit.restarts, draining_since=since)
+        if unit.restarts > history.restarts and self._restarts.was_restarted_by_drill(name):
+            return replace(history, passed=True)
+        return history
 
     def _is_health_known(self) -> bool:
         """Return False while publishing would withdraw a running instance only because this agent has not checked it yet."""
@@ -292,6 +329,8 @@ class WorkerAgent:
             report,
             passing=None if spec and spec.is_job_run else passing,
             check_output=self._checks.output(name)[:MAX_REASON_LENGTH],
+            check_timed_out=self._checks.has_timed_out(name),
+            drilled=self._restarts.is_drilled(name),
             run=self._job_runs.report(name) if spec and spec.is_job_run else None,
             anonymous_volumes=tuple(self._anonymous_volumes.get(spec)) if spec and is_running else (),
             recent_restarts=self._restarts.report(name, spec.memory_mb if spec else None, now()),
@@ -384,6 +423,10 @@ class WorkerAgent:
     def _store_assignments(self, data: object) -> None:
         """Write the JSON as received. Encoding drops rejected specs, so the next agent would stop their instances."""
         write_atomically(self._assignments_file, json.dumps(data), 0o600)
+
+
+def _needs_start(spec: ServiceSpec, unit: Unit) -> bool:
+    return unit.is_stopped or not unit.matches(spec)
 
 
 def _keeps_serving(evaluation: Evaluation) -> bool:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Literal
 
 from ..protocol.reports import InstanceState, WaitReason
-from ..protocol.spec import CheckKind, ServiceSpec
+from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, CheckKind, ServiceSpec
 from .images.pulls import RETRY_DELAY, Pull, pull_target
 
 CRASH_LIMIT = 5  # consecutive restarts without a passing check that make a crash loop
 INITIAL_BACKOFF, MAX_BACKOFF = 5.0, 300.0  # seconds; the back-off doubles with each crash loop
 START_GRACE = 60.0  # seconds allowed until the check first passes, unless start_period is longer
 MIN_UPTIME = 5.0  # seconds that an instance without a check must stay up before it counts as running
-DRAIN_TIME = 1.5  # seconds from the withdrawal to the stop; the load balancer updates its upstreams within one second
+DRAIN_TIME = 1.0  # minimum seconds from the withdrawal to the stop; a load balancer needs up to 0.7 s to apply it
 WITHDRAWAL_TIMEOUT = 5.0  # seconds to wait for Consul to store a withdrawal; a Raft election takes 3 to 5 s
 NOT_STARTED_NOTE = "failed to start; see systemctl status"
 Verb = Literal["pull", "start", "restart", "stop", "kill", "pause"]
@@ -121,6 +122,25 @@ class Wait:
     note: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Drain:
+    """What decides when an instance may stop.
+
+    Attributes:
+        withdrawn_at: Since when Consul has not listed it, or None if it still may.
+        timeout: The seconds that its open requests get.
+        open_requests: Takes the seconds since the drain began, and returns their number, or None if that is unknown.
+            Counting is expensive, so it is called only when the decision depends on it.
+    """
+
+    withdrawn_at: float | None = 0.0
+    timeout: float = DEFAULT_DRAIN_TIMEOUT
+    open_requests: Callable[[float], int | None] = lambda _: 0
+
+
+_IDLE = Drain()
+
+
 def evaluate(
     name: str,
     spec: ServiceSpec | None,
@@ -131,7 +151,7 @@ def evaluate(
     pull: Pull | None = None,
     blocker: Wait | None = None,
     *,
-    withdrawn_at: float | None = 0.0,
+    drain: Drain = _IDLE,
     restart: bool = False,
 ) -> Evaluation:
     """Decide an instance's state and next step.
@@ -142,7 +162,6 @@ def evaluate(
         now: The time, in seconds of the monotonic clock.
         pull: The state of its image pull, if there is one.
         blocker: What prevents it from starting, if anything.
-        withdrawn_at: Since when Consul has not listed it, or None if it still may.
         restart: Whether an operator has requested a restart.
     """
     history = _track_uptime(unit, history, now)
@@ -150,10 +169,10 @@ def evaluate(
         passing = _has_stayed_up(unit, history, now) or None  # not False: its check is not critical
     history = _update_history(unit, passing, history, now)
     if spec is None:
-        return _drain_then(Step("stop", name, "not assigned to this host"), unit, history, now, withdrawn_at)
+        return _drain_then(Step("stop", name, "not assigned to this host"), unit, history, now, drain)
     is_current = unit.matches(spec)  # a new revision does not wait for the old one's back-off
     if restart and unit.is_running:
-        evaluation = _drain_then(Step("restart", name, "requested by an operator"), unit, history, now, withdrawn_at)
+        evaluation = _drain_then(Step("restart", name, "requested by an operator"), unit, history, now, drain)
         return replace(evaluation, needs_pull=not is_current)
     # The unit file is the only record of the old address, so it is replaced only after the process has stopped.
     leaves_address = unit.address not in (None, spec.address) and not unit.is_stopped
@@ -170,7 +189,7 @@ def evaluate(
             if leaves_address
             else Step("start", name, "updating to a new version")
         )
-        return _drain_then(step, unit, history, now, withdrawn_at)
+        return _drain_then(step, unit, history, now, drain)
     history = replace(history, draining_since=None)
     if is_current and history.paused_until is not None and now < history.paused_until:
         note = f"crashed {CRASH_LIMIT} times before becoming healthy; retrying in {history.paused_until - now:.0f} s"
@@ -276,18 +295,27 @@ def _update_history(unit: Unit, passing: bool | None, history: InstanceHistory, 
     return history if history.critical_since is not None else replace(history, critical_since=now)
 
 
-def _drain_then(step: Step, unit: Unit, history: InstanceHistory, now: float, withdrawn_at: float | None) -> Evaluation:
-    """Withdraw the instance, and take the step DRAIN_TIME after Consul has stored that, when it gets no more requests."""
+def _drain_then(step: Step, unit: Unit, history: InstanceHistory, now: float, drain: Drain) -> Evaluation:
+    """Withdraw the instance, and take the step when it gets no more requests and has finished the open ones."""
     if unit.revision is None and unit.is_stopped:
         return Evaluation(InstanceHistory(), None, False, InstanceState.STOPPED)
     since = history.draining_since if history.draining_since is not None else now
-    drain_start = since + WITHDRAWAL_TIMEOUT if withdrawn_at is None else max(since, withdrawn_at)
-    if unit.active == "active" and history.passed and now - drain_start < DRAIN_TIME:
+    if unit.active == "active" and (note := _drain_note(step, history, since, now, drain)):
         draining = replace(history, draining_since=since)
-        return Evaluation(draining, None, False, InstanceState.STOPPING, step.reason, needs_pull=step.verb != "stop")
+        return Evaluation(draining, None, False, InstanceState.STOPPING, note, needs_pull=step.verb != "stop")
     state = InstanceState.STARTING if step.verb in ("start", "restart") else InstanceState.STOPPING
     started = InstanceHistory(started_at=now, restarts=unit.restarts)
     return Evaluation(started, step, step.verb == "start", state, needs_pull=step.verb == "pause")
+
+
+def _drain_note(step: Step, history: InstanceHistory, since: float, now: float, drain: Drain) -> str:
+    """Return the note of an instance that must continue to drain, or an empty string if it may stop."""
+    withdrawn_at = since + WITHDRAWAL_TIMEOUT if drain.withdrawn_at is None else max(since, drain.withdrawn_at)
+    if history.passed and now - withdrawn_at < DRAIN_TIME:
+        return step.reason
+    if now - since >= drain.timeout or (count := drain.open_requests(now - since)) == 0:
+        return ""
+    return f"waiting for {count or 'its'} open request{'' if count == 1 else 's'}"
 
 
 def _supervise(name: str, spec: ServiceSpec, history: InstanceHistory, passing: bool | None, now: float) -> Evaluation:
@@ -313,7 +341,7 @@ def _critical_timeout(spec: ServiceSpec, history: InstanceHistory, critical_sinc
     if not history.passed:
         return max(START_GRACE, start_period, timeout)
     # A restarted agent assumes that a running instance has passed, although it may still be starting.
-    return max(start_period, timeout) if critical_since - history.started_at < timeout else timeout
+    return max(start_period, timeout) if critical_since - history.started_at < _two_checks(spec) else timeout
 
 
 def _starting_state(history: InstanceHistory) -> tuple[InstanceState, str]:
@@ -326,6 +354,10 @@ def _starting_state(history: InstanceHistory) -> tuple[InstanceState, str]:
 
 
 def hang_timeout(spec: ServiceSpec) -> float:
-    """Return how many seconds a check may stay critical before the instance counts as hung."""
+    """Return how many seconds a check may stay critical before the instance counts as hung, and not as busy."""
+    return max(spec.restart_after, _two_checks(spec))
+
+
+def _two_checks(spec: ServiceSpec) -> float:
     check = spec.check
     return max(5.0, 2 * (check.interval + check.timeout))

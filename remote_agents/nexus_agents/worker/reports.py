@@ -57,7 +57,10 @@ class Reporter(Thread):
     def update(self, report: WorkerReport) -> None:
         """Set the report to write next. Does not block."""
         self._report = report
-        services = {n: (s.state, s.revision, s.address, s.passing, s.recent_restarts) for n, s in report.services.items()}
+        services = {
+            name: (s.state, s.revision, s.address, s.passing, s.check_timed_out, s.drilled, s.failures, s.recent_restarts)
+            for name, s in report.services.items()
+        }
         states = (report.epoch, services, report.releases)
         if states != self._states:
             self._states = states

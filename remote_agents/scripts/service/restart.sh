@@ -18,6 +18,11 @@ main() {
   tries=150
   while [ -e "$request" ]; do
     tries=$((tries - 1))
+    # A drain can take longer. The agent writes to the request for as long as it works on it.
+    if [ -s "$request" ]; then
+      truncate --no-create --size 0 "$request"
+      tries=150
+    fi
     if [ "$tries" = 0 ]; then
       echo "the worker agent did not restart $2 within 30 s; see systemctl status nexus-worker" >&2
       exit 1

@@ -21,7 +21,10 @@ def file_checked_service(start: int, directory: str, shell: tuple[str, ...], **c
     """Return a service that creates a file after `start` seconds, and is healthy while that file exists."""
     run = f"rm -f {directory}/healthy; sleep {start}; : >{directory}/healthy; while :; do sleep 1; done"
     command = [*shell, "-c", f"[ -e {directory}/healthy ] || {{ echo {CHECK_OUTPUT}; exit 1; }}"]
-    return {"argv": [*shell, "-c", run], "check": {"exec": command, "interval": "1s", "timeout": "2s", **check}}
+    return {
+        "argv": [*shell, "-c", run],
+        "check": {"exec": command, "interval": "1s", "timeout": "2s", "restart_after": "10s", **check},
+    }
 
 
 def process(name: str, start: int, **check: Any) -> dict[str, Any]:

@@ -25,6 +25,7 @@ from pathlib import Path, PurePath
 from ...protocol.spec import ServiceSpec
 
 ASSETS_DIR = "/var/lib/nexus-worker/assets"
+_LATEST = ".latest"  # holds the key and the image ID of the last import, once that has finished
 MAX_VERSIONS = 3  # older versions are retained only while an instance uses them
 
 
@@ -48,6 +49,16 @@ def mounts(spec: ServiceSpec) -> list[tuple[str, str]]:
     )
 
 
+def is_merged(spec: ServiceSpec, image_id: str) -> bool:
+    """Return whether the spec has no assets, or they are the last ones that were imported completely. Raises OSError."""
+    if not (spec.assets and spec.image):
+        return True
+    with contextlib.suppress(FileNotFoundError):
+        latest = Path(ASSETS_DIR, base_service_name(spec), _LATEST).read_text(encoding="utf-8")
+        return latest == f"{version_key(spec.image, spec.assets)} {image_id}"
+    return False
+
+
 def import_version(
     service_dir: Path, key: str, image_id: str, extract: Callable[[Path], None], is_used: Callable[[str], bool]
 ) -> None:
@@ -64,6 +75,7 @@ def import_version(
         OSError: The assets cannot be extracted or linked.
     """
     version = service_dir / key
+    (service_dir / _LATEST).unlink(missing_ok=True)
     if _read_image_id(version) != image_id:
         staging_dir = version / "new"
         shutil.rmtree(staging_dir, ignore_errors=True)
@@ -86,6 +98,7 @@ def import_version(
             current / "all",
             service_dir / ".link",
         )
+    (service_dir / _LATEST).write_text(f"{key} {image_id}", encoding="utf-8")
 
 
 def _read_image_id(version: Path) -> str:

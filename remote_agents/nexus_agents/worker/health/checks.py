@@ -23,7 +23,7 @@ from .exec_checks import ProcessCheck, check_container
 from .probes import CheckResult, Reach, Target
 from .process_check import RETRY_INTERVAL
 
-FIRST_RETRY_DELAY = 0.1  # seconds between the first probes of a new process; it grows with the process's age
+FIRST_RETRY_DELAY = 0.05  # seconds between the first probes of a new process; it grows with the process's age
 RESULT_FILE_INTERVAL = 0.5  # seconds between reads of the result of a command's `exec` check
 NETWORK_FAULT_GRACE = 60.0  # seconds without a reply from any instance, after which one of them may be restarted
 
@@ -59,6 +59,7 @@ def build_check(spec: ServiceSpec, host_address: str) -> Check:
         timeout=settings.timeout,
         path=settings.path if settings.kind is CheckKind.HTTP else None,
         https=spec.port in spec.https_ports,
+        h2c=spec.port in spec.h2c_ports,
         host=spec.check_host,
     )
     return replace(check, target=target)
@@ -68,9 +69,9 @@ def next_delay(check: Check, passed: bool, starting_for: float | None) -> float:
     """Return the seconds until the next run. `starting_for` is the process's age, or None once its check has passed."""
     interval = check.settings.interval
     if check.target is not None:
-        return interval if starting_for is None else min(interval, max(FIRST_RETRY_DELAY, starting_for / 10))
+        return interval if starting_for is None else min(interval, max(FIRST_RETRY_DELAY, starting_for / 30))
     if not check.in_container:
-        return RESULT_FILE_INTERVAL
+        return RESULT_FILE_INTERVAL if starting_for is None else FIRST_RETRY_DELAY
     return interval if passed else RETRY_INTERVAL
 
 
@@ -169,6 +170,11 @@ class HealthChecks:
         """Return why the instance's check fails, or an empty string."""
         runner = self._runners.get(name)
         return runner.result.output if runner and runner.result else ""
+
+    def has_timed_out(self, name: str) -> bool:
+        """Return whether the instance's check fails by a timeout, as opposed to an error."""
+        runner = self._runners.get(name)
+        return bool(runner and runner.result and runner.result.timed_out)
 
     def duration(self, name: str) -> float | None:
         """Return the seconds that the instance's last HTTP or TCP check took, or None unless it passed."""

@@ -19,7 +19,7 @@ def make_result(instance: str, code: int, output: str) -> CheckResult:
         return CheckResult(True)
     lines = [line.strip() for line in make_masker(instance)(output).splitlines() if line.strip()]
     status = "killed after exceeding its timeout" if code == EXIT_KILLED else f"exited with code {code}"
-    return CheckResult(False, f"{lines[-1]} ({status})" if lines else status)
+    return CheckResult(False, f"{lines[-1]} ({status})" if lines else status, timed_out=code == EXIT_KILLED)
 
 
 class ProcessCheck:
@@ -41,7 +41,7 @@ class ProcessCheck:
         if self._raw_result is None:
             return None
         if now() - self._changed_at > self._timeout:  # the whole unit is frozen, including the check loop
-            return CheckResult(False, "the check command did not finish")
+            return CheckResult(False, "the check command did not finish", timed_out=True)
         output, _, code = self._raw_result[1].rpartition(" ")
         return make_result(self._instance, int(code) if code.isdecimal() else 1, output)
 

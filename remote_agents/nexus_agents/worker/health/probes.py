@@ -11,12 +11,14 @@ import errno
 import functools
 import re
 import socket
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 from urllib.parse import quote, urljoin, urlsplit
 
 from ...common.runtime import now
 from ...protocol.codec import StrEnum
+from . import h2c
 
 if TYPE_CHECKING:
     import ssl
@@ -33,6 +35,7 @@ _END_OF_HEADER = re.compile(rb"\n\r?\n")
 _LOCAL_ERRORS = frozenset(
     (errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOBUFS)
 )
+_open_probes: list[tuple[str, int]] = []  # the local address and port of each connected probe
 
 
 class Reach(StrEnum):
@@ -50,6 +53,7 @@ class CheckResult:
     passed: bool
     output: str = ""
     reach: Reach = Reach.INSTANCE
+    timed_out: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +65,7 @@ class Target:
     timeout: float  # seconds for the whole probe
     path: str | None = None  # None for a TCP check
     https: bool = False
+    h2c: bool = False
     host: str | None = None  # the Host header and the TLS server name
 
     @property
@@ -72,19 +77,19 @@ def probe(target: Target) -> CheckResult:
     """Run one check. A TCP check passes if it connects, and an HTTP check if the status is 2xx.
 
     Redirects within the instance are followed. A redirect to another site passes without being followed, as in Kubernetes.
+    So does every redirect over HTTP/2.
     """
     deadline = now() + target.timeout
     label = f"TCP connect {target.address}:{target.port}" if target.path is None else f"HTTP GET {target.url}"
     connected = False
     try:
         for _ in range(MAX_REQUESTS):
-            with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
-                _until(sock, deadline).connect((target.address, target.port))
+            with _connect(target, deadline) as sock:
                 connected = True
                 if target.path is None:
                     return CheckResult(True)
                 status, reason, location = _get(sock, target, deadline)
-            if 200 <= status < 300:
+            if 200 <= status < 300 or (target.h2c and status in _REDIRECTS):
                 return CheckResult(True)
             if status not in _REDIRECTS or not location:
                 return CheckResult(False, f"{label}: {status} {reason}".rstrip())
@@ -92,11 +97,28 @@ def probe(target: Target) -> CheckResult:
                 return CheckResult(True)
             target = redirected
     except OSError as error:
-        text = f"timed out after {target.timeout:g} s" if isinstance(error, TimeoutError) else error.strerror or str(error)
-        return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error))
+        timed_out = isinstance(error, TimeoutError)
+        text = f"timed out after {target.timeout:g} s" if timed_out else error.strerror or str(error)
+        return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error), timed_out)
     except ValueError:  # its message may quote the response, which may contain a secret
         return CheckResult(False, f"{label}: invalid HTTP response")
     return CheckResult(False, f"{label}: stopped after {MAX_REQUESTS} redirects")
+
+
+def is_probe(address: str, port: int) -> bool:
+    """Return whether a running probe has connected from this address and port."""
+    return (address, port) in _open_probes
+
+
+@contextlib.contextmanager
+def _connect(target: Target, deadline: float) -> Iterator[socket.socket]:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
+        _until(sock, deadline).connect((target.address, target.port))
+        _open_probes.append(source := sock.getsockname())
+        try:
+            yield sock
+        finally:
+            _open_probes.remove(source)
 
 
 def _reach(connect_error: OSError) -> Reach:
@@ -120,6 +142,8 @@ def _get(sock: socket.socket, target: Target, deadline: float) -> tuple[int, str
     # Many programs reject an unknown Host or redirect plain HTTP, so these are the headers of the load balancer.
     host = f"{target.host}\r\nX-Forwarded-Proto: https" if target.host else f"{target.address}:{target.port}"
     path = quote((target.path or "/").partition("#")[0], safe="/%?&=:;@+,$!*'()[]")
+    if target.h2c:
+        return _get_h2c(sock, target, path, deadline), "", ""
     if target.https:
         sock = _tls_context().wrap_socket(_until(sock, deadline), server_hostname=target.host)
     with sock:
@@ -128,6 +152,16 @@ def _get(sock: socket.socket, target: Target, deadline: float) -> tuple[int, str
         with contextlib.suppress(OSError, ValueError):  # only the status decides
             _discard_body(sock, body, 0 if status == 204 else int(headers.get("content-length", MAX_BODY_SIZE)), deadline)
     return status, reason, headers.get("location", "")
+
+
+def _get_h2c(sock: socket.socket, target: Target, path: str, deadline: float) -> int:
+    authority = target.host or f"{target.address}:{target.port}"
+    headers = {":method": "GET", ":scheme": "http", ":authority": authority, ":path": path}
+    return h2c.get_status(
+        headers | ({"x-forwarded-proto": "https"} if target.host else {}),
+        send=lambda data: _until(sock, deadline).sendall(data),
+        receive=lambda size: _until(sock, deadline).recv(size),
+    )
 
 
 def _read_header(sock: socket.socket, deadline: float) -> tuple[int, str, dict[str, str], bytes]:

@@ -99,7 +99,7 @@ class RestartTracker:
         causes = read_causes(restarted) if restarted else {}
         for name, tracked in self._tracked.items():
             unit_causes = causes.get(name, {})
-            if name in restarted and _take_drill_marker(self._file.parent, name, tracked.pid):
+            if name in restarted and _has_drill_marker(self._file.parent, name, tracked.pid, delete=True):
                 unit_causes = {**unit_causes, tracked.counter + 1: Cause(CauseKind.DRILL)}
             elif name in restarted and tracked.killed:
                 unit_causes = {**unit_causes, tracked.counter + 1: Cause(CauseKind.FAILED_CHECK)}
@@ -113,6 +113,15 @@ class RestartTracker:
             tracked.killed |= verb == "kill"
             if verb in ("start", "pause"):
                 tracked.pid, tracked.ready, tracked.killed = 0, False, False
+
+    def is_drilled(self, name: str) -> bool:
+        """Return whether a drill has injected a fault into the instance's current process."""
+        return name in self._tracked and _has_drill_marker(self._file.parent, name, self._tracked[name].pid)
+
+    def was_restarted_by_drill(self, name: str) -> bool:
+        """Return whether a drill caused the instance's last restart."""
+        restarts = self._tracked[name].restarts if name in self._tracked else []
+        return bool(restarts) and restarts[-1].cause.kind is CauseKind.DRILL
 
     def save(self) -> None:
         """Write the history if it has changed. After a failure, the next change writes it again."""
@@ -140,13 +149,14 @@ class RestartTracker:
         )
 
 
-def _take_drill_marker(directory: Path, instance: str, pid: int) -> bool:
-    """Whether a drill injected a fault into this process. Deletes the marker, which fault/process.sh writes."""
+def _has_drill_marker(directory: Path, instance: str, pid: int, *, delete: bool = False) -> bool:
+    """Whether a drill injected a fault into this process. fault/process.sh writes the marker."""
     marker = directory / f"{unit_name(instance)}.fault"
     try:
         if int(marker.read_bytes()) != pid:
             return False
-        marker.unlink()
+        if delete:
+            marker.unlink()
     except (OSError, ValueError):
         return False
     return True

@@ -112,16 +112,20 @@ def pull_layers_path(instance: str) -> str:
     return f"{RUNTIME_DIR}/{instance}.layers"
 
 
+def image_marker_path(image: str) -> str:
+    """Return the path of a managed image's marker file. Its modification time is the image's last use."""
+    return f"{MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
+
+
 def render_pull_unit(spec: ServiceSpec) -> str:
     """Render the unit that pulls the spec's image if it is missing, and retries until the unit is removed."""
     name, image = spec.instance, spec.image or ""
     script = _LOCAL_IMAGE_SCRIPT if image.startswith(LOCAL_IMAGE_PREFIX) else _PULL_SCRIPT
-    marker = f"{MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
     arguments = (
         pull_output_path(name),
         registry_key(image),
         REGISTRY_LOGINS_FILE,
-        marker,
+        image_marker_path(image),
         pull_layers_path(name),
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),
     )

@@ -22,7 +22,8 @@ from nexus_agents.protocol.codec import decode, encode, to_data
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
 from nexus_agents.worker import agent as worker_agent
-from nexus_agents.worker import network, systemd, unit_poll
+from nexus_agents.worker import drain, network, systemd, unit_poll
+from nexus_agents.worker.connections import Connection
 from nexus_agents.worker.health import checks, publisher
 from nexus_agents.worker.health.probes import CheckResult
 from nexus_agents.worker.lifecycle import DRAIN_TIME, Unit
@@ -82,6 +83,8 @@ class Host:
             put=Mock(side_effect=lambda _, value: self.health_writes.append(value)),
         )
         monkeypatch.setattr(checks._Runner, "start", lambda runner: self._check(runner))
+        self.connections: list[Connection] = []  # of every instance
+        monkeypatch.setattr(drain, "read_connections", lambda *_: self.connections)
         monkeypatch.setattr(network, "is_ready", lambda _: True)
         monkeypatch.setattr(unit_poll, "MAX_REFRESH", 0)
         monkeypatch.setattr(systemd, "list_units", self._list_units)

@@ -11,9 +11,10 @@ from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker import network
 from nexus_agents.worker.agent import WorkerAgent
+from nexus_agents.worker.connections import Connection
 from nexus_agents.worker.health.checks import NETWORK_FAULT_GRACE
 from nexus_agents.worker.health.probes import CheckResult, Reach
-from nexus_agents.worker.lifecycle import WITHDRAWAL_TIMEOUT, Unit
+from nexus_agents.worker.lifecycle import DRAIN_TIME, WITHDRAWAL_TIMEOUT, Unit
 from tests.unit.agents.worker.test_agent import Host, at_address, kv_entries, make_assignment, report, spec
 from tests.unit.agents.worker.test_agent import host as host
 
@@ -63,10 +64,70 @@ def test_drain_begins_when_the_withdrawal_is_stored(host: Host, agent: WorkerAge
     assign(agent, FIRST)
     host.run_for(agent, 3)
     host.health.put.side_effect = store
-    host.run_for(agent, 2)
+    host.run_for(agent, DRAIN_TIME)
     assert (host.calls, host.listed()) == ([], {"web": PASSING})
     host.run_for(agent, 1)
     assert host.calls == ["stop web.2"]
+
+
+def open_request(host: Host, agent: WorkerAgent) -> None:
+    """Keep web.2 busy with a load balancer's request, so that its check times out."""
+    assign(agent, FIRST, replace(SECOND, routed=True, drain_timeout=45))
+    host.connections = [Connection(port=8080, peer="198.19.7.1", peer_port=40000)]
+    host.results["web.2"] = CheckResult(False, timed_out=True)
+    host.run_for(agent, 1)
+
+
+def test_busy_instance_is_withdrawn_at_once_and_killed_after_restart_after(host: Host, agent: WorkerAgent) -> None:
+    open_request(host, agent)
+    assert (host.listed()["web.2"], report(agent)["web.2"].check_timed_out) == (FAILING, True)
+    host.run_for(agent, SECOND.restart_after - 1)
+    assert host.calls == []
+    host.run_for(agent, 1)
+    assert host.calls == ["kill web.2"]
+
+
+def test_restart_waits_for_the_open_request(host: Host, agent: WorkerAgent) -> None:
+    open_request(host, agent)
+    (request := host.directory / "web.2.restart").touch()
+    host.run_for(agent, 40)
+    assert host.calls == []
+    assert request.stat().st_size, "restart.sh would have given up"
+    host.connections = []
+    host.run_for(agent, 1)
+    assert host.calls == ["restart web.2"]
+
+
+def test_drain_timeout_outlives_the_spec_and_the_agent(host: Host, agent: WorkerAgent) -> None:
+    open_request(host, agent)
+    assign(agent, FIRST)
+    host.run_for(agent, 20)
+    restarted = host.agent()
+    host.run_for(restarted, 25)
+    assert host.calls == []
+    host.run_for(restarted, 1)
+    assert host.calls == ["stop web.2"]
+
+
+def test_drill_is_reported_and_is_not_a_failure(host: Host) -> None:
+    agent = host.agent(web=False)
+    assign(agent, FIRST)
+    host.run_for(agent, 2)
+    (host.directory / "nexus-svc-web.service.fault").write_text("1")
+    host.run_for(agent, 1)
+    assert report(agent)["web"].drilled
+    host.units["web"] = replace(host.units["web"], restarts=1, pid=2)
+    host.run_for(agent, 1)
+    assert (report(agent)["web"].drilled, report(agent)["web"].failures) == (False, 0)
+
+
+def test_present_image_starts_without_a_pull(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nexus_agents.worker.docker_api.inspect", lambda *_: {"Id": "sha256:1"})
+    monkeypatch.setattr("nexus_agents.worker.images.present.RUNTIME_DIR", str(host.directory))
+    agent = host.agent()
+    assign(agent, replace(FIRST, image="nginx:1"))
+    host.run_for(agent, 1)
+    assert host.calls == ["start web"]
 
 
 def test_instance_stops_although_consul_stays_down(host: Host, agent: WorkerAgent) -> None:
@@ -78,7 +139,7 @@ def test_instance_stops_although_consul_stays_down(host: Host, agent: WorkerAgen
 
 def test_requested_restart_drains_first(host: Host, agent: WorkerAgent) -> None:
     (host.directory / "web.2.restart").touch()
-    host.run_for(agent, 2)
+    host.run_for(agent, DRAIN_TIME)
     assert (host.calls, host.listed(), report(agent)["web.2"].passing) == ([], {"web": PASSING}, False)
     host.run_for(agent, 10)
     assert (host.calls, host.listed()) == (["restart web.2"], {"web": PASSING, "web.2": PASSING})
@@ -153,6 +214,7 @@ def test_instances_stay_listed_at_shutdown(host: Host, agent: WorkerAgent) -> No
 def test_network_fault_does_not_kill_every_instance(
     host: Host, agent: WorkerAgent, first: Reach, second: Reach, killed: list[str], killed_later: list[str]
 ) -> None:
+    assign(agent, replace(FIRST, restart_after=6), replace(SECOND, restart_after=6))
     host.results = {"web": CheckResult(False, reach=first), "web.2": CheckResult(False, reach=second)}
     host.run_for(agent, NETWORK_FAULT_GRACE)
     assert (host.calls, host.listed()) == (killed, {"web": FAILING, "web.2": FAILING})

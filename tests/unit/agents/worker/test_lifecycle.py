@@ -316,8 +316,8 @@ def test_reset_restart_counter_is_not_a_crash() -> None:
 @pytest.mark.parametrize(
     ("interval", "timeout", "seconds"), [(1, 0.1, 5.0), (1, 1, 5.0), (2, 1, 6.0), (10, 5, 30.0), (60, 10, 140.0)]
 )
-def test_hang_timeout_is_two_check_rounds_and_at_least_5_s(interval: float, timeout: float, seconds: float) -> None:
-    assert hang_timeout(spec(interval=interval, timeout=timeout)) == seconds
+def test_hang_timeout_is_at_least_two_check_rounds_and_5_s(interval: float, timeout: float, seconds: float) -> None:
+    assert hang_timeout(replace(spec(interval=interval, timeout=timeout), restart_after=1)) == seconds
 
 
 def test_hung_instance_is_killed_exactly_at_hang_timeout() -> None:

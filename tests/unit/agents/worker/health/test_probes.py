@@ -127,7 +127,7 @@ def test_target_depends_on_the_network_mode() -> None:
 
 def test_probes_are_frequent_only_at_the_start() -> None:
     check = build_check(spec(), "198.19.1.1")
-    assert [next_delay(check, False, age) for age in (0, 5, 600, None)] == [0.1, 0.5, 2, 2]
+    assert [next_delay(check, False, age) for age in (0, 15, 600, None)] == [0.05, 0.5, 2, 2]
 
 
 def test_hung_instance_does_not_delay_the_first_pass_of_another(tmp_path: Path) -> None:

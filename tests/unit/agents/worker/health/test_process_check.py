@@ -94,8 +94,10 @@ def test_timeout_kills_check_and_its_children(tmp_path: Path, start_check: Calla
     )
     start_check(service)
     # The check runs periodically. On a stalled machine, a run can time out before it has printed anything.
-    result = wait_for_result(check_of(service), other_than=CheckResult(False, "killed after exceeding its timeout"))
-    assert result == CheckResult(False, "waiting (killed after exceeding its timeout)")
+    result = wait_for_result(
+        check_of(service), other_than=CheckResult(False, "killed after exceeding its timeout", timed_out=True)
+    )
+    assert result == CheckResult(False, "waiting (killed after exceeding its timeout)", timed_out=True)
     assert is_gone(int((tmp_path / "pid").read_text().split()[0]))
 
 
@@ -123,7 +125,7 @@ def test_stale_or_missing_result_file_fails_check(monkeypatch: pytest.MonkeyPatc
     file.write_text("")  # the next result is being written
     assert check.last_result() == CheckResult(True)
     clock[0] += 0.1
-    assert check.last_result() == CheckResult(False, "the check command did not finish")
+    assert check.last_result() == CheckResult(False, "the check command did not finish", timed_out=True)
     file.unlink()
     assert check.last_result() == CheckResult(False)
 

@@ -1,0 +1,159 @@
+"""Count the open requests of withdrawn instances.
+
+A load balancer closes its idle connections, so each remaining one is a request or a stream. Other clients keep theirs
+open in pools. Such a connection counts only while the client waits for a response.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from ..common.atomic_files import write_atomically
+from ..common.notify import log
+from ..common.runtime import now
+from ..protocol.codec import ProtocolError, decode, to_data
+from ..protocol.keys import instance_id
+from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, NetworkMode, PortProtocol, ServiceSpec
+from . import docker_api
+from .connections import Activity, Connection, read_activity, read_connections
+from .health import probes
+from .lifecycle import DRAIN_TIME, InstanceHistory, Unit
+
+MAX_UNANSWERED = 60.0  # seconds, at least `drain_timeout`; older data probably needs no response, like an acknowledgement
+STREAM_PAUSE = 1.0  # seconds without data after which a response to a client other than a load balancer is complete
+TIME_BUDGET = 1.0  # seconds per reconciliation; the remaining instances are examined in a later one
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrainSettings:
+    """How a running instance is drained. It is stored, because the spec is gone once the instance is unassigned."""
+
+    timeout: float = DEFAULT_DRAIN_TIMEOUT
+    routed: bool = False
+    stop_first: bool = False
+    in_container: bool = False
+    host_ports: tuple[int, ...] | None = ()  # None if it has a network namespace of its own
+    since: float | None = None  # the monotonic time at which its drain began
+
+
+def drain_settings(spec: ServiceSpec) -> DrainSettings:
+    """Return the settings of an instance that runs `spec`."""
+    is_legacy_host = spec.network is None and (spec.image is None or spec.options.network == "host")
+    ports = {spec.port, *(port.container for port in spec.ports if port.protocol is PortProtocol.TCP)}
+    return DrainSettings(
+        timeout=spec.drain_timeout,
+        routed=spec.routed,
+        stop_first=spec.in_place,
+        in_container=spec.image is not None,
+        host_ports=tuple(sorted(filter(None, ports))) if spec.network is NetworkMode.HOST or is_legacy_host else None,
+    )
+
+
+def awaits_response(connection: Connection, activity: Activity | None, settings: DrainSettings, elapsed: float) -> bool:
+    """Return whether the stop should wait for a client other than a load balancer, `elapsed` seconds into the drain."""
+    if activity is None:  # it is opening or closing
+        return connection.undelivered > 0
+    sent_ago, received_ago = activity.sent_ago, activity.received_ago
+    # A stop-first service is unavailable during its drain, so a pool's later requests must not extend that.
+    if settings.stop_first and max(sent_ago, received_ago) < elapsed - DRAIN_TIME:
+        return False
+    if connection.unaccepted or connection.unread or connection.undelivered:
+        return True
+    if not activity.has_received or received_ago > max(MAX_UNANSWERED, settings.timeout):
+        return False
+    if sent_ago == received_ago:  # a fast response, or a request that directly followed one
+        return not connection.replied_promptly
+    is_streaming = sent_ago < STREAM_PAUSE < received_ago - sent_ago
+    return received_ago < sent_ago or (is_streaming and not settings.stop_first)
+
+
+def _is_mesh_address(peer: str, host_address: str) -> bool:
+    """Each host has the first address of a /24 in the cluster's range, which is at most a /8."""
+    return peer.endswith(".1") and peer.partition(".")[0] == host_address.partition(".")[0]
+
+
+def _network_pid(name: str, unit: Unit, settings: DrainSettings) -> int:
+    """Return a process in the instance's network namespace, or 0 if it has none. Raises OSError."""
+    if settings.host_ports is not None:
+        return os.getpid()
+    if not settings.in_container:
+        return unit.pid
+    container = docker_api.inspect("containers", instance_id(name))
+    return int(container["State"]["Pid"]) if container else 0
+
+
+class Drains:
+    """The drain settings of all instances. Not thread-safe.
+
+    Args:
+        file: Where they are stored. It must outlive the agent but not a reboot.
+        host_address: This host's mesh address.
+    """
+
+    def __init__(self, file: Path, host_address: str) -> None:
+        self._file, self._host_address = file, host_address
+        self._settings = _load(file)
+        self._time_left = TIME_BUDGET
+
+    def settings(self, name: str) -> DrainSettings:
+        """Return an instance's settings. If its spec was never known, it has no ports to examine."""
+        return self._settings.get(name) or DrainSettings()
+
+    def update(
+        self, specs: Mapping[str, ServiceSpec], units: Mapping[str, Unit], histories: Mapping[str, InstanceHistory]
+    ) -> None:
+        """Store the settings and the start of each drain. Call it after each evaluation of the instances."""
+        updated = {}
+        for name, unit in units.items():
+            settings = self.settings(name)
+            if spec := specs.get(name):
+                # A version that replaces it in place can already change the timeout.
+                settings = drain_settings(spec) if unit.matches(spec) else replace(settings, timeout=spec.drain_timeout)
+            updated[name] = replace(settings, since=histories[name].draining_since)
+        self._time_left = TIME_BUDGET
+        if updated != self._settings:
+            self._settings = updated
+            try:
+                write_atomically(self._file, json.dumps(to_data(updated)), 0o600)
+            except OSError as error:
+                log(f"cannot save the drain settings: {error}")
+
+    def open_requests(self, name: str, unit: Unit, elapsed: float) -> int | None:
+        """Return how many requests are open at least, `elapsed` seconds into the drain, or None if that is unknown."""
+        began = now()
+        try:
+            return self._count(name, unit, elapsed) if self._time_left > 0 else None
+        except OSError as error:
+            log(f"cannot read the connections of {name}: {error}")
+            return None
+        finally:
+            self._time_left -= now() - began
+
+    def _count(self, name: str, unit: Unit, elapsed: float) -> int:
+        settings = self.settings(name)
+        pid = _network_pid(name, unit, settings)
+        internal = ("127.0.0.1", "::1", unit.address) if settings.host_ports is None else ()
+        connections = [
+            connection
+            for connection in read_connections(pid, settings.host_ports)
+            if connection.peer not in internal and not probes.is_probe(connection.peer, connection.peer_port)
+        ]
+        balanced = sum(settings.routed and _is_mesh_address(c.peer, self._host_address) for c in connections)
+        if balanced or not connections:
+            return balanced
+        activity = read_activity(pid, self._file.with_suffix(".sockets"))
+        return sum(awaits_response(c, activity.get(c.id), settings, elapsed) for c in connections)
+
+
+def _load(file: Path) -> dict[str, DrainSettings]:
+    try:
+        return decode(dict[str, DrainSettings], file.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except (OSError, ProtocolError) as error:
+        log(f"ignoring the drain settings in {file}: {error!r}")
+        return {}
