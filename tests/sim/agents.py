@@ -108,6 +108,12 @@ def _caddy_request(self: Any, method: str, path: str, body: bytes = b"") -> tupl
     return response  # type: ignore[no-any-return]
 
 
+def _upstream_files(directory: str) -> Any:
+    """Replace `UpstreamFiles`: the fake Caddy on the caller's machine stores them in memory."""
+    host: Any = runtime.current_process().machine
+    return host.caddy
+
+
 def _validate(self: Any, build: Any) -> str | None:
     """Replace `CaddyAdmin.validation_error`. Like `caddy validate`, it works while Caddy is down."""
     runtime.sleep(0.05)
@@ -128,11 +134,13 @@ _patch(_import("orchestrator.addresses"), "service_numbers", lambda network: ser
 # No agent reads the catalog's copy of the instances.
 _patch(_import("orchestrator.catalog").CatalogMirror, "run", lambda self: None)
 _patch(loaded.consul.Consul, "_send", _send)
+_patch(_import("balancer.publisher"), "UpstreamFiles", _upstream_files)
 _patch(loaded.caddy_admin.CaddyAdmin, "_request", _caddy_request)
 _patch(loaded.caddy_admin.CaddyAdmin, "validation_error", _validate)
 # Every election reads the whole log, and no host has this many leadership terms in one run.
 _patch(_import("orchestrator.election.term_log"), "MAX_LINES", 16)
 # Docker, /proc and the journal are not simulated.
 _patch(_import("worker.resource_usage").CpuMeter, "start", lambda self: None)
+_patch(_import("worker.drain"), "read_connections", lambda pid, ports: [])
 _patch(_import("worker.health.failure_reason"), "read_log", lambda service: [])
 _patch(_import("worker.health.restarts"), "read_causes", lambda services: {})

@@ -124,6 +124,7 @@ class Host(Machine):
         self.powered_on = True
         self.consul.start()
         if self.caddy is not None:
+            self.caddy.files.clear()
             self.scheduler.after(1.0, self.caddy.start)
         for agent in self.agents.values():
             self.scheduler.after(1.0, agent.start)

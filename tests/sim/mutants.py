@@ -211,7 +211,7 @@ MUTANTS = (
     Mutant(
         "Caddy restart is not detected",
         PUBLISHER,
-        "Publisher.publish",
+        "Publisher._configure",
         " or not self._is_config_current(now)",
         "",
         ("P9", "P8"),
@@ -222,8 +222,8 @@ MUTANTS = (
         "removed instance stays an upstream",
         PUBLISHER,  # it imports the function by name
         "choose_upstreams",
-        "if i in instances and",
-        "if",
+        "sorted(passing or",
+        "sorted({*passing, *published} or",
         ("P8", "P13"),
         workers=True,
         balancer=True,

@@ -142,11 +142,8 @@ def test_config_survives_rejected_load_but_not_restart(caddy: Proxy, tmp_path: P
         "listen": f"unix/{tmp_path}/admin.sock",
     }
 
-    def config(**changes: Any) -> tuple[str, bytes]:
-        route = make_route(**{"domain": "web.test", "check_path": "/", **changes})
-        return with_id(build_config([route], {"web": [("127.0.0.1", 1), ("127.0.0.1", 2)]}, settings))
-
-    (good, text), (bad, bad_text) = config(), config(domain=REJECTED_DOMAIN, check_path="/%zz")
+    config = build_config([make_route(domain="web.test")], settings)
+    (good, text), (bad, bad_text) = with_id(config), with_id({**config, "apps": {REJECTED_DOMAIN: {}}})
     assert [caddy.runs(good), caddy.load(text), caddy.runs(good)] == [False, True, True]
     assert [caddy.load(bad_text), caddy.runs(bad), caddy.runs(good)] == [False, False, True]
     assert caddy.configuration() == json.loads(text)

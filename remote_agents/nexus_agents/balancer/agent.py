@@ -16,20 +16,20 @@ from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
 from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Event, now
+from ..common.runtime import now
 from ..common.stats import StatsExporter
-from ..common.watch import Watch
+from ..common.watch import watch_ticks
 from ..protocol import keys
 from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .publisher import BalancerInput, Publisher
+from .route_versions import can_serve, serving_route
 from .traffic import TrafficCounter
-from .upstreams import candidate_endpoints, drop_unsupported_check, instances_at
+from .upstreams import candidate_endpoints, instances_at
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
-DEBOUNCE_DELAY = 0.1  # seconds to wait for more changes, which come in bursts
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
 
 
@@ -37,14 +37,19 @@ class NoRoutesError(Exception):
     """Consul responded, but has no usable route table or network table."""
 
 
-def build_input(table: RouteTable, network: NetworkState) -> BalancerInput:
-    """Combine the routes with the endpoints of their services."""
-    routes = [drop_unsupported_check(route, candidate_endpoints(network, route.service)) for route in table.routes]
-    instances = {
-        group: instances_at(candidate_endpoints(network, service), port)
-        for group, (service, port) in BalancerInput.groups(routes).items()
-    }
-    return BalancerInput(routes, instances, table.rejected, network.table.version)
+def build_input(table: RouteTable, network: NetworkState, applied: Sequence[Route] = ()) -> BalancerInput:
+    """Combine the routes with the endpoints of their services. `applied` has the routes of the previous input."""
+    before = {(r.service, r.domain, r.path): r for r in applied}
+    routes = tuple(
+        serving_route(r, candidate_endpoints(network, r.service), before.get((r.service, r.domain, r.path)))
+        for r in table.routes
+    )
+    by_port, instances = {(r.service, r.port): r for r in routes}, {}
+    for group, (service, port) in BalancerInput.groups(routes).items():
+        route, endpoints = by_port.get((service, port)), candidate_endpoints(network, service)
+        instances[group] = instances_at([(e, passes) for e, passes in endpoints if not route or can_serve(e, route)], port)
+    assigned = frozenset(name for name, entry in network.table.services.items() if entry.endpoints)
+    return BalancerInput(routes, instances, table.rejected, network.table.version, assigned)
 
 
 class LastGoodInput:
@@ -123,7 +128,7 @@ class BalancerAgent:
             if last is None and not self._last_good.exists():  # Caddy has never had an upstream
                 self._confirmation.confirm(network.table.version)
             raise NoRoutesError("the route table is missing or unreadable")
-        return build_input(table, network)
+        return build_input(table, network, self.routes())
 
     def _fetch(self, at: float) -> None:
         try:
@@ -142,9 +147,9 @@ class BalancerAgent:
 
 
 def caddy_metrics(caddy: CaddyAdmin) -> str:
-    """Return Caddy's own metrics, or "" if Caddy is unreachable."""
+    """Return Caddy's own metrics, or "" if Caddy is unreachable. Its upstreams are placeholders, so they are omitted."""
     try:
-        return caddy.metrics()
+        return "".join(line for line in caddy.metrics().splitlines(keepends=True) if "_upstreams_healthy" not in line)
     except CaddyUnreachableError:
         return ""
 
@@ -158,7 +163,11 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     """
     consul = Consul(token, settings.get("consul", SOCKET))
     caddy = CaddyAdmin(settings["admin"], **({"binary": settings["caddy"]} if "caddy" in settings else {}))
-    derived = {"listen": f"unix/{settings['admin']}", "static": f"{settings['state']}/static"}
+    derived = {
+        "listen": f"unix/{settings['admin']}",
+        "static": f"{settings['state']}/static",
+        "upstreams": f"{settings.get('runtime') or settings['state']}/upstreams",
+    }
     publisher = Publisher(caddy, {**settings, **derived})
     balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])), settings["host"])
     balancer.restore()
@@ -168,14 +177,8 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
             settings["told"],
             lambda: BalancerStats(traffic=valid_entries(TrafficStats, traffic.stats()), caddy=caddy_metrics(caddy)),
         ).start()
-    changed = Event()
-    for path in (*WATCHED_PATHS, f"/v1/kv/{keys.ROUTES}"):
-        Watch(consul, path, lambda _: changed.set()).start()
     notify("READY=1")
-    pause = Event()
+    ticks = watch_ticks(consul, (*WATCHED_PATHS, f"/v1/kv/{keys.ROUTES}"), POLL_INTERVAL)
     while True:
-        if woken := changed.wait(POLL_INTERVAL):
-            pause.wait(DEBOUNCE_DELAY)
-            changed.clear()  # only if it was set, or a change that arrives just after the timeout would be lost
         ping_watchdog(Status(publisher.error, errno.ENOENT) if publisher.error else consul.connection_status.status())
-        balancer.tick(woken)
+        balancer.tick(next(ticks))

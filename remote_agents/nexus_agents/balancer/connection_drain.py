@@ -5,6 +5,7 @@ the connection closes without a response. So shortly before each reload, Caddy a
 response. Clients then close the connection themselves (HTTP/1) or open a new one first (HTTP/2).
 
 Changing the configuration would itself need a reload, so the signal is a marker file that the first route checks for.
+This is for configurations without `listener_handover`: those for Caddy before 2.10, and that of release 0.2.0.
 """
 
 from __future__ import annotations
@@ -17,9 +18,7 @@ from ..common.notify import log
 from ..common.runtime import sleep
 
 DRAIN_MARKER = "draining"  # file name in the balancer's runtime directory
-# Seconds, enough for a busy connection to receive a response. Two reloads in a row must finish within the time that the
-# worker waits between deregistering an instance and stopping it.
-DRAIN_TIME = 0.3
+DRAIN_TIME = 0.3  # seconds, enough for a busy connection to receive a response
 
 
 class ConnectionDrain:
@@ -35,18 +34,14 @@ class ConnectionDrain:
         self._remove()  # a marker left by a killed agent would disable keep-alive
 
     @contextlib.contextmanager
-    def draining(self, generation: str = "") -> Iterator[None]:
-        """Drain, then run the body (the reload). Always removes the marker, and raises only what the body raises.
-
-        With a `generation`, only that configuration drains, and it does so during the reload (`listener_handover`).
-        """
+    def draining(self) -> Iterator[None]:
+        """Drain, then run the body (the reload). Always removes the marker, and raises only what the body raises."""
         if self._marker is None:
             yield
             return
         try:
-            self._marker.with_name(DRAIN_MARKER + generation).touch()
-            if not generation:
-                self._pause(DRAIN_TIME)
+            self._marker.touch()
+            self._pause(DRAIN_TIME)
         except OSError as error:
             log(f"Cannot write {self._marker}: {error}; this reload will close keep-alive connections without draining")
         try:
@@ -57,5 +52,4 @@ class ConnectionDrain:
     def _remove(self) -> None:
         if self._marker is not None:
             with contextlib.suppress(OSError):
-                for marker in self._marker.parent.glob(f"{DRAIN_MARKER}*"):
-                    marker.unlink(missing_ok=True)
+                self._marker.unlink()

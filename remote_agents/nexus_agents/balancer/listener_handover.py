@@ -18,9 +18,7 @@ from array import array
 from .caddy.config import encode
 from .caddy.proxy import Json
 
-# Seconds for an accepted connection to send its request. Two reloads in a row must finish within the time that the
-# worker waits between deregistering an instance and stopping it.
-SHUTDOWN_DELAY = 0.5
+SHUTDOWN_DELAY = 0.5  # seconds for an accepted connection to send its request
 
 # From the Linux headers. Python's socket module does not define them.
 _IP_MINTTL = 21
@@ -29,22 +27,20 @@ _SO_ATTACH_REUSEPORT_CBPF = 51
 _BPF_RETURN_CONSTANT = 0x06
 
 
-def config_generation(config: Json) -> str:
-    """Return six hexadecimal digits that distinguish `config` from the configurations before and after it."""
-    return hashlib.sha256(encode(config)).hexdigest()[:6]
-
-
-def with_shutdown_delay(config: Json, generation: str) -> Json:
+def with_shutdown_delay(config: Json) -> Json:
     """Return `config`, changed so that it keeps running for `SHUTDOWN_DELAY` when the next configuration replaces it.
 
-    Caddy applies `shutdown_delay` only if a listener is going away. Each generation therefore gets an unused listener
-    on a loopback address of its own. A Unix socket would leave a file behind at every reload.
+    Caddy applies `shutdown_delay` and sets `{http.shutting_down}` only if a server loses a listener. Each configuration
+    therefore also listens on a loopback address of its own. A Unix socket would leave a file behind at every reload.
     """
-    second, third, fourth = bytes.fromhex(generation)
+    second, third, fourth = hashlib.sha256(encode(config)).digest()[:3]
     address = f"127.{1 + second % 254}.{third}.{fourth}"
-    unused = {"listen": [f"{address}:0"], "protocols": ["h1"], "automatic_https": {"disable": True}}
     http = config["apps"]["http"]
-    delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": {**http["servers"], "handover": unused}}
+    servers = {
+        scheme: {**server, "listen": [*server["listen"], f"{address}:{http[scheme + '_port']}"]}
+        for scheme, server in http["servers"].items()
+    }
+    delayed = {**http, "shutdown_delay": f"{SHUTDOWN_DELAY}s", "servers": servers}
     return {**config, "apps": {**config["apps"], "http": delayed}}
 
 

@@ -1,6 +1,6 @@
-"""Build and load Caddy's configuration, excluding the services that Caddy rejects.
+"""Publish the upstreams and load Caddy's configuration, excluding the services that Caddy rejects.
 
-The configuration is loaded only when it has changed or Caddy has lost it. If Caddy rejects it, the publisher bisects the
+The configuration is loaded only when the routes change or Caddy has lost it. If Caddy rejects it, the publisher bisects the
 services with `caddy validate` to find those responsible, and publishes the rest.
 """
 
@@ -22,10 +22,11 @@ from .caddy.admin import CaddyAdmin, CaddyUnreachableError, ConfigRejectedError
 from .caddy.config import build_config, build_validation_config, validate_routes, with_id
 from .caddy.file_server import STATIC_LINKS_DIR
 from .connection_drain import ConnectionDrain
-from .listener_handover import config_generation, prefer_next_listener, with_shutdown_delay
+from .listener_handover import prefer_next_listener, with_shutdown_delay
 from .routes import decoding_errors
 from .static_files import VERSIONS_DIR, StaticFiles
-from .upstreams import Instance, choose_upstreams, effective_health, upstream_group
+from .upstream_files import UPSTREAMS_DIR, UpstreamFiles
+from .upstreams import GAP, MAX_GAP, Instance, choose_upstreams, upstream_group
 
 CERTIFICATE_DIR = Path("/etc/caddy/certificates")  # the deploy puts custom certificates here
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
@@ -91,12 +92,14 @@ class BalancerInput:
         instances: For each `upstream_group`, whether each instance passes its check, or None if that is unknown.
         rejected: The routes that could not be decoded.
         version: The version of the network table that the instances come from, if any.
+        assigned: The services that have an endpoint in that table, even one that is starting or draining.
     """
 
     routes: Sequence[Route]
     instances: Mapping[str, Mapping[Instance, bool | None]]
     rejected: Sequence[Rejected] = ()
     version: TableVersion | None = None
+    assigned: frozenset[str] = frozenset()
 
     @staticmethod
     def groups(routes: Iterable[Route]) -> dict[str, tuple[str, int | None]]:
@@ -116,6 +119,10 @@ class BalancerInput:
             for service, pairs in value["upstreams"].items()
         }
         table = from_data(RouteTable, value)
+        for route in table.routes:
+            if route.port:  # release 0.2.0 saved only the main port
+                at_port = {(host, route.port): True for host, _ in instances.get(route.service, ())}
+                instances.setdefault(upstream_group(route.service, route.port), at_port)
         version = from_data(TableVersion, value["version"]) if value.get("version") else None
         return cls(table.routes, instances, table.rejected, version)
 
@@ -138,10 +145,12 @@ class Publisher:
         )
         self._static_only: set[str] = set()  # services that consist only of files
         self._config_id, self._config = "", b""  # the last configuration that Caddy accepted
-        self._generation = ""  # of that configuration; empty without a handover
         self._compared_at = float("-inf")
-        self._upstreams: dict[str, list[Instance]] = {}  # in that configuration
-        self._failing_since: dict[tuple[str, Instance], float] = {}
+        self._upstreams: dict[str, list[Instance]] = {}  # in the files, by group
+        self._gap_since: dict[str, float] = {}  # group -> when it lost its last upstream
+        self._files = UpstreamFiles(settings.get("upstreams") or UPSTREAMS_DIR)
+        self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes and certificates
+        self._built = ("", b"")
         self._rejected: dict[str, tuple[list[Route], str]] = {}  # service -> (its routes, Caddy's reason)
         self._backoff = ("", 0.0)  # the ID of a rejected configuration, and the earliest time to retry it
         self._last_logged: dict[str, str] = {}  # topic -> message
@@ -149,45 +158,75 @@ class Publisher:
     @property
     def error(self) -> str:
         """A message that describes what this host cannot serve, or "" if it can serve everything."""
-        return self._static.error
+        return self._last_logged.get("upstreams") or self._static.error
 
     def publish(self, desired: BalancerInput, now: float) -> BalancerInput | None:
         """Make Caddy serve `desired`.
 
         Returns:
-            The input that Caddy now runs, without rejected routes and with each instance's `effective_health`. None if
-            Caddy is unreachable or rejected the configuration.
+            The input that Caddy now runs, without rejected routes and with only the upstreams passing. None if the
+            upstreams cannot be written, or Caddy is unreachable or rejected the configuration.
         """
         routes = self._valid_routes(desired.routes, desired.rejected)
         self._switch_files(routes)
         upstreams = self._choose_upstreams(desired, routes, now)
-        settings = {**self._settings, "certificates": self._custom_certificates(routes)}
-        built = build_config(routes, upstreams, settings)
-        generation = config_generation(built) if settings.get("handover") else ""
-        if generation:
-            built = with_shutdown_delay(build_config(routes, upstreams, {**settings, "generation": generation}), generation)
-        config_id, config = with_id(built)
-        if config_id == self._backoff[0] and now < self._backoff[1]:
-            return None
         try:
-            if config_id != self._config_id or not self._is_config_current(now):
-                self._load(config_id, config, upstreams)
-                self._generation = generation
-        except CaddyUnreachableError as error:
-            self._log_once("caddy", f"Caddy is unreachable: {error}")
+            self._write_upstreams(upstreams)
+            is_loaded = self._configure(routes, now)
+            if is_loaded:  # until then, the previous configuration needs its groups
+                self._remove_other_upstreams(upstreams)
+        except OSError as error:
+            self._log_once("upstreams", f"cannot write Caddy's upstreams: {error}")
             return None
-        except ConfigRejectedError as rejection:
-            self._end_reloading_state()
-            if self._exclude_rejected(routes, upstreams, str(rejection)):
-                return self.publish(desired, now)
-            self._log_once("caddy", f"Caddy rejected the configuration and keeps the previous one: {rejection}")
-            self._backoff = (config_id, now + REJECTION_BACKOFF)
-            return None
-        self._log_once("caddy", "")
+        self._log_once("upstreams", "")
+        if not is_loaded:
+            return self.publish(desired, now) if any(r.service in self._rejected for r in routes) else None
         instances = {
-            group: effective_health(health, upstreams.get(group, ())) for group, health in desired.instances.items()
+            group: {i: i in upstreams.get(group, ()) for i in health} for group, health in desired.instances.items()
         }
         return replace(desired, routes=routes, instances=instances, rejected=())
+
+    def _write_upstreams(self, upstreams: Mapping[str, list[Instance]]) -> None:
+        for group, instances in sorted(upstreams.items()):
+            self._files.write(group, instances)
+            if instances != self._upstreams.get(group) and group not in self._static_only:
+                log(_describe_upstreams(group, instances))
+            self._upstreams[group] = instances
+
+    def _remove_other_upstreams(self, upstreams: Mapping[str, list[Instance]]) -> None:
+        self._files.retain(upstreams.keys())
+        for group in sorted(self._upstreams.keys() - upstreams.keys()):
+            log(f"{group} is no longer published")
+            del self._upstreams[group]
+
+    def _build(self, routes: Sequence[Route]) -> tuple[str, bytes]:
+        """Return the configuration's ID and bytes. It is too large to build on every tick."""
+        certificates = self._custom_certificates(routes)
+        if (routes, certificates) != self._built_from:
+            settings = {**self._settings, "certificates": certificates}
+            built = build_config(routes, settings)
+            self._built = with_id(with_shutdown_delay(built) if settings.get("handover") else built)
+            self._built_from = (routes, certificates)
+        return self._built
+
+    def _configure(self, routes: Sequence[Route], now: float) -> bool:
+        """Load the configuration for `routes` if necessary, and return whether Caddy runs it."""
+        config_id, config = self._build(routes)
+        if config_id == self._backoff[0] and now < self._backoff[1]:
+            return False
+        try:
+            if config_id != self._config_id or not self._is_config_current(now):
+                self._load(config_id, config)
+        except CaddyUnreachableError as error:
+            self._log_once("caddy", f"Caddy is unreachable: {error}")
+            return False
+        except ConfigRejectedError as rejection:
+            if not self._exclude_rejected(routes, str(rejection)):
+                self._log_once("caddy", f"Caddy rejected the configuration and keeps the previous one: {rejection}")
+                self._backoff = (config_id, now + REJECTION_BACKOFF)
+            return False
+        self._log_once("caddy", "")
+        return True
 
     def _is_config_current(self, now: float) -> bool:
         """Return whether Caddy still runs the last accepted configuration. Admin API edits do not change the ID."""
@@ -229,31 +268,26 @@ class Publisher:
         return [r for r in routes if r.service in names - self._rejected.keys()]
 
     def _choose_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> dict[str, list[Instance]]:
-        valid = validate_routes(routes)[0]
-        failing = {(s, i) for s, health in desired.instances.items() for i, passes in health.items() if passes is False}
-        self._failing_since = {key: self._failing_since.get(key, now) for key in failing}
-        upstreams, auth_services = {}, _auth_services(valid)
-        for group, (service, port) in _groups(valid).items():
-            if port and group not in desired.instances:  # saved by release 0.2.0
-                continue
-            checked = service not in auth_services and all(r.check_path for r in valid if r.service == service)
-            since = {i: self._failing_since[s, i] for s, i in failing if s == group}
-            upstreams[group] = choose_upstreams(
-                desired.instances.get(group, {}), self._upstreams.get(group, ()), since, now, checked
-            )
+        upstreams, gaps = {}, {}
+        for group, (service, _) in BalancerInput.groups(routes).items():
+            published = self._upstreams.get(group, [])
+            upstreams[group] = choose_upstreams(desired.instances.get(group, {}), published)
+            if not upstreams[group] and (published or group in self._gap_since):
+                gaps[group] = self._gap_since.get(group, now)
+                if service in desired.assigned and now < gaps[group] + MAX_GAP:
+                    upstreams[group] = [GAP]
+        self._gap_since = gaps
         return upstreams
 
-    def _load(self, config_id: str, config: bytes, upstreams: dict[str, list[Instance]]) -> None:
+    def _load(self, config_id: str, config: bytes) -> None:
         if config_id == self._config_id:
             self._caddy.load(config)  # no drain, because Caddy is not serving any clients
             log("Caddy had lost its configuration; restored it")
         else:
-            with self._drain.draining(self._generation if self._prepare_handover() else ""):
+            with contextlib.nullcontext() if self._prepare_handover() else self._drain.draining():
                 self._caddy.load(config)
-        for service in sorted((upstreams.keys() | self._upstreams.keys()) - self._static_only):
-            if upstreams.get(service) != self._upstreams.get(service):
-                log(_describe_upstreams(service, upstreams.get(service)))
-        self._config_id, self._config, self._upstreams, self._backoff = config_id, config, upstreams, ("", 0.0)
+            log("Caddy loaded a new configuration")
+        self._config_id, self._config, self._backoff = config_id, config, ("", 0.0)
 
     def _prepare_handover(self) -> bool:
         """Direct new connections to the next configuration. Return True if the running one will drain during the reload."""
@@ -269,16 +303,14 @@ class Publisher:
         self._log_once("handover", "")
         return bool(self._config_id)  # an edited configuration may have no shutdown delay
 
-    def _exclude_rejected(self, routes: Sequence[Route], upstreams: Mapping[str, list[Instance]], rejection: str) -> bool:
+    def _exclude_rejected(self, routes: Sequence[Route], rejection: str) -> bool:
         """Find, log and exclude the services that Caddy rejects. Return whether there were any."""
 
         def validate(services: Sequence[str]) -> str | None:
             notify("WATCHDOG=1")
             chosen = [r for r in routes if r.service in services]
             certificates = read_custom_certificates(self._certificates)
-            return self._caddy.validation_error(
-                lambda directory: build_validation_config(chosen, upstreams, directory, certificates)
-            )
+            return self._caddy.validation_error(lambda directory: build_validation_config(chosen, directory, certificates))
 
         try:
             rejected = find_rejected_services(sorted({r.service for r in routes}), validate)
@@ -289,12 +321,6 @@ class Publisher:
             log(f"{service} is excluded because Caddy rejected it: {reason}")
             self._rejected[service] = (_routes_of(routes, service), reason)
         return bool(rejected)
-
-    def _end_reloading_state(self) -> None:
-        """Reload the previous configuration. After a rejection, Caddy 2.6.2 stays `reloading` in systemd until a load."""
-        with contextlib.suppress(ConfigRejectedError, CaddyUnreachableError):
-            if self._config:
-                self._caddy.load(self._config)
 
     def _log_once(self, topic: str, message: str) -> None:
         """Log `message` unless it repeats the last one on this topic. An empty message resets the topic."""
@@ -316,9 +342,9 @@ def _routes_of(routes: Sequence[Route], service: str) -> list[Route]:
     return [r for r in routes if r.service == service]
 
 
-def _describe_upstreams(service: str, upstreams: Sequence[Instance] | None) -> str:
-    if upstreams is None:
-        return f"{service} is no longer published"
+def _describe_upstreams(service: str, upstreams: Sequence[Instance]) -> str:
+    if GAP in upstreams:
+        return f"{service} has no healthy instances; Caddy holds its requests"
     if not upstreams:
         return f"{service} has no healthy instances; Caddy responds with 503"
     return f"Caddy routes {service} to " + ", ".join(f"{host}:{port}" for host, port in upstreams)

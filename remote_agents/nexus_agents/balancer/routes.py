@@ -25,7 +25,6 @@ _HOSTNAME = re.compile(rf"(?=.{{1,253}}\Z)(?:{_LABEL}\.)*{_LABEL}")
 _WILDCARD = re.compile(rf"(?=.{{1,253}}\Z)\*(?:\.{_LABEL}){{2,}}")
 # Excludes `*?[\` (globs in Caddy), `%` (makes Caddy match escaped paths) and braces (placeholders).
 _PATH = re.compile(r"(?:/[a-z0-9._~!$&'()+,;=:@-]+)*")
-_CHECK_PATH = re.compile(r"/[\x21\x22\x24-\x7e]*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,127}")
 _HEADER_VALUE = re.compile(r"[\t\x20-\x7e]{0,8192}")  # must accept every value that services.yml validation accepts
 _FORBIDDEN_HEADERS = {"Connection", "Content-Length", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade"}
@@ -36,7 +35,6 @@ _FIELDS = tuple(item.name for item in fields(routes.Route))
 class Route(routes.Route):
     """A normalized route: lowercase domains and path, no trailing slash (so `/` is ""), and canonical header names."""
 
-    original_probe_host: str = ""  # the `probe_host` from before the route was split by domain
     redirect_target: str = ""  # if set, the route only redirects to this domain; `order_routes` creates such routes
 
 
@@ -82,7 +80,7 @@ def order_routes(routes: Iterable[Route]) -> list[Route]:
     """Return the routes in matching order: exact names, wildcards, then the catch-all, each with the longest path first.
 
     Routes are split so that each has only one kind of domain. A route with HTTPS upstreams gets a single domain, because
-    Caddy's health checks have no request to take the server name from.
+    a kept connection has one TLS server name.
     """
     parts = [part for route in routes for part in _split_route(route)]
     return sorted(parts, key=lambda r: (_specificity(r.domain), -len(r.path), r.path, r.domain))
@@ -140,19 +138,14 @@ def normalize_route(route: routes.Route) -> Route:
         raise InvalidRouteError(f"{_short_repr(route.service)} is not a valid service name")
     if not 0 < route.timeout <= MAX_TIMEOUT:
         raise InvalidRouteError(f"timeout: {_short_repr(route.timeout)} is out of range (0-{MAX_TIMEOUT:.0f} s)")
-    check = route.check_path
-    if check is not None and not _CHECK_PATH.fullmatch(check):
-        raise InvalidRouteError(f"check_path: {_short_repr(check)} is not a valid path")
     if route.port is not None and not 0 < route.port < 65536:
         raise InvalidRouteError(f"port: {_short_repr(route.port)} is out of range (1-65535)")
     domain, path, headers = _parse_domain(route.domain), _parse_path(route.path), _parse_headers(route.headers)
     aliases = tuple(sorted({_parse_domain(name) for name in route.aliases} - {domain}))
-    if route.scheme is Scheme.HTTPS and any(map(is_wildcard, (domain, *aliases))):
-        check = None  # a health check would have no server name to send
     values = {name: getattr(route, name) for name in _FIELDS}
-    values.update(domain=domain, aliases=aliases, path=path, headers=headers, check_path=check)
+    values.update(domain=domain, aliases=aliases, path=path, headers=headers)
     values.update(timeout=max(math.ceil(route.timeout * 1000), 1) / 1000)
-    return Route(**values, original_probe_host=routes.Route(**values).probe_host)
+    return Route(**values)
 
 
 def _parse_domain(value: str) -> str:

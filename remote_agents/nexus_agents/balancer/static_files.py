@@ -12,7 +12,7 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-VERSIONS_DIR = Path("/var/lib/nexus-static")  # contains SERVICE/CHECKSUM, written by scripts/service/unpack-source.sh
+VERSIONS_DIR = Path("/var/lib/nexus-static")  # contains SERVICE/CHECKSUM, written by scripts/python/install_source.py
 SLOTS = ("1", "2", "3", "last")  # in Caddy's lookup order
 
 

@@ -9,3 +9,5 @@ RESOLV_CONF = f"{ROUTER_DIR}/resolv.conf"  # for instances; exists once the rout
 ROUTED_DIR = f"{ROUTER_DIR}/routed"
 # A file for each address that a one-off run has claimed, with the line `NAME internal|external NETWORK...`.
 LEASES_DIR = f"{ROUTER_DIR}/leases"
+# The router drops packets to port 0 of this address. Caddy dials it to wait without a timer; see `balancer.caddy.delivery`.
+BLACK_HOLE = "127.0.0.9"

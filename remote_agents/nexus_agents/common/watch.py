@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from .consul import Consul, ConsulError
@@ -14,6 +14,7 @@ RETRY_DELAY = 0.5  # seconds after a failure
 # saturates a slow CPU and starves that deploy. The small factor barely delays a fast host.
 FORBIDDEN_BACKOFF_FACTOR = 1.1
 MAX_RETRY_DELAY = 5.0  # seconds
+DEBOUNCE_DELAY = 0.05  # seconds to wait for more changes, which come in bursts
 
 
 class Watch(Thread):
@@ -46,3 +47,15 @@ class Watch(Thread):
             index = new_index if new_index >= index else 0
             if index == 0:
                 pause.wait(RETRY_DELAY)
+
+
+def watch_ticks(consul: Consul, paths: Iterable[str], interval: float) -> Iterator[bool]:
+    """Watch `paths` forever. Yield True shortly after a change, and False after `interval` seconds without one."""
+    changed, pause = Event(), Event()
+    for path in paths:
+        Watch(consul, path, lambda _: changed.set()).start()
+    while True:
+        if woken := changed.wait(interval):
+            pause.wait(DEBOUNCE_DELAY)
+            changed.clear()  # only if it was set, or a change that arrives just after the timeout would be lost
+        yield woken

@@ -85,6 +85,16 @@ class TableVersion:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HttpSettings:
+    """The fields of a version's `ServiceSpec` on which its routes depend."""
+
+    published_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)  # a route can lead to these too
+    https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    static_sha256: str = field(default="", metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
     """The location of one instance or job run."""
 
@@ -98,6 +108,7 @@ class Endpoint:
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
     host_network: bool = field(default=False, metadata=OPTIONAL)
     check_path: str = field(default="", metadata=OPTIONAL)  # `check_path_digest` of its HTTP check
+    http: HttpSettings | None = field(default=None, metadata=OPTIONAL)  # None if its version has no known route
     draining: bool = field(default=False, metadata=OPTIONAL)  # unassigned, but may still run and open connections
 
     def target_port(self, port: int, protocol: PortProtocol = PortProtocol.TCP) -> int:

@@ -14,14 +14,13 @@ from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
 from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Event, now
-from ..common.watch import Watch
+from ..common.runtime import now
+from ..common.watch import watch_ticks
 from ..protocol.codec import encode, try_decode
 from .dataplane import Dataplane
-from .model import Flows, RouterSettings, Routing, plan_routing, stale_flows
+from .model import Flows, RouterSettings, Routing, dead_destinations, plan_routing, stale_flows
 
 POLL_INTERVAL = 0.5  # seconds; bounds the time to notice a flushed ruleset or a one-off run's lease
-DEBOUNCE_DELAY = 0.05  # seconds to wait for more changes, which come in bursts
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
 
 
@@ -101,6 +100,8 @@ class RouterAgent:
             return
         routing = plan_routing(self._settings, *inputs)
         self._stale_flows |= stale_flows(self._routing, routing)
+        if self._settings.balancer and self._state is not None:
+            self._dataplane.reset_connections(dead_destinations(self._routing, routing, self._state.live_hosts))
         self._routing, self._applied = routing, None
         self._dataplane.apply(routing)
         self._dataplane.delete_flows(self._stale_flows)
@@ -120,13 +121,8 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     place = RouterSettings(**{name: settings[name] for name in ("host", "address", "range", "balancer", "state")})
     router = RouterAgent(consul, place, Dataplane(place))
     router.restore()
-    changed, pause = Event(), Event()
-    for path in WATCHED_PATHS:
-        Watch(consul, path, lambda _: changed.set()).start()
+    ticks = watch_ticks(consul, WATCHED_PATHS, POLL_INTERVAL)
     notify("READY=1")
     while True:
         ping_watchdog(Status(router.error, errno.ENOENT) if router.error else consul.connection_status.status())
-        if woken := changed.wait(POLL_INTERVAL):
-            pause.wait(DEBOUNCE_DELAY)
-            changed.clear()  # only if it was set, or a change that arrives just after the timeout would be lost
-        router.tick(woken)
+        router.tick(next(ticks))

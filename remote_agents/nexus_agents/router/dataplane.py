@@ -69,6 +69,18 @@ class Dataplane:
             _run("conntrack", "--delete", "--family", "ipv4", *options, harmless="0 flow entries")
             notify("WATCHDOG=1")
 
+    def reset_connections(self, destinations: Collection[str]) -> None:
+        """Abort the host's own TCP connections to each ADDRESS or ADDRESS:PORT.
+
+        A failure is only logged, because a kernel without CONFIG_INET_DIAG_DESTROY must still follow the table.
+        """
+        if not destinations:
+            return
+        try:
+            _run("ss", "--kill", "--tcp", "--numeric", " or ".join(f"dst {each}" for each in sorted(destinations)))
+        except OSError as error:
+            log(f"Cannot reset the connections to a dead host: {error}")
+
     def mark_routed(self, routing: Routing) -> None:
         """Let the instances and one-off runs of an applied routing start."""
         if not os.path.exists(RESOLV_CONF):  # running commands could not mount a replaced file again

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
@@ -153,6 +153,20 @@ def stale_flows(old: Routing, new: Routing) -> set[Flows]:
     # A UDP client that was already sending has an entry without DNAT, or one that predates a narrower `allow_from`.
     opened = {p.port for p in new.published} - {p.port for p in old.published}
     return stale | {Flows(protocol=p.protocol, port=p.host) for p in opened if p.protocol is PortProtocol.UDP}
+
+
+def dead_destinations(old: Routing, new: Routing, live_hosts: Collection[str]) -> set[str]:
+    """Return the ADDRESS or ADDRESS:PORT of the endpoints on dead hosts that a change has given up on.
+
+    Caddy would wait for their responses until the route's timeout. After a reset, it sends the GETs to another instance.
+    """
+
+    def destinations(routing: Routing) -> set[str]:
+        dead = [e for service in routing.services.values() for e in service.connected if e.host not in live_hosts]
+        on_host = {f"{e.address}:{port.container}" for e in dead if e.host_network for port in e.ports}
+        return on_host | {e.address for e in dead if not e.host_network}
+
+    return destinations(old) - destinations(new)
 
 
 def _valid_flows(routing: Routing) -> set[tuple[str, Flows]]:

@@ -1,4 +1,4 @@
-"""A fake of Caddy's admin API.
+"""A fake of Caddy's admin API and of the files from which Caddy reads its upstreams.
 
 It can accept a configuration, reject one, hang, or restart without its configuration. test_caddy_model.py checks that a
 real Caddy behaves the same way.
@@ -7,9 +7,11 @@ real Caddy behaves the same way.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from nexus_agents.balancer.upstreams import GAP, Instance
 from tests.sim.consul_model.request import LOCAL_LATENCY
 from tests.sim.scheduler import Process, Task
 
@@ -28,11 +30,14 @@ class FakeCaddy:
 
     Attributes:
         upstreams: Addresses by domain in the running configuration, or None while it runs only its initial Caddyfile.
+        files: Addresses by upstream group. They outlive Caddy and the agent, but not a reboot.
     """
 
     def __init__(self, host: Host) -> None:
         self.host, self.scheduler = host, host.scheduler
         self.upstreams: Mapping[str, frozenset[str]] | None = None
+        self.files: dict[str, frozenset[str]] = {}
+        self._groups: dict[str, str] = {}  # by domain
         self.has_served = False  # whether it ever had a configuration
         self.up_since = self.rejected_at = self.rejects_until = float("-inf")  # scheduler time
         self._config_id, self._config = "", b""
@@ -90,19 +95,28 @@ class FakeCaddy:
             self.rejected_at = self.scheduler.now
             return 400, b'{"error": "invalid configuration"}'
         config = json.loads(text)
-        before, self._config = self.upstreams, text.encode()
-        self._config_id, self.upstreams, self.has_served = config["admin"]["@id"], _upstreams(config), True
-        self.host.cluster.reloaded(self, before)
+        self._config, self._groups = text.encode(), _groups(config)
+        self._config_id, self.has_served = config["admin"]["@id"], True
+        self._follow_files()
         return 200, b""
 
+    def write(self, group: str, instances: Sequence[Instance]) -> None:
+        """Replace `UpstreamFiles.write`."""
+        self.files[group] = frozenset(f"{address}:{port}" for address, port in instances if (address, port) != GAP)
+        self._follow_files()
 
-def _upstreams(config: Mapping[str, Any]) -> dict[str, frozenset[str]]:
+    def retain(self, groups: Collection[str]) -> None:
+        """Replace `UpstreamFiles.retain`."""
+        self.files = {group: self.files[group] for group in groups}
+        self._follow_files()
+
+    def _follow_files(self) -> None:
+        upstreams = {domain: self.files.get(group, frozenset()) for domain, group in self._groups.items()}
+        if self._config_id and upstreams != self.upstreams:
+            before, self.upstreams = self.upstreams, upstreams
+            self.host.cluster.reloaded(self, before)
+
+
+def _groups(config: Mapping[str, Any]) -> dict[str, str]:
     routes = config["apps"]["http"]["servers"].get("https", {"routes": []})["routes"]
-    return {r["match"][0]["host"][0]: frozenset(_dials(r["handle"])) for r in routes if "host" in r.get("match", [{}])[0]}
-
-
-def _dials(handlers: list[Any]) -> Iterator[str]:
-    for handler in handlers:
-        yield from (upstream["dial"] for upstream in handler.get("upstreams", ()))
-        for route in handler.get("routes", ()):
-            yield from _dials(route["handle"])
+    return {r["match"][0]["host"][0]: found[1] for r in routes if (found := re.search(r"/upstreams/([^/]+)/", str(r)))}

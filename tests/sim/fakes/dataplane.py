@@ -28,6 +28,8 @@ class Dataplane:
 
     def delete_flows(self, flows: object) -> None: ...
 
+    def reset_connections(self, destinations: object) -> None: ...
+
     def mark_routed(self, routing: Routing) -> None:
         self._host.routed = {address: source.owner for address, source in routing.sources.items()}
 

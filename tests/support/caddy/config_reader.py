@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,13 +15,10 @@ from nexus_agents.protocol.routes import Route, RouteTable
 from tests.support.messages import make_route
 
 SETTINGS = {"email": None, "internal": None, "http_port": 80, "https_port": 443, "access_log": "/var/log/caddy/access.log"}
-UPSTREAMS = [("10.0.0.1", 8080), ("10.0.0.2", 8080)]
-# The placeholders that the generated configuration uses on purpose.
-PLACEHOLDERS = {"http.error.status_code", "http.error.status_text", "http.request.hostport"}
 
 
 def route(service: str = "web", **fields: Any) -> Route:
-    return make_route(service, **{"domain": "web.test", "check_path": "/health", "timeout": 30, **fields})
+    return make_route(service, **{"domain": "web.test", "timeout": 30, **fields})
 
 
 def route_data(**keys: Any) -> dict[str, Any]:
@@ -42,8 +40,8 @@ def deployed_routes(services: service.Services) -> list[Route]:
     return list(table.routes)
 
 
-def make_config(*routes: Route, live: dict[str, list[tuple[str, int]]] | None = None, **settings: Any) -> dict[str, Any]:
-    return build_config(routes, {"web": UPSTREAMS} if live is None else live, {**SETTINGS, **settings})
+def make_config(*routes: Route, **settings: Any) -> dict[str, Any]:
+    return build_config(routes, {**SETTINGS, **settings})
 
 
 def https_routes(configuration: dict[str, Any]) -> list[dict[str, Any]]:
@@ -74,10 +72,10 @@ def handlers(configuration: Any, kind: str) -> list[dict[str, Any]]:
 
 
 def resolve_request(configuration: dict[str, Any], domain: str = "web.test", path: str = "/") -> str:
-    """Return a request's upstreams as comma-separated ADDRESS:PORT, or the body of its static response."""
+    """Return the upstream group to which a request goes, or the body of its static response."""
     matched = route_for(configuration, domain, path)
-    dials = {u["dial"] for p in handlers(matched, "reverse_proxy") for u in p["upstreams"]}
-    return ",".join(sorted(dials)) or str(handlers(matched, "static_response")[0]["body"])
+    groups = re.findall(r"/upstreams/([^/]+)/", str(matched))
+    return str(groups[-1] if groups else handlers(matched, "static_response")[0]["body"])
 
 
 def replace_placeholders(text: str, newer: bool, looked_up: set[str]) -> str:

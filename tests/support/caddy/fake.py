@@ -15,7 +15,6 @@ from typing import Any
 from nexus_agents.balancer.agent import BalancerAgent, LastGoodInput
 from nexus_agents.balancer.caddy.admin import CaddyAdmin
 from nexus_agents.balancer.publisher import Publisher
-from nexus_agents.common.check_paths import check_path_digest
 from nexus_agents.common.consul import ConsulError
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, to_data
@@ -33,7 +32,7 @@ from nexus_agents.protocol.spec import PortMapping
 from tests.support.caddy.config_reader import SETTINGS, resolve_request, route
 
 BOTH_UPSTREAMS = "10.0.0.1:8080,10.0.0.2:8080"
-INVALID_PATH = "/%zz"  # a check_path that the schema accepts and Caddy rejects
+INVALID_PATH = "/rejected"  # a valid path that the fake rejects
 VALIDATE_SCRIPT = f"#!/bin/sh\nif grep -q {INVALID_PATH}; then echo 'Error: invalid URL escape' >&2; exit 1; fi\n"
 
 
@@ -133,7 +132,6 @@ class FakeConsul:
 def health_entry(
     address: str,
     passing: bool = True,
-    path: str | None = "/health",
     ports: dict[int, int] | None = None,
     draining: bool = False,
 ) -> tuple[Endpoint, bool]:
@@ -145,7 +143,6 @@ def health_entry(
         address=address,
         port=8080,
         ports=tuple(PortMapping(host=port, container=target) for port, target in (ports or {}).items()),
-        check_path=check_path_digest(path) if path else "",
         draining=draining,
     )
     return endpoint, passing
@@ -157,6 +154,7 @@ class BalancerHarness:
     def __init__(self, directory: Path) -> None:
         self.directory, self.socket = directory, str(directory / "admin.sock")
         self.consul, self.time = FakeConsul(), 1000.0
+        self.settings = {**SETTINGS, "upstreams": str(directory / "upstreams")}
         program = directory / "caddy"
         program.write_text(VALIDATE_SCRIPT)
         program.chmod(0o755)
@@ -164,7 +162,7 @@ class BalancerHarness:
         self.restart()
 
     def restart(self) -> None:
-        publisher = Publisher(CaddyAdmin(self.socket, str(self.directory / "caddy")), SETTINGS)
+        publisher = Publisher(CaddyAdmin(self.socket, str(self.directory / "caddy")), self.settings)
         self.balancer = BalancerAgent(self.consul, publisher, LastGoodInput(self.directory), "b1")  # type: ignore[arg-type]
 
     def restart_caddy(self) -> None:
@@ -184,5 +182,7 @@ class BalancerHarness:
         self.balancer.tick(changed)
 
     def resolve(self, domain: str = "web.test") -> str:
-        """Return where Caddy currently sends a request. See `resolve_request`."""
-        return resolve_request(self.admin.running, domain)
+        """Return a request's upstreams as comma-separated ADDRESS:PORT, or "no healthy instances"."""
+        group = self.directory / "upstreams" / resolve_request(self.admin.running, domain)
+        names = {path.name.removeprefix("::ffff:") for path in group.glob("0?/*")}
+        return ",".join(sorted(":".join(name.split(",")[:2]) for name in names)) or "no healthy instances"

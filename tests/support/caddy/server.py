@@ -89,6 +89,7 @@ def echo_instance(
     """
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     server.daemon_threads = True
+    server.socket.listen(128)
     if certificate:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(certificate)
@@ -120,15 +121,23 @@ class Balancer:
     bind: str = "127.0.0.1"
 
     def publish(
-        self, routes: list[Route], *instances: tuple[str, int], **unrouted: list[tuple[str, int]]
+        self,
+        routes: list[Route],
+        *instances: tuple[str, int],
+        assigned: Collection[str] = (),
+        **unrouted: list[tuple[str, int]],
     ) -> BalancerInput | None:
         """Publish `routes` with `instances` as their upstreams, and wait until Caddy has reloaded.
 
-        `unrouted` holds the instances of services that have no route.
+        `unrouted` holds the instances of services that have no route. For `assigned`, see `BalancerInput`.
         """
         services = {r.service: dict.fromkeys(instances, True) for r in routes}
         services |= {name: dict.fromkeys(addresses, True) for name, addresses in unrouted.items()}
-        result = self.publisher.publish(BalancerInput(routes, services), time.monotonic())
+        groups = {
+            group: {(address, port or main_port): True for address, main_port in services.get(service, ())}
+            for group, (service, port) in BalancerInput.groups(routes).items()
+        }
+        result = self.publisher.publish(BalancerInput(routes, groups, assigned=frozenset(assigned)), time.monotonic())
         wait(lambda: count_listeners(self.http, self.bind) == 1)
         return result
 
@@ -183,10 +192,11 @@ def running_balancer(
         "listen": f"unix/{directory}/admin.sock",
         "access_log": f"{directory}/access.log",
         "runtime": str(directory),
+        "upstreams": f"{directory}/upstreams",
         "certificate_folder": str(directory),
     }
     settings = {**settings, **overrides}
-    (directory / "start.json").write_bytes(encode(build_config([], {}, settings)))
+    (directory / "start.json").write_bytes(encode(build_config([], settings)))
     home = {name: str(directory) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
     with (directory / "log").open("w") as log:
         argv = [program, "run", "--config", str(directory / "start.json")]

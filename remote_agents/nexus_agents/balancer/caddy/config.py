@@ -1,4 +1,4 @@
-"""Build Caddy's configuration from routes and upstreams.
+"""Build Caddy's configuration from the routes. It does not depend on the instances; see `upstream_files`.
 
 Equal input produces identical bytes. The output works with Caddy 2.6.2 (Debian 12) and 2.11.2.
 """
@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ...common.router_files import BLACK_HOLE
 from ...protocol import codec, routes
 from ..routes import (
     CATCH_ALL,
@@ -23,19 +24,18 @@ from ..routes import (
     order_routes,
     resolve_conflicts,
 )
-from ..upstreams import upstream_group
+from ..upstream_files import UPSTREAMS_DIR
 from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
+from .delivery import DeliverySettings, delivery_handlers
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
 from .middleware import (
     ambiguous_path_routes,
-    before_upload,
     check_options,
     maintenance_route,
     middleware_handlers,
     redirect_route,
     rejection_routes,
-    strip_path,
 )
 from .proxy import (
     Json,
@@ -43,13 +43,9 @@ from .proxy import (
     error_route,
     hide_server_header,
     not_found_route,
-    reject_foreign_retries,
-    retry_route,
     service_route,
     text_response,
 )
-
-Upstreams = Mapping[str, Iterable[tuple[str, int]]]  # service -> (IP address, port)
 
 ADMIN_ADDRESS = "unix//run/caddy/admin.sock"
 # No public CA signs certificates for these.
@@ -71,7 +67,7 @@ def validate_routes(routes: Iterable[routes.Route]) -> tuple[list[Route], list[t
     return valid, sorted({*errors, *conflicts})
 
 
-def build_config(routes: Iterable[routes.Route], upstreams: Upstreams, settings: Mapping[str, Any]) -> Json:
+def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) -> Json:
     """Return Caddy's complete configuration. Invalid routes are omitted and do not affect the others.
 
     Args:
@@ -86,24 +82,25 @@ def build_config(routes: Iterable[routes.Route], upstreams: Upstreams, settings:
             - "peers": the ADDRESS:PORT of each other load balancer's HTTP server.
             - "trusted_proxies": a list of networks.
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
+            - "hold", "upstreams", "black_hole": `can_hold`, `directory` and `black_hole` of `DeliverySettings`.
             - "static": the directory of the symlinks that `static_files` maintains.
-            - "runtime", "generation": the marker directory and the generation for `drain_route`.
+            - "runtime", "handover": the arguments of `drain_route`.
     """
     valid, _ = validate_routes(routes)
-    drain = [drain_route(settings["runtime"], settings.get("generation", ""))] if settings.get("runtime") else []
+    drain = [drain_route(settings["runtime"], bool(settings.get("handover")))] if settings.get("runtime") else []
     domains = sorted({name for r in valid for name in r.domains} - {CATCH_ALL})
     custom = _custom_certificates(valid, settings)
     bind = settings.get("bind") or ""
     fixed_routes = _http_routes(domains, custom, settings)
     catch_all = [_for_plain_http(r) for r in order_routes(valid) if r.domain == CATCH_ALL]
-    http_routes, http_errors = _service_routes(catch_all, valid, upstreams, settings)
+    http_routes, http_errors = _service_routes(catch_all, valid, settings)
     servers = {"http": _server_config(f"{bind}:{settings['http_port']}", [*drain, *fixed_routes, *http_routes])}
     if len(http_routes) > 1:
         servers["http"]["errors"] = {"routes": http_errors}
     ports = {name: settings[name] for name in ("http_port", "https_port")}
     apps: Json = {"http": {**ports, "grace_period": "10s", "servers": servers}}
     if domains:
-        https_routes, https_errors = _service_routes(order_routes(valid), valid, upstreams, settings)
+        https_routes, https_errors = _service_routes(order_routes(valid), valid, settings)
         servers["https"] = _server_config(f"{bind}:{settings['https_port']}", [*drain, *https_routes])
         servers["https"]["errors"] = {"routes": https_errors}
         apps["tls"] = _tls_app(domains, custom, settings)
@@ -114,7 +111,7 @@ def build_config(routes: Iterable[routes.Route], upstreams: Upstreams, settings:
 
 
 def build_validation_config(
-    routes: Iterable[routes.Route], upstreams: Upstreams, directory: str, certificates: Mapping[str, Json] | None = None
+    routes: Iterable[routes.Route], directory: str, certificates: Mapping[str, Json] | None = None
 ) -> Json:
     """Return a configuration for `caddy validate`: only these routes, no ACME, and logs and storage in `directory`."""
     settings = {
@@ -124,7 +121,7 @@ def build_validation_config(
         "internal": True,
         "certificates": certificates or {},
     }
-    return {**build_config(routes, upstreams, settings), "storage": {"module": "file_system", "root": directory}}
+    return {**build_config(routes, settings), "storage": {"module": "file_system", "root": directory}}
 
 
 def with_id(config: Json) -> tuple[str, bytes]:
@@ -158,7 +155,7 @@ def _for_plain_http(route: Route) -> Route:
 
 
 def _service_routes(
-    routes: Sequence[Route], all_routes: Sequence[Route], upstreams: Upstreams, settings: Mapping[str, Any]
+    routes: Sequence[Route], all_routes: Sequence[Route], settings: Mapping[str, Any]
 ) -> tuple[list[Json], list[Json]]:
     """Return one server's routes and error routes.
 
@@ -168,49 +165,32 @@ def _service_routes(
     """
     streams, trusted = settings.get("stream_close_delay"), settings.get("trusted_proxies")
     static = settings.get("static") or STATIC_LINKS_DIR
-    own_address = f"{settings.get('bind') or '127.0.0.1'}:{settings['https_port']}"
     common: Json = {"trusted_proxies": list(trusted)} if trusted else {}
-    stream_options = {**common, "stream_close_delay": streams} if streams else common
+    delivery = DeliverySettings(
+        directory=settings.get("upstreams") or UPSTREAMS_DIR,
+        can_hold=bool(settings.get("hold")),
+        black_hole=settings.get("black_hole") or f"{BLACK_HOLE}:0",
+        proxy_options={**common, "stream_close_delay": streams} if streams else common,
+    )
     main = ambiguous_path_routes(routes, all_routes)
-    retries: list[Json] = []
     for route in routes:
-        if (group := upstream_group(route.service, route.port)) in upstreams:
-            dials = _dial_addresses(upstreams[group], None)
-        else:  # the input that release 0.2.0 saved has only the main port
-            dials = _dial_addresses(upstreams.get(route.service, ()), route.port)
         if route.redirect_target:
             main.append(redirect_route(route))
             continue
         if route.maintenance_page is not None:
             main.append(maintenance_route(route))
             continue
-        auth = route.forward_auth
-        auth_handlers = forward_auth_handlers(
-            route, _dial_addresses(upstreams.get(auth.service, ()) if auth else (), None), common
-        )
         before = [
-            reject_foreign_retries(route),
             *strip_auth_headers(route, all_routes),
-            *middleware_handlers(route, auth_handlers),
+            *middleware_handlers(route, forward_auth_handlers(route, delivery)),
         ]
         if route.static_only:
             main.append(static_site_route(route, static, before))
             continue
-        main.append(
-            service_route(route, dials, stream_options, [*before, *file_handlers(route, static)], before_upload(route))
-        )
-        if dials:
-            retries.append(retry_route(route, dials, own_address, common, strip_path(route)))
-    # Rejections precede retries: the retry matcher reads the proxy's duration, and a rejected request has none.
+        main.append(service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)]))
     rejections = rejection_routes(routes)
     auth_errors = [auth_unavailable_route()] if any(route.forward_auth for route in routes) else []
-    return [*main, not_found_route()], [*auth_errors, *rejections, *retries, error_route()]
-
-
-def _dial_addresses(instances: Iterable[tuple[str, int]], port_override: int | None) -> list[str]:
-    """Return ADDRESS:PORT for each instance that has a valid IP address and port."""
-    addresses = {(format_ip_address(host), port_override or port) for host, port in instances}
-    return sorted(f"{host}:{port}" for host, port in addresses if host and type(port) is int and 0 < port < 65536)
+    return [*main, not_found_route()], [*auth_errors, *rejections, error_route()]
 
 
 def _server_config(listen: str, routes: Sequence[Json]) -> Json:
@@ -282,6 +262,6 @@ def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[s
 def _logging_config(access_log: str) -> Json:
     writer = {"output": "file", "filename": access_log, "roll_size_mb": 50, "roll_keep": 8, "roll_keep_days": 30}
     access = {"writer": writer, "encoder": {"format": "json"}, "include": ["http.log.access.nexus"]}
-    # These would log a line for each of the agent's API calls (one per second) and each check of a dead instance.
-    excluded = ["admin.api", "http.handlers.reverse_proxy.health_checker.active", "http.log.access.nexus"]
+    # The API would log each of the agent's calls. The proxy encodes every request for its logger, even if it logs nothing.
+    excluded = ["admin.api", "http.handlers.reverse_proxy", "http.log.access.nexus"]
     return {"logs": {"access": access, "default": {"exclude": excluded}}}

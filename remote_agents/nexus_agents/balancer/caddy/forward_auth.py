@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ..routes import Route, canonical_header
-from .proxy import DEFAULT_HEADERS, RETRY_AFTER, Json, hide_server_header, set_default_headers, text_response, transport
+from .delivery import DeliverySettings, subrequest_handlers
+from .proxy import DEFAULT_HEADERS, RETRY_AFTER, Json, hide_server_header, set_default_headers, text_response
 
 _STATE_VARIABLE = "nexus_forward_auth"  # request variable: `asked`, then `passed`
+_PENDING = {"vars": {_STATE_VARIABLE: ["asked"]}}
 _UNAVAILABLE_RESPONSE = text_response(
     503, "The authentication service is unavailable. Try again in a few seconds.\n", RETRY_AFTER
 )
@@ -38,35 +40,25 @@ def _spellings(name: str) -> list[str]:
     return [f"{first}{separator}{tail}" for separator in "-_" for tail in _spellings(rest)] if hyphen else [name]
 
 
-def forward_auth_handlers(route: Route, dials: list[str], proxy_options: Json) -> list[Json]:
-    """Return the handlers that query the authentication service. They run after the `allow_from` check.
-
-    Args:
-        dials: The ADDRESS:PORT of each instance of the authentication service.
-        proxy_options: Additional settings for the `reverse_proxy` handler.
-    """
+def forward_auth_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
+    """Return the handlers that query the authentication service. They run after the `allow_from` check."""
     if (auth := route.forward_auth) is None:
         return []
-    if not dials:
-        return [_UNAVAILABLE_RESPONSE]
     passed = [
         {"handle": [{"handler": "vars", _STATE_VARIABLE: "passed"}]},
         _RESET_CONNECTION_HEADER,
         *map(_copy_header, auth.copy_headers),
     ]
     auth_request = {
-        "handler": "reverse_proxy",
-        "upstreams": [{"dial": d} for d in dials],
-        "transport": transport(route),
-        **proxy_options,
         # Without a `?`, the client's query string would be passed to the authentication service.
         "rewrite": {"method": "GET", "uri": auth.uri if "?" in auth.uri else f"{auth.uri}?"},
         "headers": {"request": {"set": _FORWARDED_HEADERS, "delete": _STRIPPED_HEADERS}},
-        # No try_duration: it adds a wait between attempts, and a reload aborts waiting requests.
-        "load_balancing": {"selection_policy": {"policy": "round_robin"}, "retries": 10 * (len(dials) > 1)},
         "handle_response": [{"match": {"status_code": [2]}, "routes": passed}],
     }
-    return [{"handler": "vars", _STATE_VARIABLE: "asked"}, auth_request]
+    return [
+        {"handler": "vars", _STATE_VARIABLE: "asked"},
+        *subrequest_handlers(route, auth.service, auth_request, _PENDING, settings),
+    ]
 
 
 def _copy_header(name: str) -> Json:
@@ -79,6 +71,6 @@ def _copy_header(name: str) -> Json:
 
 
 def auth_unavailable_route() -> Json:
-    """Return the error route that must come first, or a retry would forward a request that was never authorized."""
+    """Return the error route for requests to which the authentication service did not respond."""
     handle = [hide_server_header(), *set_default_headers(DEFAULT_HEADERS), _UNAVAILABLE_RESPONSE]
-    return {"match": [{"vars": {_STATE_VARIABLE: ["asked"]}}], "handle": handle, "terminal": True}
+    return {"match": [_PENDING], "handle": handle, "terminal": True}

@@ -124,14 +124,9 @@ def middleware_handlers(route: Route, auth_handlers: list[Json]) -> list[Json]:
         *auth_handlers,
         *_basic_auth(route),
         *_body_limit(route),
-        *strip_path(route),
+        *_strip_path(route),
         *_compression(route),
     ]
-
-
-def before_upload(route: Route) -> list[Json]:
-    """Return the handlers that apply only to unsafe methods, such as the limit for a body of undeclared length."""
-    return [{"handler": "request_body", "max_size": route.max_body}] if route.max_body else []
 
 
 def _ip_allowlist(route: Route) -> list[Json]:
@@ -153,8 +148,7 @@ def _compression(route: Route) -> list[Json]:
     return [{"handler": "subroute", "routes": [{"match": [compressible], "handle": [encode]}]}]
 
 
-def strip_path(route: Route) -> list[Json]:
-    """Return the handler that strips the route's path. Retries need it too, because they start from the original request."""
+def _strip_path(route: Route) -> list[Json]:
     return [{"handler": "rewrite", "strip_path_prefix": route.path}] if route.strip and route.path else []
 
 
@@ -166,7 +160,7 @@ def _basic_auth(route: Route) -> list[Json]:
 
 
 def _body_limit(route: Route) -> list[Json]:
-    """Reject a request whose Content-Length exceeds the limit. `before_upload` limits bodies of undeclared length.
+    """Reject a request whose Content-Length exceeds the limit, and limit bodies of undeclared length.
 
     The expression compares strings of digits, because `int` would fail on a request without the header.
     """
@@ -175,7 +169,7 @@ def _body_limit(route: Route) -> list[Json]:
     limit, declared = str(route.max_body), "{http.request.header.Content-Length}"
     larger = f'size({declared}) > {len(limit)} || (size({declared}) == {len(limit)} && {declared} > "{limit}")'
     reject = {"match": [{"expression": larger}], "handle": [text_response(413, _TOO_LARGE_TEXT)]}
-    return [{"handler": "subroute", "routes": [reject]}]
+    return [{"handler": "subroute", "routes": [reject]}, {"handler": "request_body", "max_size": route.max_body}]
 
 
 def rejection_routes(routes: Iterable[Route]) -> list[Json]:

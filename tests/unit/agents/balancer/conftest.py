@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,8 +30,18 @@ def instance() -> Iterator[tuple[str, int]]:
         yield address
 
 
+@pytest.fixture(scope="module")
+def black_hole() -> Iterator[str]:
+    """Yield an ADDRESS:PORT to which connections time out, because its queue is full."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
+        yield f"127.0.0.1:{server.getsockname()[1]}"
+
+
 @pytest.fixture(scope="module", params=["2.6.2", "2.11.2"])
-def balancer(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Balancer]:
+def balancer(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, black_hole: str
+) -> Iterator[Balancer]:
     caddy_path = caddy_binary(request.param, tmp_path_factory.mktemp("caddy"))
-    with running_balancer(caddy_path, tmp_path_factory.mktemp("balancer") / "lb", {**SETTINGS, "internal": True}) as running:
+    settings = {**SETTINGS, "internal": True, "hold": request.param != "2.6.2", "black_hole": black_hole}
+    with running_balancer(caddy_path, tmp_path_factory.mktemp("balancer") / "lb", settings) as running:
         yield running

@@ -140,32 +140,6 @@ def test_restarted_caddy_is_reconfigured_on_the_next_tick(harness: BalancerHarne
     assert harness.resolve() == BOTH_UPSTREAMS
 
 
-@pytest.mark.parametrize(
-    ("paths", "first_fails", "checked"),
-    [
-        (("/health", "/health"), False, False),
-        (("/health", "/up"), False, False),
-        ((None, "/up"), False, False),
-        (("/up", "/up"), False, True),
-        (("/health", "/up"), True, True),
-    ],
-)
-def test_active_check_requires_all_instances_to_have_the_path(
-    harness: BalancerHarness, paths: tuple[str | None, ...], first_fails: bool, checked: bool
-) -> None:
-    """A path of None stands for an instance without an HTTP check. The saved input must agree with Caddy."""
-    harness.tick()
-    harness.consul.routes = RouteTable(routes=(route(check_path="/up"),))
-    harness.consul.health["web"] = [
-        health_entry("10.0.0.1", not first_fails, paths[0]),
-        health_entry("10.0.0.2", path=paths[1]),
-    ]
-    harness.tick()
-    assert harness.resolve() == BOTH_UPSTREAMS
-    assert ('"/up"' in json.dumps(harness.admin.running)) == checked
-    assert ('"/up"' in (harness.directory / "last.json").read_text()) == checked
-
-
 def test_ports_are_mapped_for_each_endpoint(harness: BalancerHarness) -> None:
     """During an update, two revisions can listen on different ports. The saved input gives the same result."""
     harness.consul.routes = RouteTable(routes=(route(), route(domain="admin.test", port=9000)))
@@ -187,7 +161,7 @@ def test_input_of_the_previous_release_is_served_until_there_is_a_table(harness:
     assert (harness.resolve(), harness.consul.confirmed) == ("10.1.1.1:9000", [])
 
 
-def test_host_that_shuts_down_is_removed_without_grace(harness: BalancerHarness) -> None:
+def test_host_that_shuts_down_is_removed(harness: BalancerHarness) -> None:
     harness.tick()
     harness.consul.health["web"][0] = health_entry("10.0.0.1", passing=False)
     harness.consul.shutting_down.add("10.0.0.1")

@@ -10,40 +10,32 @@ from hypothesis import strategies as st
 
 from nexus_agents.balancer.caddy.config import build_validation_config, is_private, with_id
 from nexus_agents.balancer.caddy.proxy import DEFAULT_HEADERS
-from tests.support.caddy.config_reader import UPSTREAMS, handlers, make_config, resolve_request, route, route_for
+from tests.support.caddy.config_reader import handlers, make_config, resolve_request, route, route_for
 
 
 @pytest.mark.parametrize(
     ("path", "expected"),
     [
-        ("/", "10.0.0.1:8080,10.0.0.2:8080"),
-        ("/apix", "10.0.0.1:8080,10.0.0.2:8080"),
-        ("/api", "10.0.0.3:1"),
-        ("/api/x", "10.0.0.3:1"),
-        ("/api/v2", "10.0.0.4:1"),
-        ("/api/v2/x/y", "10.0.0.4:1"),
-        ("/api/v", "10.0.0.3:1"),
+        ("/", "web"),
+        ("/apix", "web"),
+        ("/api", "api"),
+        ("/api/x", "api"),
+        ("/api/v2", "v2"),
+        ("/api/v2/x/y", "v2"),
+        ("/api/v", "api"),
     ],
 )
 def test_longest_path_prefix_wins(path: str, expected: str) -> None:
     """A prefix matches whole segments only."""
     routes = [route(), route("api", path="/api"), route("v2", path="/api/v2/")]
-    assert (
-        resolve_request(
-            make_config(*routes, live={"web": UPSTREAMS, "api": [("10.0.0.3", 1)], "v2": [("10.0.0.4", 1)]}), path=path
-        )
-        == expected
-    )
+    assert resolve_request(make_config(*routes), path=path) == expected
 
 
 def test_route_can_target_another_port_of_the_same_instances() -> None:
     """First attempts and retries use that port, and the service's main route is unaffected."""
-    config = make_config(route(), route(domain="ws.test", port=9000, check_path=None))
-    assert resolve_request(config, "ws.test") == "10.0.0.1:9000,10.0.0.2:9000"
-    assert resolve_request(config) == "10.0.0.1:8080,10.0.0.2:8080"
-    retried = [r for r in config["apps"]["http"]["servers"]["https"]["errors"]["routes"] if "ws.test" in str(r.get("match"))]
-    dials = {u["dial"] for p in handlers(retried, "reverse_proxy") for u in p["upstreams"]}
-    assert dials == {"10.0.0.1:9000", "10.0.0.2:9000", "127.0.0.1:443"}  # the last one is Caddy's newest configuration
+    config = make_config(route(), route(domain="ws.test", port=9000))
+    assert (resolve_request(config, "ws.test"), resolve_request(config)) == ("web:9000", "web")
+    assert "/upstreams/web/" not in str(route_for(config, "ws.test", "/"))
     assert route_for(config, "web.test", "/") == route_for(make_config(route()), "web.test", "/")
 
 
@@ -52,15 +44,14 @@ PATHS = st.lists(st.sampled_from(["/", "/a", "/a/b", "/a/b/c", "/ab", "/b", "/b/
 
 @given(PATHS, st.sampled_from(["/", "/a", "/a/b", "/a/b/c/d", "/ab", "/abc", "/b/x", "/z"]))
 def test_route_order_does_not_affect_the_configuration(paths: list[str], path: str) -> None:
-    upstreams = {f"s{i}": [("10.0.0.9", i + 1)] for i in range(len(paths))}
     routes = [route(f"s{i}", path=p) for i, p in enumerate(paths)]
-    config = make_config(*routes, live=upstreams)
+    config = make_config(*routes)
     matching = [i for i, p in enumerate(paths) if p == "/" or path == p or path.startswith(p + "/")]
     best = max(matching, key=lambda i: len(paths[i]), default=None)
     assert resolve_request(config, path=path) == (
-        f"10.0.0.9:{best + 1}" if best is not None else "No service is configured for this address.\n"
+        f"s{best}" if best is not None else "No service is configured for this address.\n"
     )
-    assert with_id(make_config(*reversed(routes), live=upstreams)) == with_id(config)
+    assert with_id(make_config(*reversed(routes))) == with_id(config)
 
 
 def test_service_without_instances_returns_503_and_affects_no_other() -> None:
@@ -94,24 +85,6 @@ def test_every_route_removes_the_server_header() -> None:
     servers = make_config(route(), route("gone", domain="gone.test"))["apps"]["http"]["servers"].values()
     for caddy_route in [r for s in servers for r in [*s["routes"], *s.get("errors", {"routes": []})["routes"]]]:
         assert caddy_route["handle"][0] == {"handler": "headers", "response": {"delete": ["Server"]}}
-
-
-def test_retry_timeout_and_health_check_settings() -> None:
-    """Safe methods are retried for 5 s beyond the timeout. Active checks require at least two instances."""
-    safe, unsafe = handlers(route_for(make_config(route(timeout=2.5)), "web.test", "/"), "reverse_proxy")
-    policy = {"selection_policy": {"policy": "round_robin"}}
-    assert safe["load_balancing"] == {**policy, "try_duration": "7500ms", "try_interval": "250ms", "retries": 20}
-    assert unsafe["load_balancing"] == policy
-    timeouts = {"dial_timeout": "1s", "response_header_timeout": "2500ms"}
-    assert safe["transport"] == unsafe["transport"] == {"protocol": "http", "keep_alive": {"enabled": False}, **timeouts}
-    check_headers = {"Host": ["web.test"], "X-Forwarded-Proto": ["https"]}
-    active = {"uri": "/health", "interval": "1s", "timeout": "1s", "headers": check_headers}
-    checks = {"active": active}
-    assert safe["health_checks"] == unsafe["health_checks"] == checks
-    for proxy in handlers(make_config(route(), live={"web": UPSTREAMS[:1]}), "reverse_proxy"):
-        assert "health_checks" not in proxy
-    unchecked = handlers(route_for(make_config(route(check_path=None)), "web.test", "/"), "reverse_proxy")
-    assert ["health_checks" in p for p in unchecked] == [False, False]
 
 
 @pytest.mark.parametrize(
@@ -181,7 +154,7 @@ def test_config_id_changes_with_the_content() -> None:
 
 def test_validation_config_has_no_side_effects() -> None:
     """It writes logs and certificates only to its own directory, and contacts no CA."""
-    config = build_validation_config([route(domain="example.com")], {"web": UPSTREAMS}, "/tmp/x")
+    config = build_validation_config([route(domain="example.com")], "/tmp/x")
     assert config["storage"] == {"module": "file_system", "root": "/tmp/x"}
     assert config["logging"]["logs"]["access"]["writer"]["filename"] == "/tmp/x/access.log"
     assert "acme" not in json.dumps(config)

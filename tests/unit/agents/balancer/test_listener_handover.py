@@ -6,8 +6,8 @@ import subprocess
 import sys
 
 from fabfile.common.resources import RESOURCES_DIR
-from nexus_agents.balancer.agent import DEBOUNCE_DELAY
 from nexus_agents.balancer.listener_handover import SHUTDOWN_DELAY
+from nexus_agents.common.watch import DEBOUNCE_DELAY
 from nexus_agents.worker.lifecycle import DRAIN_TIME
 
 # Runs without privileges, like the agent. Prints how many of 20 connections the new listener accepted.
@@ -44,6 +44,6 @@ def test_next_listener_gets_all_connections() -> None:
     assert (result.stdout, result.stderr) == ("20\n", "")
 
 
-def test_two_reloads_end_before_a_deregistered_instance_stops() -> None:
-    """A removal can wait for one reload, and the configuration that still lists the instance then drains."""
-    assert 2 * (DEBOUNCE_DELAY + SHUTDOWN_DELAY) < DRAIN_TIME
+def test_a_reload_ends_before_a_deregistered_instance_stops() -> None:
+    """A removal can wait for one reload."""
+    assert DEBOUNCE_DELAY + SHUTDOWN_DELAY < DRAIN_TIME

@@ -22,10 +22,9 @@ def test_only_the_rejected_service_is_excluded(harness: BalancerHarness, capsys:
     """Caddy's error is logged, and the service is not retried until it changes."""
     routes = [route(), *(route(f"s{i}", domain=f"s{i}.test") for i in range(5))]
     harness.consul.routes = RouteTable(
-        routes=tuple(replace(r, check_path=INVALID_PATH) if r.service == "s2" else r for r in routes)
+        routes=tuple(replace(r, path=INVALID_PATH) if r.service == "s2" else r for r in routes)
     )
     harness.consul.health |= {f"s{i}": [health_entry("10.0.0.5"), health_entry("10.0.0.6")] for i in range(5)}
-    harness.consul.health["s2"] = [health_entry("10.0.0.5", path=INVALID_PATH), health_entry("10.0.0.6", path=INVALID_PATH)]
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
     assert "s2 is excluded because Caddy rejected it: invalid URL escape" in capsys.readouterr().out
@@ -41,38 +40,35 @@ def test_only_the_rejected_service_is_excluded(harness: BalancerHarness, capsys:
 def test_rejection_not_caused_by_a_service_keeps_the_old_config(
     harness: BalancerHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The old configuration is reloaded to reset systemd's state, and the new one is retried later."""
+    """Its upstreams still follow the instances, and the new configuration is retried later."""
     harness.tick()
-    harness.admin.rejected_strings.append("10.0.0.3")
+    harness.admin.rejected_strings.append("new.test")
+    harness.consul.routes = RouteTable(routes=(route(), route(domain="new.test")))
     harness.consul.health["web"].append(health_entry("10.0.0.3"))
     harness.tick()
     harness.tick()
-    assert harness.resolve() == BOTH_UPSTREAMS
-    assert harness.admin.loads == [200, 400, 200]
+    assert harness.resolve() == f"{BOTH_UPSTREAMS},10.0.0.3:8080"
+    assert harness.admin.loads == [200, 400]
     assert "keeps the previous one: caddy's reason" in capsys.readouterr().out
     harness.admin.rejected_strings.clear()
     harness.tick(after=10.0)
-    assert harness.resolve() == f"{BOTH_UPSTREAMS},10.0.0.3:8080"
+    assert harness.resolve("new.test") == f"{BOTH_UPSTREAMS},10.0.0.3:8080"
 
 
 def test_missing_caddy_binary_keeps_the_old_config(harness: BalancerHarness) -> None:
     """Without `caddy validate`, the rejected service cannot be identified."""
     harness.tick()
     (harness.directory / "caddy").unlink()
-    harness.consul.routes = RouteTable(routes=(route(), route("bad", domain="bad.test", check_path=INVALID_PATH)))
-    harness.consul.health["bad"] = [health_entry("10.0.0.5", path=INVALID_PATH), health_entry("10.0.0.6", path=INVALID_PATH)]
+    harness.consul.routes = RouteTable(routes=(route(), route("bad", domain="bad.test", path=INVALID_PATH)))
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
 
 
-def test_briefly_failing_instance_causes_no_reload(harness: BalancerHarness) -> None:
-    """While another instance passes and Caddy runs active checks, a failing one stays for FAILING_GRACE seconds."""
+def test_failing_instance_is_removed_at_once_without_a_reload(harness: BalancerHarness) -> None:
     harness.tick()
     harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2")]
     harness.tick()
-    assert (harness.resolve(), harness.admin.loads) == (BOTH_UPSTREAMS, [200])
-    harness.tick(after=upstreams.FAILING_GRACE, changed=False)
-    assert harness.resolve() == "10.0.0.2:8080"
+    assert (harness.resolve(), harness.admin.loads) == ("10.0.0.2:8080", [200])
 
 
 @pytest.mark.parametrize(
@@ -89,38 +85,52 @@ def test_removed_or_draining_instance_is_removed_at_once(harness: BalancerHarnes
     assert harness.resolve() == "10.0.0.2:8080"
 
 
-def test_failing_instance_is_removed_at_once_without_active_checks(harness: BalancerHarness) -> None:
-    harness.consul.routes = RouteTable(routes=(route(check_path=None),))
+def test_version_is_not_confirmed_until_the_upstreams_are_written(harness: BalancerHarness) -> None:
+    (harness.directory / "upstreams").touch()
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2")]
+    assert harness.consul.confirmed == []
+    (harness.directory / "upstreams").unlink()
     harness.tick()
-    assert harness.resolve() == "10.0.0.2:8080"
+    assert (harness.resolve(), harness.consul.confirmed) == (BOTH_UPSTREAMS, [1])
 
 
-def test_service_without_passing_instances_returns_503_after_grace(
+def test_upstreams_of_a_removed_service_are_deleted_after_a_restart(harness: BalancerHarness) -> None:
+    """A request that an old configuration holds must not find an address that another service may get."""
+    harness.tick()
+    harness.restart()
+    harness.consul.routes = RouteTable(routes=())
+    harness.tick()
+    assert list((harness.directory / "upstreams").iterdir()) == []
+
+
+def test_service_without_instances_is_held_and_then_returns_503(
     harness: BalancerHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Other services are unaffected, and the log names the service."""
     harness.consul.routes = RouteTable(routes=(route(), route("b", domain="b.test")))
     harness.consul.health["b"] = [health_entry("10.0.0.7")]
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2", passing=False)]
+    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False)]
     harness.tick()
-    harness.tick(after=upstreams.ALL_FAILING_GRACE, changed=False)
+    assert harness.resolve() == "127.0.0.1:0"
+    harness.tick(after=upstreams.MAX_GAP, changed=False)
     assert "no healthy instance" in harness.resolve()
     assert harness.resolve("b.test") == "10.0.0.7:8080"
     assert "web has no healthy instance" in capsys.readouterr().out
 
 
-def test_brief_failure_of_all_instances_keeps_the_upstreams(harness: BalancerHarness) -> None:
+def test_failure_of_all_instances_keeps_the_upstreams(harness: BalancerHarness) -> None:
     """A load spike can make every check time out. That must cause neither a 503 nor a reload."""
     harness.tick()
     harness.consul.health["web"] = [health_entry("10.0.0.1", passing=False), health_entry("10.0.0.2", passing=False)]
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
-    harness.consul.health["web"] = [health_entry("10.0.0.1"), health_entry("10.0.0.2")]
-    harness.tick(after=upstreams.ALL_FAILING_GRACE - 1)
+    harness.tick(after=3600)
     assert (harness.resolve(), harness.admin.loads) == (BOTH_UPSTREAMS, [200])
+    harness.restart()
+    harness.balancer.restore()
+    harness.tick()
+    assert harness.resolve() == BOTH_UPSTREAMS
 
 
 NAMES = st.sets(st.integers(0, 30).map("s{}".format))

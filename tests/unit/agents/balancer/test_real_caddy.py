@@ -54,12 +54,17 @@ def deployed_file(version: str, path: str) -> str:
 def balancer_settings(version: str, directory: Path, **overrides: Any) -> dict[str, Any]:
     """Return the balancer agent's settings for this Caddy version, with all paths inside `directory`."""
     paths = {"access_log": f"{directory}/access.log", "listen": f"unix/{directory}/admin.sock", "runtime": str(directory)}
-    return {**json.loads(deployed_file(version, "/etc/nexus/balancer.json")), **paths, **overrides}
+    return {
+        **json.loads(deployed_file(version, "/etc/nexus/balancer.json")),
+        **paths,
+        "upstreams": f"{directory}/upstreams",
+        **overrides,
+    }
 
 
 ALL_KINDS = (
     route(headers={"X-Frame-Options": None, "X-Own": "a {brace}"}),
-    route("alone", path="/api", check_path=None, timeout=0.5),
+    route("alone", path="/api", sticky=True, scheme="h2c", timeout=0.5),
     route("gone", domain="gone.example.org"),
     route("public", domain="www.example.org"),
     route("bare", domain="192.0.2.7"),
@@ -69,12 +74,10 @@ ALL_KINDS = (
 @pytest.mark.parametrize("internal", [True, False])
 def test_caddy_accepts_every_kind_of_route(caddy_path: str, version: str, internal: bool, tmp_path: Path) -> None:
     """Uses the settings that a deploy writes for this version."""
-    two, one = [("10.0.0.1", 80), ("10.0.0.2", 80)], [("10.0.0.3", 80)]
-    upstreams = {"web": two, "alone": one, "public": two, "bare": one}
 
     def build(directory: str) -> dict[str, Any]:
         settings = balancer_settings(version, Path(directory), email="ops@example.org", internal=internal)
-        return build_config(ALL_KINDS, upstreams, settings)
+        return build_config(ALL_KINDS, settings)
 
     assert CaddyAdmin("", caddy_path).validation_error(build) is None
 
@@ -83,7 +86,7 @@ def test_oldest_caddy_rejects_stream_close_delay(caddy_path: str, version: str) 
     """This is why the deploy must know the version: with that key, the oldest Caddy loads no configuration at all."""
 
     def build(directory: str) -> dict[str, Any]:
-        return build_config([route()], {"web": [("10.0.0.1", 80)]}, balancer_settings(DEFAULT, Path(directory)))
+        return build_config([route()], balancer_settings(DEFAULT, Path(directory), hold=False))
 
     error = CaddyAdmin("", caddy_path).validation_error(build)
     assert (error is not None and "stream_close_delay" in error) if version == OLDEST else error is None
@@ -123,7 +126,7 @@ def running(caddy_path: str, version: str, tmp_path: Path) -> Iterator[RunningCa
     first, second, http, https = free_ports(4)
     socket = tmp_path / "admin.sock"
     settings = balancer_settings(version, tmp_path, http_port=http, https_port=https, bind="127.0.0.1", internal=True)
-    (tmp_path / "start.json").write_bytes(encode(build_config([], {}, settings)))
+    (tmp_path / "start.json").write_bytes(encode(build_config([], settings)))
     home = {name: str(tmp_path) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
     commands: list[tuple[list[str], Mapping[str, str]]] = [
         ([caddy_path, "run", "--config", str(tmp_path / "start.json")], home),
@@ -159,7 +162,7 @@ def apply_changes(running: RunningCaddy) -> Iterator[None]:
     for routes, instances in (
         ([web], (first, second)),
         ([web, route("new", domain="new.test")], (first, second)),
-        ([web, route("new", domain="new.test", check_path="/other")], (first, second)),
+        ([web, route("new", domain="new.test", timeout=7)], (first, second)),
         ([web], (first,)),
     ):
         running.publish(routes, *instances)
@@ -175,7 +178,7 @@ def test_websockets_and_downloads_survive_reloads(running: RunningCaddy, version
         SlowDownload(running.target, round(120 / PACE)) as download,
     ):
         for number, _ in enumerate(apply_changes(running)):
-            assert active.echoes(f"line {number}") == (version != OLDEST)
+            assert active.echoes(f"line {number}") == (version != OLDEST or number == 0)
             assert download.is_progressing(), download.error
         assert idle.echoes("still here") == (version != OLDEST)
         if version == DEFAULT:
@@ -215,7 +218,7 @@ def test_keep_alive_connections_are_drained_before_a_reload(running: RunningCadd
     assert pool.fetch() == (200, b"ok\n")
     for _ in apply_changes(running):
         assert pool.fetch() == (200, b"ok\n")
-    assert idle_counts == [(1, 0)] * 4
+    assert idle_counts == [(1, 0)] * 3  # the new instance needs no reload
     pool.close()
 
 
@@ -226,7 +229,7 @@ def test_a_reload_answers_accepted_connections(running: RunningCaddy, version: s
     target, context = running.target, make_tls_context(running.target)
     monkeypatch.setattr(listener_handover, "SHUTDOWN_DELAY", 3600)  # the reload below lasts until Caddy is killed
     monkeypatch.setattr(admin, "TIMEOUT", 3600)
-    running.publish([route()], running.instances[0])
+    running.publish([route(timeout=7)], running.instances[0])
     with closing(connect(target, context)) as keep_alive, closing(connect(target, context)) as unused:
         assert send_get(keep_alive, target, {}) == (200, b"ok\n")
         changed = replace(running.input, routes=[route(headers={"X-Configuration": "new"})])
@@ -245,7 +248,7 @@ def test_a_reload_answers_accepted_connections(running: RunningCaddy, version: s
 
 
 def test_connection_opened_before_a_reload_reaches_new_instances(running: RunningCaddy, version: str) -> None:
-    """Browsers open connections in advance. Caddy serves them with the old configuration, whose instances are gone."""
+    """Browsers open connections in advance. Caddy serves them with the old configuration."""
     if version != OLDEST:
         pytest.skip("a newer Caddy closes such a connection, and browsers open another one")
     target = replace(running.target, path="/a%2Fb?c=%3F")
@@ -253,6 +256,6 @@ def test_connection_opened_before_a_reload_reaches_new_instances(running: Runnin
         with echo_instance() as old:
             running.publish([route()], old)
             early = stack.enter_context(closing(connect(target, make_tls_context(target))))
-            running.publish([route()], new)
+            running.publish([route(timeout=7)], new)
         status, body = send_get(early, target, {})
         assert (status, json.loads(body)["path"]) == (200, target.path)

@@ -124,7 +124,7 @@ def test_unavailable_login_service_denies_access(
 ) -> None:
     """The usual retry of a failed GET must not bypass the login."""
     logins = {"none": [], "dead": [("127.0.0.1", free_ports(1)[0])]}.get(fault, [login])
-    balancer.publish(make_routes(timeout=2 if fault == "slow" else 30), instance, login=logins)
+    balancer.publish(make_routes(timeout=1 if fault in ("slow", "dead") else 30), instance, login=logins)
     response = balancer.request("a.test", "/admin", headers={"Cookie": fault})
     assert (response.status, response.text[:41]) == (503, "The authentication service is unavailable")
     assert balancer.request("a.test").status == 200

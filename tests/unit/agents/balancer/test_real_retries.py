@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import re
 import socket
+import struct
+import subprocess
+import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
-from threading import Event
+from threading import Barrier, Event
 from typing import Any
 
 import pytest
 
-from nexus_agents.balancer.caddy import proxy
-from nexus_agents.protocol.routes import ForwardAuth, Route
-from tests.support.caddy.config_reader import handlers, make_config, route
+from nexus_agents.balancer.caddy.delivery import LANES, numbers_below
+from nexus_agents.protocol.routes import ForwardAuth
+from tests.support.caddy.binaries import count_listeners, free_ports
+from tests.support.caddy.config_reader import route
 from tests.support.caddy.server import Balancer, echo_instance
 from tests.support.local_servers import wait
 
@@ -35,8 +42,7 @@ class Dropping(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize("strip", [False, True])
-def test_a_retry_stays_on_its_route(balancer: Balancer, instance: Instance, strip: bool, short_retry_window: None) -> None:
-    """The public route's retries run out while the restricted route's longer timeout would still allow one."""
+def test_a_retry_stays_on_its_route(balancer: Balancer, instance: Instance, strip: bool) -> None:
     routes = [route("adm", allow_from=("10.9.9.9/32",)), route("pub", path="/pub", timeout=0.05, strip=strip)]
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         balancer.publish(routes, instance, pub=[hanging.getsockname()])
@@ -50,13 +56,12 @@ FORWARD_AUTH = {"forward_auth": ForwardAuth(service="login", uri="/")}
 
 @pytest.mark.parametrize(("check", "refusal"), [(ACCOUNTS, 401), (FORWARD_AUTH, 503)], ids=["basic_auth", "forward_auth"])
 def test_a_retry_does_not_bypass_authentication(
-    balancer: Balancer, instance: Instance, check: dict[str, Any], refusal: int, short_retry_window: None
+    balancer: Balancer, instance: Instance, check: dict[str, Any], refusal: int
 ) -> None:
-    """Neither through another route's failure nor with a forged retry header."""
     routes = [route("adm", **check), route("pub", path="/pub", timeout=0.05)]
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         balancer.publish(routes, instance, pub=[hanging.getsockname()])
-        assert balancer.request("web.test", "/x", headers={"X-Nexus-Again": "adm@web.test/"}).status == refusal
+        assert balancer.request("web.test", "/x").status == refusal
         assert balancer.request("web.test", "/pub/x").status == 504
 
 
@@ -67,27 +72,8 @@ def test_public_path_cannot_reach_restricted_paths_of_the_service(balancer: Bala
     assert [balancer.request("web.test", path).status for path in ("/pub/x", "/secret")] == [200, 401]
 
 
-@pytest.fixture
-def short_retry_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy, "RETRY_WINDOW", 0.3)
-
-
-@pytest.mark.parametrize(
-    "replacement", [route(allow_from=("127.0.0.0/8",)), route("other")], ids=["restricted", "other-service"]
-)
-def test_a_retry_after_a_reload_stays_on_its_route(balancer: Balancer, instance: Instance, replacement: Route) -> None:
-    """The last retry reaches the newest configuration from Caddy's own address, where the route may have changed."""
-    proxies = handlers(make_config(route()), "reverse_proxy")
-    (marker,) = [p["headers"]["request"]["set"]["X-Nexus-Again"][0] for p in proxies if "headers" in p]
-    balancer.publish([route()], instance)
-    assert balancer.request("web.test", headers={"X-Nexus-Again": marker}).status == 200
-    balancer.publish([replacement], instance)
-    assert balancer.request("web.test").status == 200
-    assert balancer.request("web.test", headers={"X-Nexus-Again": marker}).status == 503
-
-
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_failed_requests_do_not_eject_instances(balancer: Balancer, method: str, short_retry_window: None) -> None:
+def test_failed_requests_do_not_eject_instances(balancer: Balancer, method: str) -> None:
     with echo_instance(handler=Dropping) as first, echo_instance(handler=Dropping) as second:
         balancer.publish([route()], first, second)
         dropped = [balancer.request("web.test", "/drop", method).status for _ in range(2)]
@@ -96,7 +82,6 @@ def test_failed_requests_do_not_eject_instances(balancer: Balancer, method: str,
 
 
 def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer) -> None:
-    """The dead instance has the fewest connections, and no active check removes it."""
     busy, release = Event(), Event()
 
     class Busy(Dropping):
@@ -107,7 +92,7 @@ def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer
             super().do_GET()
 
     with echo_instance(handler=Busy) as alive, ThreadPoolExecutor() as pool:
-        balancer.publish([route(check_path=None)], alive, ("127.0.0.1", 1))
+        balancer.publish([route()], alive, ("127.0.0.1", 1))
         slow = pool.submit(balancer.request, "web.test", "/slow")
         try:
             wait(busy.is_set)
@@ -115,3 +100,180 @@ def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer
         finally:
             release.set()
         assert slow.result().status == 204
+
+
+DEAD = ("127.0.0.1", 1)
+
+
+@pytest.fixture
+def holding(balancer: Balancer) -> Balancer:
+    if not balancer.publisher._settings["hold"]:
+        pytest.skip("this Caddy can neither hold a request nor retry one with a body")
+    return balancer
+
+
+def recording(together: int = 1) -> tuple[type[Dropping], list[tuple[str, int]], set[int]]:
+    """Return a handler with keep-alive, the (path, client port) of its requests, and the ports of its open connections.
+
+    Requests for /together wait until there are `together` of them. /reset aborts the connection.
+    """
+    requests, connections, barrier = list[tuple[str, int]](), set[int](), Barrier(together)
+
+    class Recording(Dropping):
+        protocol_version = "HTTP/1.1"
+
+        def handle(self) -> None:
+            connections.add(self.client_address[1])
+            with suppress(OSError):
+                super().handle()
+            connections.discard(self.client_address[1])
+
+        def do_GET(self) -> None:
+            requests.append((self.path, self.client_address[1]))
+            if self.path == "/together":
+                barrier.wait(30)
+            elif self.path == "/hang":
+                self.rfile.read()
+            elif self.path == "/reset":
+                self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                self.connection.close()
+            if self.path in ("/drop", "/hang", "/reset"):
+                self.close_connection = True
+            else:
+                self.send_response(204)
+                self.send_header("X-Port", str(self.connection.getsockname()[1]))
+                self.end_headers()
+
+    return Recording, requests, connections
+
+
+def test_only_gets_reuse_connections_and_idle_ones_are_closed(balancer: Balancer) -> None:
+    handler, requests, connections = recording()
+    with echo_instance(handler=handler) as address:
+        balancer.publish([route()], address)
+        for method in ("GET", "POST") * 10:
+            assert balancer.request("web.test", f"/{method}", method).status == 204
+        gets, posts = ({port for path, port in requests if path == name} for name in ("/GET", "/POST"))
+        assert len(gets) < len(posts) == 10
+        wait(lambda: not connections)
+
+
+@pytest.mark.parametrize("concurrency", [10, LANES + 5])
+def test_a_dropped_get_is_sent_at_most_twice_however_many_connections_are_idle(balancer: Balancer, concurrency: int) -> None:
+    handler, requests, _ = recording(concurrency)
+    with echo_instance(handler=handler) as address, ThreadPoolExecutor(concurrency) as pool:
+        balancer.publish([route()], address)
+        assert balancer.request("web.test").status == 204
+        assert set(pool.map(lambda _: balancer.request("web.test", "/together").status, range(concurrency))) == {204}
+        assert balancer.request("web.test", "/drop").status == 502
+        assert [path for path, _ in requests].count("/drop") in (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status", "deliveries"),
+    [
+        ("GET", "/hang", None, 504, 1),
+        ("GET", "/drop", None, 502, 1),
+        ("GET", "/reset", None, 502, 2),
+        ("GET", "/reset", b"x", 502, 1),
+        ("POST", "/reset", None, 502, 1),
+        ("POST", "/drop", b"x", 502, 1),
+    ],
+)
+def test_deliveries_of_a_failing_request(
+    balancer: Balancer, method: str, path: str, body: bytes | None, status: int, deliveries: int
+) -> None:
+    handler, requests, _ = recording()
+    with echo_instance(handler=handler) as first, echo_instance(handler=handler) as second:
+        balancer.publish([route(timeout=0.5 if path == "/hang" else 30)], first, second)
+        assert balancer.request("web.test", path, method, body=body).status == status
+        wait(lambda: requests)
+        assert len(requests) == deliveries
+
+
+def test_a_get_survives_the_death_of_its_instance(balancer: Balancer, instance: Instance) -> None:
+    """The upstreams do not change, as when the agent or all managers are down."""
+    (port,) = free_ports(1)
+    program = (
+        f"import os, socket; s = socket.create_server(('127.0.0.1', {port})); c = s.accept(); c[0].recv(9999); os._exit(0)"
+    )
+    with subprocess.Popen([sys.executable, "-c", program]) as dying:
+        try:
+            wait(lambda: count_listeners(port))
+            balancer.publish([route()], instance, ("127.0.0.1", port))
+            while dying.poll() is None:
+                assert balancer.request("web.test").status == 200
+        finally:
+            dying.kill()
+
+
+def test_an_undelivered_post_goes_to_another_instance(holding: Balancer, instance: Instance) -> None:
+    holding.publish([route()], DEAD, instance)
+    assert {holding.request("web.test", "/", "POST", body=b"x" * 100_000).echoed["size"] for _ in range(16)} == {100_000}
+
+
+@pytest.mark.parametrize("reload", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_requests_are_held_between_two_instances(holding: Balancer, instance: Instance, reload: bool) -> None:
+    routes = [route(path="/a", strip=True, allow_from=("127.0.0.0/8",))]
+    holding.publish(routes, DEAD)
+    holding.publish(routes, assigned={"web"})
+    with ThreadPoolExecutor() as pool:
+        held = [pool.submit(holding.request, "web.test", "/a/a/b", m, body=b) for m, b in (("GET", None), ("POST", b"abc"))]
+        time.sleep(0.6)  # nothing shows that Caddy holds a request
+        if reload:
+            routes.append(route("other", domain="other.test"))
+            holding.publish(routes, assigned={"web"})
+            time.sleep(2)
+        assert not any(request.done() for request in held)
+        holding.publish(routes, instance)
+        assert [(r.result().echoed["path"], r.result().echoed["size"]) for r in held] == [("/a/b", 0), ("/a/b", 3)]
+
+
+def test_a_held_request_gets_503_at_the_timeout(balancer: Balancer) -> None:
+    balancer.publish([route(timeout=0.3)], DEAD)
+    response = balancer.request("web.test")
+    assert (response.status, response.headers["Retry-After"]) == (503, "5")
+
+
+def test_no_request_fails_while_the_upstreams_change(balancer: Balancer, instance: Instance) -> None:
+    with echo_instance() as other, ThreadPoolExecutor(4) as pool:
+        balancer.publish([route()], instance)
+        requests = [pool.submit(balancer.request, "web.test", "/", method) for method in ("GET", "POST") * 40]
+        while not requests[-1].done():
+            balancer.publish([route()], other)
+            balancer.publish([route()], instance)
+        assert {request.result().status for request in requests} == {200}
+
+
+def test_a_session_stays_on_its_instance_until_that_is_gone(balancer: Balancer) -> None:
+    def visit(cookie: str, method: str = "GET") -> tuple[int, str]:
+        headers = balancer.request("web.test", "/", method, headers={"Cookie": cookie}).headers
+        return int(headers["X-Port"]), headers.get("Set-Cookie", "").partition(";")[0]
+
+    routes, handler = [route(sticky=True)], recording()[0]
+    handler.protocol_version = "HTTP/1.0"  # a kept connection would outlive its server
+    with echo_instance(handler=handler) as second:
+        with echo_instance(handler=handler) as first:
+            balancer.publish(routes, first)
+            _, cookie = visit("")
+            assert visit(cookie.partition("=")[0] + "=../web/00") == (first[1], cookie)
+            balancer.publish(routes, first, second)
+            assert {visit(cookie, method) for method in ("GET", "POST") * 8} == {(first[1], "")}
+        port, renewed = visit(cookie)
+        assert (port, visit(renewed)) == (second[1], (second[1], ""))
+        balancer.publish(routes, second)
+        assert visit(cookie) == (second[1], renewed)
+
+
+def test_a_retried_authentication_does_not_repeat_the_request(balancer: Balancer, instance: Instance) -> None:
+    handler, requests, _ = recording()
+    with echo_instance(handler=handler) as address:
+        balancer.publish([route(forward_auth=ForwardAuth(service="login", uri="/"))], address, login=[DEAD, instance])
+        assert [balancer.request("web.test", path, "POST").status for path in ("/", "/drop") * 8] == [204, 502] * 8
+        assert len(requests) == 16
+
+
+@pytest.mark.parametrize("limit", [1, 9, 10, 300, 2501, 60000])
+def test_numbers_below(limit: int) -> None:
+    pattern = re.compile(numbers_below(limit))
+    assert [n for n in range(2 * limit + 100) if pattern.fullmatch(str(n))] == list(range(limit))

@@ -8,7 +8,6 @@ import pytest
 
 from nexus_agents.balancer.caddy.config import validate_routes
 from tests.support.caddy.config_reader import (
-    UPSTREAMS,
     decode_and_validate,
     handlers,
     make_config,
@@ -64,13 +63,9 @@ def test_validation_error_does_not_contain_the_password_hash() -> None:
 
 def test_longest_path_wins_across_aliases() -> None:
     with_alias = route("all", domain="a.test", aliases=("z.test",))
-    config = make_config(
-        with_alias, route("api", domain="z.test", path="/api"), live={"all": UPSTREAMS, "api": [("10.0.0.3", 1)]}
-    )
-    assert resolve_request(config, "z.test", "/api/x") == "10.0.0.3:1"
-    assert (
-        resolve_request(config, "z.test", "/x") == resolve_request(config, "a.test", "/api") == "10.0.0.1:8080,10.0.0.2:8080"
-    )
+    config = make_config(with_alias, route("api", domain="z.test", path="/api"))
+    assert resolve_request(config, "z.test", "/api/x") == "api"
+    assert resolve_request(config, "z.test", "/x") == resolve_request(config, "a.test", "/api") == "all"
 
 
 def test_conflicting_alias_is_dropped_but_the_route_remains() -> None:

@@ -14,16 +14,14 @@ from fabfile.config.services.keys import routes
 from nexus_agents.balancer.caddy.config import validate_routes, with_id
 from nexus_agents.balancer.caddy.proxy import escape_braces
 from nexus_agents.balancer.routes import format_ip_address
+from nexus_agents.balancer.upstreams import choose_upstreams
 from nexus_agents.protocol.codec import from_data
 from nexus_agents.protocol.routes import RouteTable
 from tests.support.caddy.config_reader import (
-    PLACEHOLDERS,
-    UPSTREAMS,
     decode_and_validate,
     handlers,
     make_config,
     replace_placeholders,
-    resolve_request,
     route,
     route_data,
     route_for,
@@ -35,13 +33,20 @@ JSON = st.recursive(
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=6,
 )
+# The placeholders of Caddy that the generated configuration uses on purpose.
+PLACEHOLDERS = {
+    "http.error.status_code",
+    "http.error.status_text",
+    "http.matchers.file.relative",
+    "http.request.duration_ms",
+    "http.request.uuid",
+}
 HOSTILE_TEXT = st.text(st.sampled_from('abz09-._/{}\\"\n\r\x00*? %:[]<>ü$env.HOME'), max_size=20)
 ROUTES = st.fixed_dictionaries(
     {
         "service": HOSTILE_TEXT | st.just("web"),
         "domain": HOSTILE_TEXT | st.just("web.test"),
         "path": HOSTILE_TEXT.map("/{}".format),
-        "check_path": HOSTILE_TEXT | st.none(),
         "headers": st.dictionaries(HOSTILE_TEXT | st.just("X-A"), HOSTILE_TEXT | st.none() | st.integers(), max_size=3),
         "timeout": st.floats() | st.integers(-2, 90000),
     }
@@ -52,17 +57,15 @@ ROUTES = st.fixed_dictionaries(
 def test_arbitrary_routes_do_not_affect_a_valid_route(arbitrary: list[Any]) -> None:
     """The configuration remains valid JSON, and Caddy expands no placeholder from a route."""
     valid = route("a", domain="sound.example", headers={"X-A": "{env.HOME}"})
-    config = make_config(*from_data(RouteTable, {"routes": arbitrary}).routes, valid, live={"a": UPSTREAMS})
+    config = make_config(*from_data(RouteTable, {"routes": arbitrary}).routes, valid)
     assert json.loads(with_id(config)[1])
-    assert route_for(config, "sound.example", "/x") == route_for(
-        make_config(valid, live={"a": UPSTREAMS}), "sound.example", "/x"
-    )
+    assert route_for(config, "sound.example", "/x") == route_for(make_config(valid), "sound.example", "/x")
     for newer in (False, True):
         looked_up: set[str] = set()
         for name, value in walk({k: v for k, v in config.items() if k != "logging"}):
-            if isinstance(value, str) and name != "expression":
+            if isinstance(value, str) and name not in ("expression", "input_regexp"):
                 replace_placeholders(value, newer, looked_up)
-        assert looked_up <= PLACEHOLDERS
+        assert {name for name in looked_up if not name.startswith("nexus.")} <= PLACEHOLDERS
 
 
 @pytest.mark.parametrize(
@@ -119,8 +122,6 @@ def test_escape_braces_is_undone_by_the_replacer(text: str, newer: bool) -> None
         ("path", "/a/../b", "path"),
         ("path", "/a//b", "path"),
         ("path", None, "path"),
-        ("check_path", "health", "check_path"),
-        ("check_path", "/a\nb", "check_path"),
         ("timeout", 0, "timeout"),
         ("timeout", True, "timeout"),
         ("timeout", float("nan"), "timeout"),
@@ -178,13 +179,12 @@ def test_a_duplicate_route_is_not_a_conflict() -> None:
 def test_only_ip_addresses_are_used_as_upstreams(host: Any, expected: str | None) -> None:
     """In particular, a registration must not be able to direct requests to the admin socket."""
     assert format_ip_address(host) == expected
-    text = resolve_request(make_config(route(), live={"web": [(host, 80)]}))
-    assert text == f"{expected}:80" if expected else "no healthy instance" in text
+    assert choose_upstreams({(host, 80): True}, []) == ([(host, 80)] if expected else [])
 
 
-@pytest.mark.parametrize("port", [0, -1, 65536, True, "80"])
+@pytest.mark.parametrize("port", [0, -1, 65536])
 def test_instance_with_an_invalid_port_is_dropped(port: Any) -> None:
-    assert "no healthy instance" in resolve_request(make_config(route(), live={"web": [("10.0.0.1", port)]}))
+    assert choose_upstreams({("10.0.0.1", port): True}, []) == []
 
 
 def _passes(check: Any, value: object) -> bool:
@@ -203,16 +203,15 @@ PATHS = st.text(st.sampled_from("/aZ9._~-"), max_size=12).map("/{}".format) | st
 )
 
 
-@given(LINES, PATHS, st.sampled_from(["", "?", "?a=1&b=/-~."]))
-@example("x" * 8000, "/", "")
-@example("x" * 8192, "/", "")
-@example("x" * 8193, "/", "")
-def test_values_valid_in_services_yml_are_accepted_by_the_balancer(header: str, path: str, query: str) -> None:
+@given(LINES, PATHS)
+@example("x" * 8000, "/")
+@example("x" * 8192, "/")
+@example("x" * 8193, "/")
+def test_values_valid_in_services_yml_are_accepted_by_the_balancer(header: str, path: str) -> None:
     """Otherwise a deploy would succeed and the load balancer would then exclude the route."""
     valid_header = header if _passes(routes.validate_header_value, header) else None
     valid_path = routes.validate_url_path(path) if _passes(routes.validate_url_path, path) else "/"
-    check = path + query if _passes(routes.validate_url_path, path) else None
-    published, errors = validate_routes([route("web", path=valid_path, headers={"X-A": valid_header}, check_path=check)])
+    published, errors = validate_routes([route("web", path=valid_path, headers={"X-A": valid_header})])
     assert (len(published), errors) == (1, [])
     if len(header) > 8192:
         assert valid_header is None
