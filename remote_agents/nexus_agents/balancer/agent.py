@@ -25,7 +25,7 @@ from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .publisher import BalancerInput, Publisher
-from .route_versions import can_serve, serving_route
+from .route_versions import RouteHistory, can_serve, record_routes, serving_route
 from .traffic import TrafficCounter
 from .upstreams import candidate_endpoints, instances_at
 
@@ -37,13 +37,9 @@ class NoRoutesError(Exception):
     """Consul responded, but has no usable route table or network table."""
 
 
-def build_input(table: RouteTable, network: NetworkState, applied: Sequence[Route] = ()) -> BalancerInput:
-    """Combine the routes with the endpoints of their services. `applied` has the routes of the previous input."""
-    before = {(r.service, r.domain, r.path): r for r in applied}
-    routes = tuple(
-        serving_route(r, candidate_endpoints(network, r.service), before.get((r.service, r.domain, r.path)))
-        for r in table.routes
-    )
+def build_input(table: RouteTable, network: NetworkState, history: RouteHistory | None = None) -> BalancerInput:
+    """Combine the routes with the endpoints of their services."""
+    routes = tuple(serving_route(r, candidate_endpoints(network, r.service), history or {}) for r in table.routes)
     by_port, instances = {(r.service, r.port): r for r in routes}, {}
     for group, (service, port) in BalancerInput.groups(routes).items():
         route, endpoints = by_port.get((service, port)), candidate_endpoints(network, service)
@@ -92,6 +88,7 @@ class BalancerAgent:
     def __init__(self, consul: Consul, publisher: Publisher, last_good: LastGoodInput, host: str) -> None:
         self._consul, self._publisher, self._last_good = consul, publisher, last_good
         self._input: BalancerInput | None = None
+        self._history: RouteHistory = {}
         self._confirmation = Confirmation(consul, host, "balancer")
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._last_error: str | None = None  # the type of the last fetch's error; None if it succeeded
@@ -128,7 +125,8 @@ class BalancerAgent:
             if last is None and not self._last_good.exists():  # Caddy has never had an upstream
                 self._confirmation.confirm(network.table.version)
             raise NoRoutesError("the route table is missing or unreadable")
-        return build_input(table, network, self.routes())
+        self._history = record_routes(self._history, self.routes())
+        return build_input(table, network, self._history)
 
     def _fetch(self, at: float) -> None:
         try:

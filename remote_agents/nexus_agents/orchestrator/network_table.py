@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 
 from ..common.check_paths import check_path_digest
 from ..protocol import keys
-from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, NetworkTable, ServiceEntry, TableVersion
+from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
 from ..protocol.spec import CheckKind, DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from .addresses import AddressPool, listed_addresses
@@ -163,6 +163,7 @@ def is_reported(endpoint: Endpoint, report: InstanceReport | None) -> bool:
 def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> Endpoint:
     """Return the endpoint of an assigned instance."""
     main = [PortMapping(host=spec.port, container=spec.target_port or spec.port)] if spec.port else []
+    http = HttpSettings(https_ports=spec.https_ports, h2c_ports=spec.h2c_ports, static_sha256=spec.static_sha256)
     return Endpoint(
         host=host,
         instance=instance,
@@ -170,7 +171,11 @@ def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> 
         address=address,
         port=spec.port,
         ports=_listening(spec, [*main, *(port for port in spec.ports if not port.public)]),
+        published=_listening(
+            spec, [PortMapping(host=p.host, container=p.container, protocol=p.protocol) for p in spec.ports if p.public]
+        ),
         host_network=spec.uses_host_ports,
+        http=http if spec.routed and not spec.unverified else None,
         check_path=check_path_digest(spec.check.path) if spec.check.kind is CheckKind.HTTP else "",
     )
 

@@ -88,7 +88,6 @@ class TableVersion:
 class HttpSettings:
     """The fields of a version's `ServiceSpec` on which its routes depend."""
 
-    published_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)  # a route can lead to these too
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     static_sha256: str = field(default="", metadata=OPTIONAL)
@@ -106,6 +105,7 @@ class Endpoint:
     # The declared ports of its version, including `port`: `host` is the port that clients specify, and `container` is
     # the one that listens at `address`. Published ports are in `ServiceEntry.publish`.
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    published: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)  # where its version listens for those
     host_network: bool = field(default=False, metadata=OPTIONAL)
     check_path: str = field(default="", metadata=OPTIONAL)  # `check_path_digest` of its HTTP check
     http: HttpSettings | None = field(default=None, metadata=OPTIONAL)  # None if its version has no known route
