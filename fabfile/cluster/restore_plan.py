@@ -22,6 +22,7 @@ from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
 from nexus_agents.protocol.reports import WorkerReport
+from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
@@ -50,7 +51,8 @@ from ..consul_client.stored_state import (
 )
 from .restore_network import recover_ledger, with_own_addresses
 
-RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS)  # taken from the snapshot if there is no current value
+# Taken from the snapshot if there is no current value.
+RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS)
 # The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
 RESTORED_ON_NEW_MANAGERS = (keys.EVENTS, keys.AUDIT, keys.HOST_REQUESTS, keys.ROLLING_OPERATIONS)
 _PRIMARY_KEYS = (keys.PRIMARY_LOCK, keys.HEARTBEAT, keys.PROMOTION)
@@ -99,11 +101,12 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
             _release_command_state(after.get(key)),
         ):
             after[key] = value
+    after |= _restored_reverts(current, old)
     running = {name: _valid_specs(host.services) for name, host in hosts.items() if host.services is not None}
     ahead = [name for name in running if hosts[name].epoch > assignment_epoch(current, name)]
     for name in ahead:
         after |= _keys_for_running_services(
-            name, with_own_addresses(name, running[name], current), desired_services(after), epoch
+            name, with_own_addresses(name, running[name], current), _running_specs(after), epoch
         )
     after |= _volume_placements(after, running, ahead)
     if ledger := recover_ledger(current, old, hosts, epoch):
@@ -115,9 +118,31 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
     return {**after, keys.EPOCH: encode(epoch)}
 
 
+def _restored_reverts(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
+    """Return the snapshot's records of reverted versions, so that restoring such a version does not start it.
+
+    If that version is still the desired one, the current state applies: a retry may have succeeded. Restart requests are
+    never restored, because an older request would restart the instances.
+    """
+    revisions, records = {name: spec.revision for name, spec in desired_services(current).items()}, {}
+    for name, spec in desired_services(old).items():
+        record = try_decode(Rollout, old.get(key := keys.rollout_key(name)))
+        if record and record.state is RolloutState.REVERTED and record.revision == spec.revision != revisions.get(name):
+            records[key] = old[key]
+    return records
+
+
+def _running_specs(values: KeyValues) -> Specs:
+    """Return the published specs, with each reverted version replaced by its predecessor."""
+    return {
+        name: running_spec(spec, try_decode(Rollout, values.get(keys.rollout_key(name))))
+        for name, spec in desired_services(values).items()
+    }
+
+
 def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostDiskStates) -> bool:
     """Return whether a worker runs a spec, or a load balancer serves routes, that differ from the snapshot's."""
-    specs, table = desired_services(snapshot), try_decode(RouteTable, snapshot.get(keys.ROUTES))
+    specs, table = _running_specs(snapshot), try_decode(RouteTable, snapshot.get(keys.ROUTES))
     routes = _normalize_routes(table.routes if table else ())
     services = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
     return any(not _is_published(spec, specs) for spec in services) or any(
@@ -126,7 +151,7 @@ def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostD
 
 
 def _is_published(assigned: ServiceSpec, published: Specs) -> bool:
-    return replace(assigned, slot=1, address=None) == published.get(assigned.name)
+    return replace(assigned, slot=1, address=None, restart_id="") == published.get(assigned.name)
 
 
 def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:

@@ -33,6 +33,7 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "service_short": 60,
     "loop": 0,
     "release": 0,
+    "rollout": 0,
     "disk": 85,
     "certificate": 14 * 86400,
     "agent": 60,
@@ -237,6 +238,7 @@ _RULE_KEYS = (
     _duration_rule("service_short", "a service has had too few instances", "60 s"),
     _boolean_rule("loop", "an instance crashes or is in a restart loop"),
     _boolean_rule("release", "the release command of a new version has failed"),
+    _boolean_rule("rollout", "a new version has failed, whether or not it was reverted"),
     _boolean_rule("job", "a job run failed, timed out or was missed"),
     Key(
         "disk",

@@ -26,6 +26,7 @@ _KV_PREFIXES = (
     keys.STALE_REPORTS,
     keys.DESIRED_HOSTS,
     keys.RELEASES,
+    keys.ROLLOUTS,
     keys.HOST_REQUESTS,
     keys.ALERTS,
     keys.DRIFT_REPORTS,

@@ -18,6 +18,7 @@ from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import DriftReport
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
+from ..protocol.rollouts import Rollout, RolloutState, running_spec
 from ..protocol.spec import ServiceSpec
 from .certificates import Certificate
 from .cluster_state import ClusterState, assigned_instances, current_reports
@@ -131,7 +132,7 @@ def failover_conditions(previous: PrimaryLock, primary: PrimaryLock | None, hand
 
 
 def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collection[str]) -> Iterator[Condition]:
-    """Yield the conditions for missing instances, crashes, failed jobs and failed release commands.
+    """Yield the conditions for missing instances, crashes, and failed jobs, rollouts and release commands.
 
     Args:
         once_ready: The previous result of `once_ready_services`. Other services are new and may still be pulling images.
@@ -153,6 +154,8 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
             )
     if "loop" in rules:
         yield from _crash_conditions(cluster, rules["loop"])
+    if "rollout" in rules:
+        yield from _rollout_conditions(cluster, rules["rollout"])
     if "job" in rules:
         yield from _job_conditions(cluster, rules["job"])
     for name, release in cluster.values.below(ReleaseRecord, keys.RELEASES).items():
@@ -165,6 +168,25 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
                 action="the previous version keeps running; the new version does not start",
                 next_command=f"inv service.logs {name}; inv service.deploy runs it again",
                 min_duration=rules["release"],
+            )
+
+
+def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
+    """Yield a condition per service whose desired version has failed."""
+    for name, rollout in cluster.values.below(Rollout, keys.ROLLOUTS).items():
+        if rollout.has_failed and _is_desired(cluster, name, rollout.revision):
+            is_reverted = rollout.state is RolloutState.REVERTED
+            cause = single_line(rollout.failure.describe()) if rollout.failure else "unknown reason"
+            yield Condition(
+                id=f"rollout:{name}:{rollout.revision}",
+                rule="rollout",
+                text=f"the new version of {name} {'was reverted' if is_reverted else 'failed'}: {cause}",
+                resolved_text=f"{name} no longer has a failed rollout",
+                action="the previous version runs until the next deploy; data and release commands are not reverted"
+                if is_reverted
+                else "it is not reverted automatically",
+                next_command=f"inv service.logs {name}; inv service.{'deploy' if is_reverted else f'rollback {name}'}",
+                min_duration=min_duration,
             )
 
 
@@ -224,6 +246,7 @@ def _replica_counts(cluster: ClusterState) -> dict[str, tuple[int, int]]:
 def _desired_replicas(cluster: ClusterState, name: str, spec: ServiceSpec) -> int:
     if spec.is_job or spec.is_static_site:
         return 0  # no long-running instances
+    spec = running_spec(spec, cluster.values.get(Rollout, keys.rollout_key(name)))
     if spec.replicas.all:
         return _desired_global_replicas(cluster, name)
     return cluster.values.mapping(int, keys.REPLICA_COUNTS).get(name, spec.replicas.min)

@@ -29,6 +29,7 @@ from .jobs import JobState, read_jobs, read_stop_requests
 from .maintenance import active_pauses, read_drains, read_pauses
 from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
+from .rollouts.store import rollout_indexes
 from .volume_store import read_volume_placements
 
 T = TypeVar("T")
@@ -48,6 +49,7 @@ _WATCHES = {
     "desired": (f"/v1/kv/{keys.DESIRED_SERVICES}", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
+    "rollouts": (f"/v1/kv/{keys.ROLLOUTS}?recurse", False),
     "jobs": (f"/v1/kv/{keys.JOBS}?recurse", False),
     "hosts": (f"/v1/kv/{keys.HOST_REQUESTS}?recurse", False),
     "reports": (f"/v1/kv/{keys.REPORTS}?recurse", False),
@@ -160,6 +162,10 @@ class ClusterView:
     def releases(self) -> dict[str, IndexedRelease]:
         """Return the record of each service's latest release command."""
         return self._decode(read_releases, self._values.get("releases"))
+
+    def rollout_indexes(self) -> dict[str, int]:
+        """Return the ModifyIndex of each service's rollout record."""
+        return self._decode(rollout_indexes, self._values.get("rollouts"))
 
     def release_reports(self) -> ReleaseReports:
         """Return the reports on release commands by host and service."""
@@ -296,5 +302,7 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
         for name, report in reports.get(host, {}).items():
             # A worker of release 0.2.0 reports no check result.
             passing = report.state is InstanceState.RUNNING and report.passing is not False and worker.reachable
-            instances[name, host] = Instance(report.revision or "", passing, report.state, report.failures, report.note)
+            instances[name, host] = Instance(
+                report.revision or "", passing, report.state, report.failures, report.note, busy=report.check_timed_out
+            )
     return instances

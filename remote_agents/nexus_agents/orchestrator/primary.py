@@ -14,7 +14,7 @@ from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, RemainingService
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import DesiredHosts
-from ..protocol.spec import DesiredServices
+from ..protocol.spec import DesiredServices, ServiceSpec
 from .admission import Admission, next_admitted_job_step, plan_within_limits
 from .assignments import (
     MAX_TRANSACTION_BYTES,
@@ -32,6 +32,7 @@ from .assignments import (
 from .autoscaler import Autoscaler, live_reports
 from .catalog import CatalogEntry, catalog_entries
 from .cluster_view import ClusterView, WorkerLiveness, observed_instances
+from .dependencies import ApprovedVersions, Dependencies, approval_operation, read_approved_versions
 from .election.lock import MAX_OPERATIONS, FencedLock
 from .jobs import JobInputs, JobStep
 from .maintenance import apply_maintenance, maintenance_status, paused_maintenance_status
@@ -40,7 +41,10 @@ from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
 from .placement.backoff import BackoffTracker
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
-from .release_commands import IndexedRelease, next_release_step, ready_specs
+from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
+from .rollouts.store import RolloutStore
+from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
+from .rollouts.versions import network_specs, reverted_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
 from .volume_store import backfill_operations, find_volume_copies, limit_actions, placement_operations
 
@@ -61,9 +65,11 @@ class PrimaryLoop:
         self._assignments: Assignments | None = None  # None if they must be reloaded
         self._unreadable: Unreadable = {}
         self._notices = Notices()
+        self._approved: ApprovedVersions = {}
         self._report_ages = ReportAges()
         self._stale_reports: Mapping[str, float] = {}  # as stored
         self._network = NetworkStore(consul, lock)
+        self._rollouts, self._tracker = RolloutStore(consul, lock), RolloutTracker()
         self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
         self.catalog: Mapping[str, CatalogEntry] | None = None  # read by the mirror's thread, so replaced and never modified
 
@@ -71,6 +77,7 @@ class PrimaryLoop:
         self.invalidate()
         self._liveness.dead_since.clear()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
+        self._tracker = RolloutTracker()
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -108,11 +115,14 @@ class PrimaryLoop:
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
-        inputs = NetworkInputs(hosts, published, reports, self._view.confirmations(), self._unreadable)
+        self._rollouts.refresh(self._view.rollout_indexes())
+        running = published and network_specs(published, self._rollouts.records, self._assignments, reports)
+        inputs = NetworkInputs(hosts, running, reports, self._view.confirmations(), self._unreadable)
         if table := self._network.table:
             self.catalog = catalog_entries(table, reports, workers)
         if published is not None and keys.ALL_HOSTS not in pauses:
             return self._place(published, inputs, workers, drains, pauses)
+        self._tracker.restart_timers()
         # New managers know no instances until a restore. Their empty table would disconnect the ones that still run.
         if table or published or in_use or all(self._view.reports().get(host) == {} for host in workers):
             self._network.write(inputs, self._assignments)
@@ -139,11 +149,13 @@ class PrimaryLoop:
         measured = live_reports(reports, workers, self._assignments)
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
         observed = self._observe(workers, reports, unreadable)
-        releases, requested = self._view.releases(), desired_services(specs, counts)
-        release_step = next_release_step(
-            specs, requested, releases, self._view.release_reports(), observed, self._lock.epoch, wall_time()
-        )
-        specs, held = ready_specs(specs, releases, observed, self._service_assignments())
+        releases = self._view.releases()
+        specs, held, release_step = self._order_versions(specs, counts, releases, observed)
+        if self._track_rollouts(published.services, {n: s for n, s in specs.items() if n not in held}, observed, reports):
+            inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
+        reverted = reverted_specs(published.services, self._rollouts.records)
+        specs, held = specs | reverted, held - reverted.keys()
+        counts = {name: count for name, count in counts.items() if name not in reverted or reverted[name].replicas.cpu}
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
@@ -173,13 +185,69 @@ class PrimaryLoop:
             self._run_jobs(specs, with_jobs, observed, inputs)
         return "; ".join((plan.summary, *plan.notes))
 
+    def _order_versions(
+        self, published: Specs, counts: Mapping[str, int], releases: Mapping[str, IndexedRelease], observed: ObservedState
+    ) -> tuple[dict[str, ServiceSpec], set[str], ReleaseStep]:
+        """Record the versions whose wait has ended. Return the results of `ready_specs` and `next_release_step`."""
+        dependencies = Dependencies(
+            specs=published,
+            approved=self._approved,
+            releases=releases,
+            rollouts=self._rollouts.records,
+            observed=observed,
+            blocked=self._notices.waiting,
+        )
+        holds = dependencies.holds()
+        for name, spec in dependencies.approvals(holds).items():  # one at a time, because a spec can be large
+            self._lock.write([approval_operation(name, spec)], [])
+            self._approved = {n: s for n, s in self._approved.items() if n != name} | ({name: spec} if spec else {})
+        requested, reports = desired_services(published, counts), self._view.release_reports()
+        step = next_release_step(
+            published,
+            requested,
+            releases,
+            reports,
+            observed,
+            self._lock.epoch,
+            wall_time(),
+            held=holds.releases,
+            needed=holds.needed_releases,
+        )
+        specs, held = ready_specs(
+            published,
+            releases,
+            observed,
+            self._service_assignments(),
+            waiting=holds.services,
+            fallbacks=dependencies.fallbacks(),
+        )
+        return specs, held, replace(step, waiting={**holds.blocked, **step.waiting})
+
+    def _track_rollouts(self, published: Specs, ready: Specs, observed: ObservedState, reports: InstanceReports) -> bool:
+        """Store the next state of all rollouts, before the assignments that follow from it. Return whether any changed."""
+        instances = assigned_instances(self._service_assignments(), reports, observed, self._stale_reports)
+        observed = replace(observed, backoffs=self._backoffs.reasons({name: spec.revision for name, spec in ready.items()}))
+        before = self._rollouts.records
+        step = self._tracker.update(before, RolloutInputs(published, ready, instances, observed), now(), wall_time())
+        self._rollouts.write(step.records, step.events)
+        added = [
+            self._backoffs.add(n, ready[n].revision, f.host, f.describe(), wall_time()) for n, f in step.backoffs.items()
+        ]
+        if any(added):
+            self._lock.write([set_operation(keys.PLACEMENT_FAILURES, to_data(self._backoffs.dump()))], [])
+        return step.records != before
+
     def _reload_state(self) -> Assignments:
         """Reload the state that this or a previous primary stored. After a ConsulError, the next cycle starts over."""
         self._view.refresh_consistent()
         self._network.load()
+        self._rollouts.load()
         assignments = self._read_assignments()
         self._autoscaler.load(self._consul.read(keys.REPLICA_COUNTS, consistent=True)[1])
         self._backoffs.load(self._consul.read(keys.PLACEMENT_FAILURES, consistent=True)[1])
+        self._approved = read_approved_versions(
+            self._consul.get(f"/v1/kv/{keys.APPROVED_VERSIONS}?recurse&consistent")[1] or ()
+        )
         self._notices = read_notices(self._consul)
         self._stale_reports = valid_entries(float, self._consul.read(keys.STALE_REPORTS, consistent=True)[1])
         for entry in self._network.table.services.values() if self._network.table else ():

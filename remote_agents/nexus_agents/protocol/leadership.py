@@ -52,6 +52,8 @@ class EventKind(StrEnum):
     BLOCKED = "wait"
     ANONYMOUS_VOLUMES = "unkept"
     RELEASE = "release"
+    REVERTED = "reverted"
+    ROLLOUT_FAILED = "failed"  # and not reverted
     DRAINED = "drained"
     PAUSED = "paused"
     JOB_STARTED = "run"

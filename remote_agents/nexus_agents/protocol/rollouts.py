@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from .codec import LENIENT, LENIENT_TIMESTAMP, StrEnum, short_text, wire
 from .spec import ServiceSpec
 
+HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
 MONITOR_PERIOD = 60.0  # seconds after the last instance was replaced in which a failure still reverts the version
 
 
@@ -38,12 +39,22 @@ class RolloutFailure:
     instance: str
     detail: str = field(default="", metadata=wire(lenient=True, clean=short_text))  # for display only
 
+    def describe(self) -> str:
+        """Return a clause such as `web.2 on w1 crashed: exit code 1`."""
+        verb = {
+            FailureCause.CRASHED: "crashed",
+            FailureCause.NEVER_HEALTHY: "did not become healthy",
+            FailureCause.BECAME_UNHEALTHY: "became unhealthy",
+            FailureCause.CANNOT_START: "could not start",
+        }.get(self.cause, "failed")
+        return f"{self.instance} on {self.host} {verb}: {self.detail}".removesuffix(": ")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollout:
     """An update to `revision`. The primary writes it to `keys.rollout_key`, no later than that revision's first assignment.
 
-    A deploy deletes a record that is REVERTED, to try the same revision again.
+    To try a failed revision again, a deploy replaces the record with `retried()`. Deleting it could lose `previous`.
     """
 
     revision: str
@@ -52,9 +63,37 @@ class Rollout:
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # when it entered this state, in Unix seconds
     failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
+    @property
+    def has_failed(self) -> bool:
+        return self.state in (RolloutState.REVERTED, RolloutState.FAILED)
+
+    def retried(self) -> Rollout:
+        """Return the record that makes the primary try the revision again."""
+        return replace(self, state=RolloutState.UPDATING, failure=None)
+
+    def reverted_spec(self, desired: ServiceSpec) -> ServiceSpec:
+        """Return `previous` with the desired replicas, unless they would give it instances with empty volumes."""
+        old, new = self.previous.replicas, desired.replicas
+        is_stopped = not new.all and new.max == 0
+        if self.previous.pinned_volumes and not is_stopped and (old.all or new.all or new.max > 1):
+            return self.previous
+        return replace(self.previous, replicas=new)
+
+
+def running_spec(desired: ServiceSpec, record: Rollout | None) -> ServiceSpec:
+    """Return the desired spec or, if its revision was reverted, the one that runs in its place."""
+    if record and record.state is RolloutState.REVERTED and record.revision == desired.revision:
+        return record.reverted_spec(desired)
+    return desired
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartRequest:
-    """Replace every instance whose `restart_id` differs. The operator writes it to `keys.restart_request_key`."""
+    """Replace every instance whose `restart_id` differs. The operator writes it to `keys.restart_request_key`.
+
+    The primary deletes it when the restart is complete. If a replacement fails, the primary sets `failure`, which ends the
+    restart, and deletes the request a while later. The operator can delete it to cancel the restart.
+    """
 
     id: str
+    failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))

@@ -51,9 +51,20 @@ class BackoffTracker:
             value.setdefault(service, {})[host] = replace(failure, until=round(failure.until))
         return value
 
-    def reasons(self) -> dict[ServiceHost, str]:
-        """Return the reason for each backoff, by service and host."""
-        return {key: failure.reason for key, failure in self._backoffs.items()}
+    def reasons(self, revisions: Mapping[str, str] | None = None) -> dict[ServiceHost, str]:
+        """Return the reason for each backoff by service and host, optionally only for one revision of each service."""
+        return {
+            (service, host): failure.reason
+            for (service, host), failure in self._backoffs.items()
+            if revisions is None or revisions.get(service) == failure.revision
+        }
+
+    def add(self, service: str, revision: str, host: str, reason: str, unix_now: float) -> bool:
+        """Add a backoff for a failure that the caller has detected, and return whether it is new."""
+        if (service, host) in self._backoffs or len(self._backoffs) >= MAX_TOTAL:
+            return False
+        self._backoffs[service, host] = PlacementFailure(revision=revision, until=unix_now + BACKOFF_DURATION, reason=reason)
+        return True
 
     def update(self, observed: ObservedState, desired: Mapping[str, DesiredService], now: float, unix_now: float) -> bool:
         """Add and expire backoffs, and return whether they changed. `now` is monotonic and `unix_now` is Unix time."""

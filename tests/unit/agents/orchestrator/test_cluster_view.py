@@ -837,6 +837,7 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.CONFIRMATIONS,
             keys.VOLUMES,
             keys.RELEASES,
+            keys.ROLLOUTS,
             keys.JOBS,
             keys.REPORTS,
             keys.HOST_REQUESTS,

@@ -1,0 +1,1 @@
+"""Track each update of a service, and revert a version that fails."""

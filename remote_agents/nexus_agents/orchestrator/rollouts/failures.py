@@ -1,0 +1,140 @@
+"""Decide from the workers' reports whether an instance of a new version has failed. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from ...protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
+from ...protocol.rollouts import HEALTHY_DEADLINE, FailureCause, RolloutFailure
+from ...protocol.spec import ServiceSpec
+
+MAX_FAILED_STARTS = 2  # exits before the check has passed
+MAX_UNPLANNED_RESTARTS = 3  # after it has passed; one is enough if the program crashed, but an operator may kill a process
+BLOCKED_TIMEOUT = 5.0  # seconds for which an image or another input may be unavailable
+UNHEALTHY_TIMEOUT = 10.0  # seconds for which a check that has passed may return errors
+
+
+@dataclass(frozen=True, slots=True)
+class AssignedInstance:
+    """An instance on a live worker that is not paused. `report` is None if it is missing or may be outdated."""
+
+    host: str
+    spec: ServiceSpec
+    report: InstanceReport | None
+
+    @property
+    def own_report(self) -> InstanceReport | None:
+        """The report, unless it still describes a predecessor with the same name."""
+        report = self.report
+        return report if report and (report.revision, report.address) == (self.spec.revision, self.spec.address) else None
+
+    @property
+    def is_up(self) -> bool:
+        report = self.own_report
+        return report is not None and report.state is InstanceState.RUNNING and report.passing is not False
+
+
+class _Phase(Enum):
+    UNTIMED = auto()  # healthy, or delayed by something other than its version
+    BLOCKED = auto()
+    STARTING = auto()
+    ERRORS = auto()
+    TIMEOUTS = auto()  # busy or hung
+
+
+@dataclass(slots=True)
+class _History:
+    ignored: tuple[int, ...] = (0, 0, 0)  # the `_exit_counts` from before this attempt
+    process: tuple[int, int] = (0, 0)  # changes with each restart
+    has_passed: bool = False  # in the current process
+    phase: _Phase = _Phase.UNTIMED
+    since: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class InstanceFailure:
+    """A failure. If it occurred `at_start`, the host may be the cause."""
+
+    failure: RolloutFailure
+    at_start: bool
+
+
+class FailureDetector:
+    """Follows the instances of one attempt to roll out a revision."""
+
+    def __init__(self, leftovers: Iterable[AssignedInstance] = ()) -> None:
+        """`leftovers` are the instances of an earlier attempt. Their exits so far do not count."""
+        self._histories = {(i.host, i.spec.instance): _History(_exit_counts(i.own_report)) for i in leftovers}
+
+    def update(self, instances: Iterable[AssignedInstance], now: float) -> list[InstanceFailure]:
+        """Return the current failures of the revision's instances. `now` is monotonic, in seconds."""
+        before, self._histories, failures = self._histories, {}, []
+        for instance in instances:
+            key = instance.host, instance.spec.instance
+            history = self._histories[key] = before.get(key) or _History()
+            _advance(history, instance, now)
+            if failure := _find_failure(history, instance, now):
+                failures.append(failure)
+        return failures
+
+
+def _exit_counts(report: InstanceReport | None) -> tuple[int, int, int]:
+    """Return the failed starts, the crashes and all unplanned restarts. Workers exclude drills and manual restarts."""
+    recent = (report.recent_restarts if report else None) or RecentRestarts()
+    return report.failures if report else 0, recent.crashes, recent.unplanned
+
+
+def _advance(history: _History, instance: AssignedInstance, now: float) -> None:
+    report = instance.own_report
+    if report:
+        history.ignored = tuple(map(min, history.ignored, _exit_counts(report)))
+        process = report.restarts, (report.recent_restarts or RecentRestarts()).count
+        is_same_process = process == history.process and report.state is not InstanceState.STOPPING
+        history.process, history.has_passed = process, instance.is_up or (history.has_passed and is_same_process)
+    else:
+        history.has_passed = False  # its host may be rebooting
+    if (phase := _phase(instance, history.has_passed)) is not history.phase:
+        history.phase, history.since = phase, now
+
+
+def _phase(instance: AssignedInstance, has_passed: bool) -> _Phase:
+    report = instance.report
+    if report is None or report.drilled or instance.is_up:
+        return _Phase.UNTIMED
+    if report.state is InstanceState.PULL_FAILED or report.wait_reason is WaitReason.MISSING_INPUT:
+        return _Phase.BLOCKED
+    if not instance.own_report or report.state in (InstanceState.PULLING, InstanceState.WAITING, InstanceState.STOPPING):
+        return _Phase.UNTIMED
+    if not has_passed or report.passing is None:
+        return _Phase.STARTING
+    return _Phase.TIMEOUTS if report.check_timed_out else _Phase.ERRORS
+
+
+def _find_failure(history: _History, instance: AssignedInstance, now: float) -> InstanceFailure | None:
+    report, spec = instance.report, instance.spec
+    if report is None or report.state is InstanceState.STOPPING:
+        return None
+
+    def failed(cause: FailureCause, detail: str, *, at_start: bool) -> InstanceFailure:
+        return InstanceFailure(
+            RolloutFailure(cause=cause, host=instance.host, instance=spec.instance, detail=detail), at_start
+        )
+
+    starts, crashes, unplanned = (n - old for n, old in zip(_exit_counts(instance.own_report), history.ignored, strict=True))
+    causes = (report.recent_restarts or RecentRestarts()).causes
+    if crashes > 0 or unplanned >= MAX_UNPLANNED_RESTARTS:
+        return failed(FailureCause.CRASHED, causes, at_start=False)
+    if starts >= MAX_FAILED_STARTS:
+        return failed(FailureCause.CRASHED, report.note or causes, at_start=True)
+    phase, elapsed, output = history.phase, now - history.since, report.check_output or report.note
+    two_checks = spec.check.interval + 2 * spec.check.timeout  # one failed check is never enough
+    if phase is _Phase.BLOCKED and elapsed >= BLOCKED_TIMEOUT:
+        return failed(FailureCause.CANNOT_START, report.note, at_start=True)
+    if phase is _Phase.STARTING and elapsed >= max(HEALTHY_DEADLINE, (spec.check.start_period or 0.0) + two_checks):
+        return failed(FailureCause.NEVER_HEALTHY, output, at_start=True)
+    limit = spec.restart_after if phase is _Phase.TIMEOUTS else UNHEALTHY_TIMEOUT
+    if phase in (_Phase.ERRORS, _Phase.TIMEOUTS) and elapsed >= max(limit, two_checks):
+        return failed(FailureCause.BECAME_UNHEALTHY, output, at_start=False)
+    return None

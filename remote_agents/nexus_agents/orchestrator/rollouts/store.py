@@ -1,0 +1,69 @@
+"""Store the `Rollout` records with check-and-set, because a deploy also writes them to request a retry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from ...common.consul import Consul, decode_entry, set_operation
+from ...protocol import keys
+from ...protocol.codec import to_data, try_from_data
+from ...protocol.leadership import Event
+from ...protocol.rollouts import Rollout
+from ..assignments import MAX_TRANSACTION_BYTES, value_bytes
+from ..election.lock import MAX_OPERATIONS, FencedLock
+
+_MAX_RECORDS = MAX_OPERATIONS // 2  # per transaction: a write with its event, or a deletion with its condition
+
+
+def rollout_indexes(entries: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+    """Return the ModifyIndex of each service's record."""
+    return {entry["Key"].removeprefix(keys.ROLLOUTS): entry["ModifyIndex"] for entry in entries}
+
+
+class RolloutStore:
+    """The primary's copy of the records. Its methods raise ConsulError, after which the caller must `load` again."""
+
+    def __init__(self, consul: Consul, lock: FencedLock) -> None:
+        self._consul, self._lock = consul, lock
+        self.records: dict[str, Rollout] = {}  # by service, without the invalid ones
+        self._indexes: dict[str, int] = {}
+        self._watched: Mapping[str, int] = {}
+
+    def load(self) -> None:
+        """Read all records. The next `write` replaces or deletes the invalid ones."""
+        entries = self._consul.get(f"/v1/kv/{keys.ROLLOUTS}?recurse&consistent")[1] or ()
+        self.records, self._indexes = {}, rollout_indexes(entries)
+        for name, entry in zip(self._indexes, entries, strict=True):
+            if (record := try_from_data(Rollout, decode_entry(entry))) and record.previous.name == name:
+                self.records[name] = record
+
+    def refresh(self, watched: Mapping[str, int]) -> None:
+        """Reload if the watch has new `rollout_indexes` that differ from the copy's. A watch can lag behind `write`."""
+        if watched not in (self._watched, self._indexes):
+            self.load()
+        self._watched = watched
+
+    def write(self, records: Mapping[str, Rollout], events: Mapping[str, Event]) -> None:
+        """Make `records` the stored ones, in as few transactions as possible. Each event is committed with its record.
+
+        Raises:
+            NotPrimaryError: The lease has expired or the lock was lost.
+            ConsulError: The code is 409 if a record has changed since it was read.
+        """
+        changed = {name for name, record in records.items() if record != self.records.get(name)}
+        pending = {name: self._operations(name, records.get(name)) for name in changed | (self._indexes.keys() - records)}
+        while pending:
+            names = sorted(pending)[:_MAX_RECORDS]
+            while len(names) > 1 and sum(value_bytes(pending[name]) for name in names) > MAX_TRANSACTION_BYTES:
+                names.pop()
+            operations = [operation for name in names for operation in pending.pop(name)]
+            index = self._lock.write(operations, [events[name] for name in names if name in events])
+            self._indexes |= dict.fromkeys(names, index)
+        self.records, self._indexes = dict(records), {name: self._indexes[name] for name in records}
+
+    def _operations(self, name: str, record: Rollout | None) -> list[Mapping[str, Any]]:
+        key, index = keys.rollout_key(name), self._indexes.get(name, 0)
+        if record is None:
+            return [{"Verb": "check-index", "Key": key, "Index": index}, {"Verb": "delete", "Key": key}]
+        return [{**set_operation(key, to_data(record)), "Verb": "cas", "Index": index}]

@@ -1,0 +1,288 @@
+"""Decide the next state of each service's `Rollout`. This module does no I/O.
+
+A record starts before a new revision's first assignment, if there is a working version to return to. It is deleted when
+the new version has run for MONITOR_PERIOD. Timers are not stored: a new primary restarts them, so a failover or a wrong
+clock can delay a revert but cannot cause one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from ...protocol import keys
+from ...protocol.leadership import Event, EventKind
+from ...protocol.rollouts import MONITOR_PERIOD, FailureCause, Rollout, RolloutFailure, RolloutState
+from ...protocol.spec import ServiceSpec
+from ..assignments import Assignments, Specs
+from ..placement.backoff import MAX_PER_SERVICE
+from ..placement.model import InstanceReports, ObservedState
+from .failures import AssignedInstance, FailureDetector, InstanceFailure
+
+MOVE_TIMEOUT = 10.0  # seconds for placement to try another host after a failed start
+Instances = Sequence[AssignedInstance]
+
+
+@dataclass(frozen=True, slots=True)
+class RolloutInputs:
+    """What the primary has read in this cycle.
+
+    Attributes:
+        published: The operator's specs.
+        ready: The specs that may run now. While a version waits, for example for its release command, this has an older
+            one or none.
+        instances: The result of `assigned_instances`.
+        observed: The cluster, with the backoffs.
+    """
+
+    published: Specs
+    ready: Specs
+    instances: Mapping[str, Instances]
+    observed: ObservedState
+
+
+@dataclass(frozen=True, slots=True)
+class RolloutStep:
+    """The decisions of one cycle, by service.
+
+    Attributes:
+        records: All records that should exist.
+        events: The events to write with the changed records.
+        backoffs: The failed starts after which another host should be tried.
+    """
+
+    records: dict[str, Rollout] = field(default_factory=dict)
+    events: dict[str, Event] = field(default_factory=dict)
+    backoffs: dict[str, RolloutFailure] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """What the primary remembers about a record. Times are monotonic seconds."""
+
+    detector: FailureDetector
+    complete_since: float | None = None
+    moving_since: float | None = None
+    excused: RolloutFailure | None = None  # the last failure that was attributed to its host
+
+
+def assigned_instances(
+    assignments: Assignments, reports: InstanceReports, observed: ObservedState, stale: Collection[str]
+) -> dict[str, list[AssignedInstance]]:
+    """Return the instances on live workers that are not paused, by service. The `stale` hosts have stopped reporting."""
+    instances: dict[str, list[AssignedInstance]] = {}
+    for host, worker in sorted(observed.workers.items()):
+        if worker.alive and not worker.paused:
+            current = reports.get(host, {}) if worker.reachable and host not in stale else {}
+            for name, spec in sorted(assignments.get(host, {}).items()):
+                instances.setdefault(keys.service_of(name), []).append(AssignedInstance(host, spec, current.get(name)))
+    return instances
+
+
+class RolloutTracker:
+    """Call `update` in each cycle, and store its records before assigning any instance."""
+
+    def __init__(self) -> None:
+        self._attempts: dict[tuple[str, str, bool], _Attempt] = {}  # by service, revision and whether it has failed
+        self._worked: set[tuple[str, str]] = set()  # the assigned (service, revision) that were seen healthy
+        self._is_first_cycle = True
+
+    def restart_timers(self) -> None:
+        """Disregard what happens until the next `update`, for example during a pause."""
+        self._attempts.clear()
+
+    def update(self, records: Mapping[str, Rollout], inputs: RolloutInputs, now: float, unix_now: float) -> RolloutStep:
+        """Return the successors of the stored `records`. `now` is monotonic, and `unix_now` is only recorded."""
+        self._remember_working(inputs)
+        step = RolloutStep({name: record for name, record in records.items() if name in inputs.observed.unreadable})
+        for name, published in inputs.published.items():
+            if published.is_job or published.is_static_site:
+                continue
+            stored = records.get(name)
+            if record := self._next_record(name, stored, inputs, step, now):
+                step.records[name] = record if record is stored else replace(record, at=round(unix_now, 3))
+        current = {(name, record.revision, record.has_failed) for name, record in step.records.items()}
+        self._attempts = {key: attempt for key, attempt in self._attempts.items() if key in current}
+        self._is_first_cycle = False
+        return step
+
+    def _remember_working(self, inputs: RolloutInputs) -> None:
+        """A version that is busy or restarting at the moment of a deploy is still one to return to."""
+        self._worked = {
+            (name, instance.spec.revision)
+            for name, instances in inputs.instances.items()
+            for instance in instances
+            if instance.is_up or (name, instance.spec.revision) in self._worked
+        }
+
+    def _next_record(
+        self, name: str, record: Rollout | None, inputs: RolloutInputs, step: RolloutStep, now: float
+    ) -> Rollout | None:
+        spec, instances = inputs.ready.get(name), inputs.instances.get(name, ())
+        if spec is None:
+            return record
+        is_waiting = spec.revision != inputs.published[name].revision
+        if record and record.state is RolloutState.REVERTED and (is_waiting or record.revision == spec.revision):
+            return record
+        if not spec.replicas.all and spec.replicas.max == 0:
+            return None
+        if record and record.revision == spec.revision:
+            return self._follow(spec, record, inputs, step, now)
+        return record if is_waiting else self._begin(spec, record, instances)
+
+    def _begin(self, spec: ServiceSpec, superseded: Rollout | None, instances: Instances) -> Rollout | None:
+        """Return the record for a revision that has none."""
+        if superseded is None:
+            if any(i.spec.revision == spec.revision for i in instances):
+                return None
+            previous = self._working_spec(instances)
+        elif superseded.state is RolloutState.MONITORING and _is_complete(superseded.revision, instances):
+            previous = self._working_spec(instances)
+        else:
+            previous = superseded.previous
+        # The other services cannot return to the host ports of release 0.2.0 along with this one.
+        if previous is None or (previous.network is None and spec.network is not None):
+            return None
+        if previous.revision == spec.revision:
+            # Until the abandoned version is gone, only the record shows which of the two is the good one.
+            return None if all(i.spec.revision == spec.revision for i in instances) else superseded
+        return Rollout(revision=spec.revision, state=RolloutState.UPDATING, previous=previous)
+
+    def _working_spec(self, instances: Instances) -> ServiceSpec | None:
+        """Return the spec with the most healthy instances. A revert can place it anywhere, so it must be verified."""
+        up = Counter(i.spec.revision for i in instances if i.is_up)
+        specs = [i.spec for i in instances if not i.spec.unverified and (i.spec.name, i.spec.revision) in self._worked]
+        best = max(specs, key=lambda spec: up[spec.revision], default=None)
+        return replace(best, slot=1, address=None, restart_id="") if best else None
+
+    def _follow(
+        self, spec: ServiceSpec, record: Rollout, inputs: RolloutInputs, step: RolloutStep, now: float
+    ) -> Rollout | None:
+        """Return the next state of the record of the revision that is being run."""
+        instances = inputs.instances.get(spec.name, ())
+        new = [i for i in instances if i.spec.revision == spec.revision]
+        key = spec.name, spec.revision, record.has_failed
+        if key not in self._attempts:
+            # A new primary continues its predecessor's attempt, so the exits that it finds count.
+            self._attempts[key] = _Attempt(FailureDetector(() if self._is_first_cycle else new))
+        attempt = self._attempts[key]
+        if _lacks_dependency(spec, inputs) and record.state is RolloutState.MONITORING:
+            attempt.detector = FailureDetector(new)  # the previous version would fail too
+        failures, is_complete = attempt.detector.update(new, now), _is_complete(spec.revision, instances)
+        if record.has_failed:
+            if failures or not is_complete:
+                del self._attempts[key]  # it has recovered only after a whole period without a failure
+                return record
+        elif failure := _version_failure(spec, record, failures, attempt, inputs, step) or _failed_move(
+            spec, attempt, inputs, now
+        ):
+            record, step.events[spec.name] = _fail(spec, record, failure, inputs)
+            return record
+        if not is_complete:
+            return record
+        if attempt.complete_since is None:
+            attempt.complete_since = now
+        if record.state is RolloutState.UPDATING:
+            return replace(record, state=RolloutState.MONITORING)
+        return None if now - attempt.complete_since >= MONITOR_PERIOD else record
+
+
+def _is_complete(revision: str, instances: Instances) -> bool:
+    return bool(instances) and all(i.spec.revision == revision and i.is_up for i in instances)
+
+
+def _lacks_dependency(spec: ServiceSpec, inputs: RolloutInputs) -> bool:
+    dependencies = (inputs.published[name] for name in spec.depends_on if name in inputs.published)
+    return any(
+        not (other.is_job or other.is_static_site or any(i.is_up for i in inputs.instances.get(other.name, ())))
+        for other in dependencies
+    )
+
+
+def _avoided_hosts(spec: ServiceSpec, observed: ObservedState) -> dict[str, str]:
+    return {host: reason for (name, host), reason in observed.backoffs.items() if name == spec.name}
+
+
+def _version_failure(
+    spec: ServiceSpec,
+    record: Rollout,
+    failures: Sequence[InstanceFailure],
+    attempt: _Attempt,
+    inputs: RolloutInputs,
+    step: RolloutStep,
+) -> RolloutFailure | None:
+    """Return the first failure that counts against the version. Add a backoff to `step` for one that a host may cause."""
+    healthy_hosts = {i.host for i in inputs.instances.get(spec.name, ()) if i.is_up and i.spec.revision == spec.revision}
+    avoided = set(_avoided_hosts(spec, inputs.observed))
+    for found in failures:
+        failure = found.failure
+        if not found.at_start:
+            return failure
+        if healthy_hosts and record.state is RolloutState.MONITORING:
+            continue  # an added or moved replica, which placement repairs as at any other time
+        avoided.add(failure.host)
+        if healthy_hosts:
+            may_move = failure.host not in healthy_hosts and len(avoided) <= MAX_PER_SERVICE
+        else:  # try a second host only if that is quick and the old version serves meanwhile
+            is_covered = record.state is RolloutState.UPDATING and not spec.in_place
+            may_move = is_covered and len(avoided) == 1 and failure.cause is not FailureCause.NEVER_HEALTHY
+        if not (may_move and _has_other_host(spec, avoided, inputs.observed)):
+            return failure
+        attempt.excused = step.backoffs[spec.name] = failure
+    return None
+
+
+def _has_other_host(spec: ServiceSpec, avoided: Collection[str], observed: ObservedState) -> bool:
+    publishes_on_worker = any(port.public and not port.on_balancers for port in spec.ports)
+    return not (spec.replicas.all or spec.pinned_volumes or publishes_on_worker) and any(
+        worker.reachable
+        and not (worker.drained or worker.paused or host in avoided)
+        and spec.labels.items() <= worker.labels.items()
+        and not (spec.is_one_per_host and observed.assigned(spec.name, host))
+        for host, worker in observed.workers.items()
+    )
+
+
+def _failed_move(spec: ServiceSpec, attempt: _Attempt, inputs: RolloutInputs, now: float) -> RolloutFailure | None:
+    """Return the failure behind a backoff if no other host has taken the version, for example because all are full."""
+    avoided = _avoided_hosts(spec, inputs.observed)
+    hosts = {i.host for i in inputs.instances.get(spec.name, ()) if i.spec.revision == spec.revision}
+    if not avoided or attempt.complete_since is not None or hosts - avoided.keys() or (hosts and not attempt.excused):
+        attempt.moving_since = None
+    elif attempt.moving_since is None:
+        attempt.moving_since = now
+    elif now - attempt.moving_since >= MOVE_TIMEOUT:
+        host, reason = min(avoided.items())
+        return attempt.excused or RolloutFailure(host=host, instance=spec.name, detail=reason)
+    return None
+
+
+def _fail(spec: ServiceSpec, record: Rollout, failure: RolloutFailure, inputs: RolloutInputs) -> tuple[Rollout, Event]:
+    if not spec.auto_revert:
+        state, outcome = RolloutState.FAILED, "was not reverted (auto_revert is false)"
+    elif _has_left_volumes(spec, record, inputs):
+        state, outcome = RolloutState.FAILED, "was not reverted (its named volumes have changed)"
+    else:
+        state, outcome = RolloutState.REVERTED, f"was reverted to {record.previous.revision}"
+    text = f"version {spec.revision} of {spec.name} {outcome}: {failure.describe()}"
+    kind = EventKind.REVERTED if state is RolloutState.REVERTED else EventKind.ROLLOUT_FAILED
+    return replace(record, state=state, failure=failure), Event(kind=kind, service=spec.name, target=failure.host, text=text)
+
+
+def _has_left_volumes(spec: ServiceSpec, record: Rollout, inputs: RolloutInputs) -> bool:
+    """Return whether a volume that only the previous version uses is outdated, removed or used by another service."""
+    previous = record.previous
+    left = _named_volumes(previous) - _named_volumes(spec)
+    if not left or any(i.is_up and i.spec.revision == previous.revision for i in inputs.instances.get(spec.name, ())):
+        return False
+    pinned = left.intersection(previous.pinned_volumes)
+    return (
+        record.state is RolloutState.MONITORING
+        or not (previous.replicas.all or pinned <= inputs.observed.volume_placements.keys())
+        or any(pinned & _named_volumes(other) for other in inputs.published.values())
+    )
+
+
+def _named_volumes(spec: ServiceSpec) -> set[str]:
+    return {volume.source for volume in spec.volumes if volume.is_named}

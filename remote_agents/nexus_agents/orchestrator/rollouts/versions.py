@@ -1,0 +1,88 @@
+"""Choose the version of each service that placement runs and that the network table describes. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+
+from ...protocol import keys
+from ...protocol.rollouts import Rollout, RolloutState
+from ...protocol.spec import DesiredServices, NetworkMode, ServiceSpec
+from ..assignments import Assignments, Specs
+from ..placement.model import InstanceReports
+from .failures import AssignedInstance
+
+
+def reverted_specs(published: Specs, records: Mapping[str, Rollout]) -> dict[str, ServiceSpec]:
+    """Return the specs that run in place of published ones. A revert also lasts while a newer version is waiting."""
+    return {
+        name: spec if spec.revision == record.previous.revision else record.reverted_spec(spec)
+        for name, record in records.items()
+        if record.state is RolloutState.REVERTED and (spec := published.get(name))
+    }
+
+
+def network_specs(
+    published: DesiredServices, records: Mapping[str, Rollout], assignments: Assignments, reports: InstanceReports
+) -> DesiredServices:
+    """Return the services with the names, networks and published ports of the versions that run."""
+    instances: dict[str, list[AssignedInstance]] = {}
+    for host, assigned in sorted(assignments.items()):
+        for name, spec in sorted(assigned.items()):
+            if not (spec.is_job_run or spec.unverified or spec.network is None):
+                report = reports.get(host, {}).get(name)
+                instances.setdefault(keys.service_of(name), []).append(AssignedInstance(host, spec, report))
+    specs = dict(published.services)
+    for name, spec in sorted(published.services.items()):
+        running = _network_spec(spec, records.get(name), instances.get(name, ()))
+        if running is not spec:
+            specs[name] = _without_conflicts(running, spec, [other for other in specs.values() if other is not spec])
+    return replace(published, services=specs)
+
+
+def _network_spec(spec: ServiceSpec, record: Rollout | None, instances: Sequence[AssignedInstance]) -> ServiceSpec:
+    if record and record.revision == spec.revision and record.state is RolloutState.REVERTED:
+        return record.previous
+    new = [i for i in instances if i.spec.revision == spec.revision]
+    old = [i for i in instances if i.spec.revision != spec.revision]
+    # After the update, an old instance that remains assigned to a dead host must not keep its networks connected.
+    is_updating = not new or (record is not None and record.state is not RolloutState.MONITORING)
+    if not old or not is_updating or spec.is_job or spec.is_static_site:
+        return spec
+    return _combined(max(old, key=lambda i: i.is_up).spec, spec, has_switched=any(i.is_up for i in new))
+
+
+def _combined(old: ServiceSpec, new: ServiceSpec, *, has_switched: bool) -> ServiceSpec:
+    """Return a spec with the names and networks of both versions, and the published ports of the one that serves."""
+    connected = [spec for spec in (new, old) if spec.network is NetworkMode.CLUSTER]
+    base = connected[0] if connected else old if new.network is NetworkMode.NONE else new
+    return replace(
+        base,
+        networks=tuple(sorted({*old.networks, *new.networks})),
+        internal=base.internal and all(spec.internal for spec in connected),
+        aliases=(*_names(new), *_names(old)),
+        ports=(new if has_switched else old).ports,
+    )
+
+
+def _without_conflicts(running: ServiceSpec, published: ServiceSpec, others: Collection[ServiceSpec]) -> ServiceSpec:
+    """Remove an old version's names and published ports that now belong to other services."""
+    names, ports = set(_names(running)) - set(_names(published)), _public_ports(running) - _public_ports(published)
+    if not names and not ports:
+        return running
+    names &= {name for other in others for name in (other.name, *_names(other))}
+    ports &= {port for other in others for port in _public_ports(other)}
+    return replace(
+        running,
+        hostname=None,
+        aliases=tuple(name for name in _names(running) if name not in names),
+        ports=tuple(port for port in running.ports if (port.host, port.protocol) not in ports),
+    )
+
+
+def _names(spec: ServiceSpec) -> tuple[str, ...]:
+    return (*spec.aliases, spec.hostname) if spec.hostname else spec.aliases
+
+
+def _public_ports(spec: ServiceSpec) -> set[tuple[int, str]]:
+    return {(port.host, port.protocol) for port in spec.ports if port.public}
