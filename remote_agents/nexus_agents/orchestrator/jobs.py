@@ -380,6 +380,8 @@ def _removal_action(name: str, state: JobState | None, inputs: JobInputs, reason
 def _choose_worker(name: str, inputs: JobInputs) -> tuple[str | None, str]:
     """Choose a run's worker as for a service. Return the host and an empty string, or None and the reason."""
     service = inputs.desired[name]
+    if service.held:
+        return None, "it is waiting for a dependency or a release command"
     workers = {n: w if n in inputs.capable_hosts else replace(w, alive=False) for n, w in inputs.observed.workers.items()}
     observed = replace(inputs.observed, workers=workers, capacity=dict.fromkeys(inputs.refusals, 0))
     refusal = next((reason for (job, _), reason in inputs.refusals.items() if job == name), "")

@@ -7,7 +7,7 @@ check-and-set. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -90,22 +90,37 @@ def is_ready(spec: ServiceSpec, release: IndexedRelease | None, observed: Observ
     """
     if not spec.release or spec.rolled_back_from or (release and release.has_ended(ReleaseState.DONE, spec.revision)):
         return True
+    return is_assigned(spec, observed)
+
+
+def is_assigned(spec: ServiceSpec, observed: ObservedState) -> bool:
+    """Return whether any worker has been assigned an instance of this version."""
     return any(spec.revision in observed.assigned(spec.name, host).values() for host in observed.assignments)
 
 
 def ready_specs(
-    specs: Specs, releases: IndexedReleases, observed: ObservedState, assignments: Mapping[str, Specs]
+    specs: Specs,
+    releases: IndexedReleases,
+    observed: ObservedState,
+    assignments: Mapping[str, Specs],
+    *,
+    waiting: Collection[str] = (),
+    fallbacks: Specs | None = None,
 ) -> tuple[dict[str, ServiceSpec], set[str]]:
     """Return the specs to run now, and the services to hold.
 
     A version that is not ready is replaced by the previous one. A service without a previous version is held: it gets
     no instances, and affects only the placement of the volumes that it shares.
+
+    Args:
+        waiting: The services whose version is not ready because of another service. See `dependencies`.
+        fallbacks: The previous versions to use if none is assigned.
     """
     runnable, held = dict[str, ServiceSpec](), set[str]()
     for name, spec in specs.items():
         runnable[name] = spec
-        if not is_ready(spec, releases.get(name), observed):
-            if previous := _previous_spec(name, assignments, observed.instances):
+        if name in waiting or not is_ready(spec, releases.get(name), observed):
+            if previous := _previous_spec(name, assignments, observed.instances) or (fallbacks or {}).get(name):
                 runnable[name] = replace(previous, replicas=_interim_replicas(previous, spec), labels=spec.labels)
             else:
                 held.add(name)
@@ -146,27 +161,33 @@ def next_release_step(
     observed: ObservedState,
     epoch: int,
     at: float,
+    *,
+    held: Collection[str] = (),
+    needed: Collection[str] = (),
 ) -> ReleaseStep:
     """Return the next change to any release command, and the reasons why services are waiting.
 
     `specs` and `desired` describe services.yml, including versions that are not ready. `at` is the Unix time in
-    seconds. It is part of the run ID, so it must differ between steps.
+    seconds. It is part of the run ID, so it must differ between steps. The commands of the services in `held` do not
+    start, and those in `needed` run even if their service has no replicas.
     """
     if not observed.workers:  # an empty list must not trigger any change
         return ReleaseStep()
+    desired = {name: replace(s, count=1) if name in needed and s.count == 0 else s for name, s in desired.items()}
     planner, waiting = _ReleasePlanner(desired, releases, observed, epoch, at), dict[str, str]()
     steps = list[ReleaseStep]()
     for name in sorted((releases.keys() - observed.unreadable) | {n for n, spec in specs.items() if spec.release}):
         spec, release = specs.get(name), releases.get(name)
         pending = spec if spec and desired[name].count != 0 and not is_ready(spec, release, observed) else None
+        may_start = name not in held and not _is_shared_release_running(name, specs, releases)
         if release and release.is_running:
-            step, wait_reason = planner.check_running(name, release, reports, pending)
+            step, wait_reason = planner.check_running(name, release, reports, pending, may_start)
         elif release and spec is None:
             step, wait_reason = planner.forget(name, release), ""
         elif pending and release and release.has_ended(ReleaseState.FAILED, pending.revision):
             reason = f"{release.record.host}: {release.record.reason}"
             step, wait_reason = None, f"is waiting: its release command failed on {reason}; the next deploy retries it"
-        elif pending:
+        elif pending and may_start:
             step, wait_reason = planner.start(pending, release)
         else:
             continue
@@ -174,6 +195,15 @@ def next_release_step(
         steps += [step] if step else []
     first = steps[0] if steps else ReleaseStep()
     return ReleaseStep(first.operations, first.event, waiting)
+
+
+def _is_shared_release_running(name: str, specs: Specs, releases: IndexedReleases) -> bool:
+    """Return whether a service with the same source or image runs its command, which may migrate the same database."""
+    return any(
+        other in specs[name].awaited_releases or name in specs[other].awaited_releases
+        for other, release in releases.items()
+        if release.is_running and name in specs and other in specs
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +217,7 @@ class _ReleasePlanner:
     at: float
 
     def check_running(
-        self, name: str, release: IndexedRelease, reports: ReleaseReports, pending: ServiceSpec | None
+        self, name: str, release: IndexedRelease, reports: ReleaseReports, pending: ServiceSpec | None, may_start: bool
     ) -> tuple[ReleaseStep | None, str]:
         """Record the result that the worker reports, or reassign the command.
 
@@ -212,7 +242,7 @@ class _ReleasePlanner:
             pending is None or pending.revision != release.record.revision or release.record.spec is None
         )
         if is_worker_gone or obsolete:
-            return self.start(pending, release) if pending else (self.forget(name, release), "")
+            return self.start(pending, release) if pending and may_start else (self.forget(name, release), "")
         return None, f"is waiting: its release command on {host} {reason}" if state in _BLOCKED else ""
 
     def start(self, spec: ServiceSpec, previous: IndexedRelease | None) -> tuple[ReleaseStep | None, str]:

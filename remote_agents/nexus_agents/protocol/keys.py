@@ -22,6 +22,7 @@ ROUTES = "nexus/services/routes"  # routes.RouteTable
 
 ASSIGNMENTS = "nexus/placement/"  # assignments.Assignment and ReleaseAssignment
 RELEASES = "nexus/release/"  # assignments.ReleaseRecord
+APPROVED_VERSIONS = "nexus/approved/"  # spec.ServiceSpec: the newest version that no longer waits for other services
 ROLLOUTS = "nexus/rollouts/"  # rollouts.Rollout
 RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
@@ -110,6 +111,11 @@ def volume_marker_key(host: str, volume: str) -> str:
 def previous_version_key(service: str) -> str:
     """Return the key of the spec that `service.rollback` restores."""
     return PREVIOUS_VERSIONS + service
+
+
+def approved_version_key(service: str) -> str:
+    """Return the key of a service's approved `ServiceSpec`. It exists only if the service `waits_for_others`."""
+    return APPROVED_VERSIONS + service
 
 
 def rollout_key(service: str) -> str:

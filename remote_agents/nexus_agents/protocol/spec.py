@@ -276,6 +276,17 @@ class ServiceSpec(Extensible):
         return bool(self.depends_on or self.awaited_releases)
 
     @property
+    def can_overlap(self) -> bool:
+        """Whether an instance's replacement can start beside it, on the same host."""
+        return not (self.in_place or self.uses_host_ports or self.is_job)
+
+    @property
+    def is_host_bound(self) -> bool:
+        """Whether an update must not move an instance, because it has data, devices or published ports on its host."""
+        has_data = any(not (volume.read_only or volume.shared) for volume in self.volumes)
+        return has_data or bool(self.options.devices) or any(port.public and not port.on_balancers for port in self.ports)
+
+    @property
     def is_job(self) -> bool:
         return self.schedule is not None
 

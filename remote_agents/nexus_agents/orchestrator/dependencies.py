@@ -1,0 +1,179 @@
+"""Hold a new version until its dependencies are healthy and the release commands that it shares have succeeded.
+
+A version waits only once. The primary then records it in `keys.APPROVED_VERSIONS`, so that repair, failover, scaling and
+job runs never depend on another service, even when no instance is left. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ..common.consul import decode_entry, set_operation
+from ..protocol import keys
+from ..protocol.assignments import ReleaseState
+from ..protocol.codec import to_data, try_from_data
+from ..protocol.reports import InstanceState
+from ..protocol.rollouts import Rollout, RolloutState
+from ..protocol.spec import ServiceSpec
+from .assignments import Specs
+from .placement.model import ObservedState
+from .placement.replicas import is_up
+from .release_commands import MAX_REASON_LENGTH, IndexedReleases, is_assigned, is_ready
+
+ApprovedVersions = Mapping[str, ServiceSpec | None]  # by service; None if the stored value is invalid
+_FAILED_STATES = {InstanceState.CRASH_LOOP: "keeps crashing", InstanceState.PULL_FAILED: "cannot pull its image"}
+
+
+@dataclass(frozen=True, slots=True)
+class Holds:
+    """The services whose desired version must not start yet because of another service.
+
+    Attributes:
+        services: All of them.
+        releases: Those that wait for a dependency, so that their release command must not start either.
+        needed_releases: The services whose release command is awaited. It runs even if they have no replicas.
+        blocked: Service -> why its wait needs an operator. A wait that ends automatically is not listed.
+    """
+
+    services: frozenset[str]
+    releases: frozenset[str]
+    needed_releases: frozenset[str]
+    blocked: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Dependencies:
+    """One snapshot of everything that a version can wait for.
+
+    Attributes:
+        specs: The published versions.
+        blocked: The value of `keys.BLOCKED_SERVICES`. Each cycle passes a failure on to the next dependent.
+    """
+
+    specs: Specs
+    approved: ApprovedVersions
+    releases: IndexedReleases
+    rollouts: Mapping[str, Rollout]
+    observed: ObservedState
+    blocked: Mapping[str, str]
+
+    def holds(self) -> Holds:
+        """Return the services that must wait."""
+        services, releases, needed, blocked = set[str](), set[str](), set[str](), dict[str, str]()
+        for name, spec in self.specs.items():
+            if not spec.waits_for_others or self._has_started(spec):
+                continue
+            unhealthy = [self.specs[n] for n in spec.depends_on if n in self.specs and not self._is_healthy(self.specs[n])]
+            owners = [
+                self.specs[n] for n in spec.awaited_releases if n in self.specs and not self._is_released(self.specs[n])
+            ]
+            unreadable = self.observed.unreadable & {*spec.depends_on, *spec.awaited_releases}
+            services.update([name] if unhealthy or owners or unreadable else [])
+            releases.update([name] if unhealthy or unreadable else [])
+            needed.update(owner.name for owner in owners if _is_enabled(spec))
+            problems = [*map(self._release_problem, owners), *map(self._dependency_problem, unhealthy)]
+            if problem := next(filter(None, problems), ""):
+                blocked[name] = f"is waiting: {problem}"[:MAX_REASON_LENGTH]
+        blocked = {name: text for name, text in blocked.items() if name in needed or _is_enabled(self.specs[name])}
+        return Holds(frozenset(services), frozenset(releases), frozenset(needed), blocked)
+
+    def approvals(self, holds: Holds) -> dict[str, ServiceSpec | None]:
+        """Return the changes to the approved versions. None deletes a record."""
+        ordered = {name: spec for name, spec in self.specs.items() if spec.waits_for_others}
+        changes: dict[str, ServiceSpec | None] = {
+            name: spec
+            for name, spec in ordered.items()
+            if self.approved.get(name) != spec and name not in holds.services
+            if is_ready(spec, self.releases.get(name), self.observed)
+        }
+        return changes | dict.fromkeys(sorted(self.approved.keys() - ordered.keys() - self.observed.unreadable))
+
+    def fallbacks(self) -> dict[str, ServiceSpec]:
+        """Return the version to run for each waiting job or service that has no assigned instance."""
+        return {
+            name: replace(approved, schedule=spec.schedule)
+            for name, spec in self.specs.items()
+            if (approved := self.approved.get(name)) and _is_enabled(approved) and approved.is_job == spec.is_job
+        }
+
+    def _has_started(self, spec: ServiceSpec) -> bool:
+        approved = self.approved.get(spec.name)
+        is_approved = approved is not None and approved.revision == spec.revision
+        return is_approved or spec.rolled_back_from is not None or is_assigned(spec, self.observed)
+
+    def _is_healthy(self, spec: ServiceSpec) -> bool:
+        """Return whether this version serves and has replaced all others. A service with no replicas is not awaited."""
+        if not _is_enabled(spec):
+            return True
+        assigned, workers = self._assigned(spec), self.observed.workers
+        return (
+            self._rollout_state(spec) is not RolloutState.REVERTED
+            and all(revision == spec.revision or workers[host].paused for (_, host), revision in assigned.items())
+            and any(is_up(self.observed.instances.get(key), spec.revision) for key in assigned)
+        )
+
+    def _dependency_problem(self, spec: ServiceSpec) -> str:
+        """Return why an unhealthy dependency needs an operator, or an empty string if it may still become healthy."""
+        subject, state = f"its dependency {spec.name}", self._rollout_state(spec)
+        if state in (RolloutState.REVERTED, RolloutState.FAILED):
+            return f"the new version of {subject} {'was reverted' if state is RolloutState.REVERTED else 'failed'}"
+        if reason := self.blocked.get(spec.name):
+            return f"{subject} {reason}"
+        current = [key for key, revision in self._assigned(spec).items() if revision == spec.revision]
+        problems = [_FAILED_STATES.get(i.state) if (i := self.observed.instances.get(key)) else None for key in current]
+        return f"{subject} {problems[0]}" if state is None and problems and all(problems) else ""
+
+    def _is_released(self, owner: ServiceSpec) -> bool:
+        release = self.releases.get(owner.name)
+        if owner.rolled_back_from:  # the other services still have the code of the version that was rolled back
+            return bool(release and release.record.state is ReleaseState.DONE and release.record.revision != owner.revision)
+        return is_ready(owner, release, self.observed)
+
+    def _release_problem(self, owner: ServiceSpec) -> str:
+        release = self.releases.get(owner.name)
+        if owner.rolled_back_from:
+            return f"{owner.name} was rolled back before its release command succeeded; roll back this service too"
+        if release and release.has_ended(ReleaseState.FAILED, owner.revision):
+            return f"the release command of {owner.name}, which has the same source or image, failed"
+        dependencies = [self.specs[name] for name in owner.depends_on if name in self.specs]
+        problems = (
+            f"is waiting: {p}"
+            for spec in dependencies
+            if not self._is_healthy(spec) and (p := self._dependency_problem(spec))
+        )
+        # Services that await each other's command would repeat each other's reason forever.
+        reason = next(problems, "") if owner.awaited_releases else self.blocked.get(owner.name)
+        return f"it needs the release command of {owner.name}, which {reason}" if reason else ""
+
+    def _assigned(self, spec: ServiceSpec) -> dict[tuple[str, str], str]:
+        """Return the revisions of a service on the live workers, by instance and host."""
+        return {
+            (instance, host): revision
+            for host, worker in self.observed.workers.items()
+            if worker.alive
+            for instance, revision in self.observed.assigned(spec.name, host).items()
+        }
+
+    def _rollout_state(self, spec: ServiceSpec) -> RolloutState | None:
+        rollout = self.rollouts.get(spec.name)
+        return rollout.state if rollout and rollout.revision == spec.revision else None
+
+
+def _is_enabled(spec: ServiceSpec) -> bool:
+    return spec.is_job or spec.replicas.all or spec.replicas.max > 0
+
+
+def read_approved_versions(entries: Iterable[Mapping[str, Any]]) -> dict[str, ServiceSpec | None]:
+    """Decode the KV entries below `keys.APPROVED_VERSIONS`."""
+    return {
+        str(entry["Key"]).removeprefix(keys.APPROVED_VERSIONS): try_from_data(ServiceSpec, decode_entry(entry))
+        for entry in entries
+    }
+
+
+def approval_operation(name: str, spec: ServiceSpec | None) -> dict[str, Any]:
+    """Return the KV operation for one result of `Dependencies.approvals`."""
+    key = keys.approved_version_key(name)
+    return set_operation(key, to_data(spec)) if spec else {"Verb": "delete", "Key": key}
