@@ -90,9 +90,11 @@ class ProjectPaths:
 
     def check_hard_link(self, name: str | Path, path: Path) -> None:
         """Raise PathRefusedError if `path` is another name for a file in a state directory."""
-        if not os.path.isfile(path):
-            return
-        status = path.stat()
+        if os.path.isfile(path):
+            self.check_inode(name, path.stat())
+
+    def check_inode(self, name: str | Path, status: os.stat_result) -> None:
+        """Like `check_hard_link`, for a file whose status is known."""
         if status.st_nlink > 1 and (status.st_dev, status.st_ino) in self._state_inodes:
             raise PathRefusedError(name, "is a hard link to a file in the state directory; remove the link")
 

@@ -1,6 +1,6 @@
-"""Select, normalize and validate the entries of source and static file archives.
+"""Select, normalize and validate the entries of sources and static files.
 
-Identical files produce an identical archive: entries are sorted, and owners, timestamps and all mode bits except the
+Identical files produce an identical manifest: entries are sorted, and owners, timestamps and all mode bits except the
 executable bit are dropped. Symbolic links are preserved, but must point inside the source.
 
 Static files, which the load balancers publish, have stricter rules and need timestamps. Caddy builds a file's ETag from its
@@ -13,74 +13,40 @@ from __future__ import annotations
 
 import itertools
 import posixpath
-import tarfile
-from collections.abc import Iterable
-from dataclasses import dataclass
-from fnmatch import fnmatchcase
-from typing import Literal
+import re
+from collections.abc import Iterable, Sequence
+from fnmatch import translate
+
+from nexus_agents.protocol.source_manifest import DIRECTORY, EXECUTABLE, LINK, Entry
 
 IGNORE_FILE = ".nexusignore"
 # `.nexus` contains the cluster's secrets, and Python bytecode changes from run to run.
 ALWAYS_IGNORED = (".git", ".hg", ".svn", ".nexus", ".DS_Store", "__pycache__", IGNORE_FILE)
-TAR_END = bytes(2 * tarfile.BLOCKSIZE)
 _WELL_KNOWN_DIRECTORY = ".well-known"  # the only dot directory that is meant to be public (RFC 8615)
 # Unix times from 1978 to 2012. They have equal length in base 36, which matters because Caddy's ETag appends the size
 # without a separator.
 _MTIME_BASE, _MTIME_RANGE = 1 << 28, 1 << 30
 
 
-def source_archive_name(sha256: str) -> str:
-    """Return the path of a source archive, relative to the cache directory."""
-    return f"sources/{sha256}.tar.gz"
-
-
-@dataclass(frozen=True, slots=True)
-class ArchiveEntry:
-    """A member of a source archive.
-
-    Attributes:
-        path: The path relative to the source.
-        size: The size of a file, in bytes.
-        executable: Whether the owner may execute the file.
-        target: The target of a symbolic link.
-        mtime: The modification time, in Unix seconds.
-    """
-
-    path: str
-    kind: Literal["folder", "file", "link"]
-    size: int = 0
-    executable: bool = False
-    target: str = ""
-    mtime: int = 0
-
-    def header(self) -> bytes:
-        """Return the tar header, including any long-name records. A file's content and `padding` follow it."""
-        info = tarfile.TarInfo(self.path)
-        info.type = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}[self.kind]
-        info.mode = 0o755 if self.executable or self.kind != "file" else 0o644
-        info.size, info.linkname, info.mtime = self.size, self.target, self.mtime
-        return info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")  # preserves names that are not valid UTF-8
-
-    def padding(self) -> bytes:
-        """Return the zero bytes that fill a file's last tar block."""
-        return bytes(-self.size % tarfile.BLOCKSIZE)
-
-
-@dataclass(frozen=True, slots=True)
 class IgnoreRules:
     """Glob patterns to exclude. A pattern that contains a slash matches the whole path; others match the file name."""
 
-    patterns: tuple[str, ...] = ALWAYS_IGNORED
+    def __init__(self, patterns: Sequence[str] = ALWAYS_IGNORED) -> None:
+        self._names = _compile_globs(pattern for pattern in patterns if "/" not in pattern)
+        self._paths = _compile_globs(pattern.lstrip("/") for pattern in patterns if "/" in pattern)
 
     def matches(self, path: str) -> bool:
         """Return whether the path itself is excluded. Its parent directories are not checked."""
-        name = posixpath.basename(path)
-        return any(fnmatchcase(path if "/" in pattern else name, pattern.lstrip("/")) for pattern in self.patterns)
+        return bool(self._names.match(path, path.rfind("/") + 1) or self._paths.match(path))
 
     def matches_path_or_parent(self, path: str) -> bool:
         """Return whether the path or one of its parent directories is excluded."""
         parts = path.split("/")
         return any(self.matches("/".join(parts[: n + 1])) for n in range(len(parts)))
+
+
+def _compile_globs(patterns: Iterable[str]) -> re.Pattern[str]:
+    return re.compile("|".join(map(translate, patterns)) or "(?!)")
 
 
 def parse_ignore_file(text: str) -> IgnoreRules:
@@ -96,7 +62,7 @@ def parse_ignore_file(text: str) -> IgnoreRules:
     return IgnoreRules((*ALWAYS_IGNORED, *patterns))
 
 
-def check_link(entry: ArchiveEntry) -> str:
+def check_link(entry: Entry) -> str:
     """Return an error message if a link points outside the source, or else an empty string."""
     parent = posixpath.dirname(entry.path)
     target = posixpath.normpath(posixpath.join(parent, entry.target))
@@ -104,29 +70,24 @@ def check_link(entry: ArchiveEntry) -> str:
     return f"{entry.path} is a link to {entry.target}, which is outside the source" if escapes else ""
 
 
-def sort_entries(entries: Iterable[ArchiveEntry]) -> list[ArchiveEntry]:
-    """Sort entries bytewise by path, which puts each directory before its content."""
-    return sorted(entries, key=lambda entry: entry.path.encode("utf-8", "surrogateescape"))
-
-
-def check_mount_point(entries: Iterable[ArchiveEntry], path: str) -> str:
+def check_mount_point(entries: Iterable[Entry], path: str) -> str:
     """Return an error message if `path` cannot be a mount point in a container's source, or else an empty string."""
-    if any(entry.path == path or (entry.kind == "link" and f"{path}/".startswith(f"{entry.path}/")) for entry in entries):
+    if any(entry.path == path or (entry.kind == LINK and f"{path}/".startswith(f"{entry.path}/")) for entry in entries):
         return ""
     return f"mount point {path} is not in the source; add it, because the container cannot create it"
 
 
-def check_executable(entries: Iterable[ArchiveEntry], path: str) -> str:
+def check_executable(entries: Iterable[Entry], path: str) -> str:
     """Return an error message if `path` is not executable, or else an empty string. Paths through links are accepted."""
     by_path = {entry.path: entry for entry in entries}
     parts = path.split("/")
-    if any(by_path[prefix].kind == "link" for n in range(len(parts)) if (prefix := "/".join(parts[: n + 1])) in by_path):
+    if any(by_path[prefix].kind == LINK for n in range(len(parts)) if (prefix := "/".join(parts[: n + 1])) in by_path):
         return ""
     if path not in by_path:
         return f"{path} is not in the source"
-    if by_path[path].kind == "folder":
+    if by_path[path].kind == DIRECTORY:
         return f"{path} must be an executable, not a directory"
-    return "" if by_path[path].executable else f"{path} is not executable: chmod +x"
+    return "" if by_path[path].kind == EXECUTABLE else f"{path} is not executable: chmod +x"
 
 
 def is_hidden(path: str) -> bool:
@@ -134,12 +95,12 @@ def is_hidden(path: str) -> bool:
     return any(part.startswith(".") and part != _WELL_KNOWN_DIRECTORY for part in path.split("/"))
 
 
-def mtime_from_digest(sha256: str = "0") -> int:
-    """Derive a Unix time from a file's hexadecimal SHA-256. Directories and links use the default."""
+def mtime_from_digest(sha256: str) -> int:
+    """Derive a Unix time from a file's hexadecimal SHA-256."""
     return _MTIME_BASE + int(sha256, 16) % _MTIME_RANGE
 
 
-def check_static_link(entry: ArchiveEntry) -> str:
+def check_static_link(entry: Entry) -> str:
     """Like `check_link`, but stricter, because Caddy is not confined to the directory as a service is to its source.
 
     If `a` is itself a link, `a/..` can resolve anywhere. So `..` is allowed only at the start of a target.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -20,7 +19,9 @@ file=$HAS/$(printf %s "$last" | tr / +)
 case "$1 $2" in
   "info --format") echo "$STORE" ;;
   "image ls") printf 'i1\\ni2\\ni1\\n' ;;
-  "image inspect") [ "$3" != --format ] || { echo '["a","b"]'; exit 1; }; [ -e "$file" ] ;;
+  "info ") [ ! -e "$HAS/../down" ] ;;
+  "image inspect") [ "$4" != '{{.Id}}' ] || exec stat -c id-%i- "$file"
+    [ "$3" != --format ] || { echo '["a","b"]'; exit 1; }; [ -e "$file" ] ;;
   "image rm") [ -e "$file" ] && ! grep -q used "$file" && rm "$file" ;;
   "pull --quiet") [ -z "$DOCKER_CONFIG" ] || { ls -ld "$DOCKER_CONFIG"/*; cat "$DOCKER_CONFIG/config.json"; } >>"$LOG" ;;
 esac
@@ -67,24 +68,34 @@ def test_registry_credentials_exist_only_during_their_pull(shell: str, host: Pat
 
 
 def test_old_managed_images_are_pruned(shell: str, host: Path) -> None:
-    """Retained: the two newest per repository, and images that are desired, assigned, in use or unmanaged."""
+    """Retained: images that are needed, assigned, in use or unmanaged."""
     managed = host / "var/lib/nexus-worker/images"
     names = ["app:1", "app:2", "app:3", "app:4", "app:5", "r.test:5000+app:1", "db@sha256:0"]
     names += ["db:7@sha256:1", "db:7@sha256:2", "db:7@sha256:3"]
-    for age, name in enumerate(names):
+    for name in names:
         (managed / name).touch()
-        os.utime(managed / name, (age, age))
         (host / "has" / name.replace(":7@", "@")).write_text("used" if name == "app:2" else "")
     (host / "has/theirs:1").touch()
     (host / "var/lib/nexus-worker/orders.json").write_text(json.dumps({"services": {"web": {"image": "app:1"}}}))
-    removed = run(shell, host, "tidy", "other:1", "db:7@sha256:1").lines
-    assert removed == ("removed db@sha256:0", "removed app:3")
-    retained = {"app:1", "app:2", "app:4", "app:5", "r.test:5000+app:1", *names[-3:]}
+    (managed / "db:7").touch()
+    (host / "has/db:7@sha256:1").hardlink_to(host / "has/db@sha256:1")
+    (host / "has/db:7").hardlink_to(host / "has/db@sha256:1")  # another name of a needed image
+    removed = run(shell, host, "tidy", "other:1", "app:3", "db:7@sha256:1").lines
+    retained = {"app:1", "app:2", "app:3", "db:7", "db:7@sha256:1"}
+    assert set(removed) == {f"removed {name.replace('+', '/')}" for name in set(names) - retained}
     assert {p.name for p in managed.iterdir()} == retained
     assert (host / "has/theirs:1").exists()
     (host / "has/app:2").unlink()
-    assert run(shell, host, "tidy", "db:7@sha256:1").lines == ()
+    assert run(shell, host, "tidy", "app:3", "db:7@sha256:1").lines == ()
     assert not (managed / "app:2").exists()
+
+
+def test_images_stay_managed_while_docker_is_down(shell: str, host: Path) -> None:
+    record = host / "var/lib/nexus-worker/images/app:1"
+    record.touch()
+    (host / "down").touch()
+    call(shell, script_file("images", host, host / "bin"), host, "tidy", env={"HAS": f"{host}/has", "LOG": f"{host}/log"})
+    assert record.exists()
 
 
 def test_existing_image_is_not_pulled_or_marked_as_managed(shell: str, host: Path) -> None:

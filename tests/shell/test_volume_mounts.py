@@ -139,9 +139,8 @@ def test_host_cleanup_spares_mount_in_state_directory(tmp_path: Path) -> None:
 def test_old_source_with_mount_is_not_deleted(tmp_path: Path) -> None:
     steps = """
     mkdir -p ../nexus-releases/web; cd ../nexus-releases/web; mkdir -p mounted/uploads old b c
-    touch -d 2001-01-01 mounted old; mount --bind "$root/share" mounted/uploads
-    digest=$(gzip -dc "$root/backup" | sha256sum); size=$(stat -c %s "$root/backup")
-    dash "$scripts/service/unpack-source.sh" "$root" web "${digest%% *}" - source "$size" <"$root/backup" >&2
+    mount --bind "$root/share" mounted/uploads
+    dash "$scripts/service/prune-sources.sh" "$root" >&2
     [ -d mounted ]; [ ! -e old ]"""
     run(tmp_path, steps)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -52,15 +53,30 @@ def probe_hosts(
 
 def _import_planner() -> None:
     """Import what planning needs. This takes about as long as a probe, so the two run at the same time."""
-    for module in (".planner", "..uploads.resolve_images", "..release_commands", "...network.packages", "jinja2"):
+    for module in (
+        "..uploads.prune",
+        ".planner",
+        "..uploads.resolve_images",
+        "..release_commands",
+        "...network.packages",
+        "jinja2",
+    ):
         import_module(module, __package__)
 
 
 def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
     """Return the services and hosts that are published in Consul, or None if no manager is running and reachable."""
     from ...consul_client.published_services import read_published_services
+    from ..retention import read_service_versions
 
-    return read_published_services(fleet.select(running_managers(fleet.cluster, facts)), with_routes=True)
+    servers = fleet.select(running_managers(fleet.cluster, facts))
+    published = read_published_services(servers, with_routes=True)
+    return replace(published, versions=read_service_versions(servers)) if published else None
+
+
+def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:
+    """Return the unverified content of a file in a host's blob store, or nothing if it is missing. Raises HostError."""
+    return fleet[host].run(["cat", STORE_DIRECTORY + sha256], repeat=True).stdout
 
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:

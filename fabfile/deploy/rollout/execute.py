@@ -42,7 +42,7 @@ from ..plan.planner import DeployPlan
 from ..plan.waves import plan_waves
 from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
-from ..uploads.images import extract_assets, prune_images, upload_images
+from ..uploads.images import extract_assets, upload_images
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
@@ -137,9 +137,6 @@ def roll_out(
             progress.step("services", ", ".join(plan.service_changes))
             save_previous_versions(servers, plan.services)
             publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
-            specs = [service.spec() for service in plan.services]  # for a rolled-back service, the previous version
-            if images := [image for spec in specs for image in (spec.image, spec.release_image) if image]:
-                prune_images(fleet.select(_workers_with_docker(plan)), images, progress)
 
 
 def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:

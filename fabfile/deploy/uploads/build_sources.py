@@ -11,8 +11,9 @@ from typing import Literal
 
 from ...artifacts.binaries import cache_dir
 from ...artifacts.project_paths import ProjectPaths
-from ...artifacts.source_archive import SourceArchive, pack_source
 from ...artifacts.source_entries import check_executable, check_mount_point, check_static_directory
+from ...artifacts.source_scan import SourceVersion, scan_source
+from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, sanitize_line
 from ...config.model.cluster import Cluster
@@ -49,11 +50,11 @@ def build_and_pack_sources(
         _run_build(argv, directory, report)
     packer = _Packer(cluster, services.source, report)
     for service in with_source:
-        if archive := packer.pack(service, "source", str(service.source)):
-            source_digests[service.name] = archive.sha256
+        if version := packer.pack(service, "source", str(service.source)):
+            source_digests[service.name] = version.sha256
     for service in with_static:
-        if archive := packer.pack(service, "static", str(service.static)):
-            static_digests[service.name] = archive.sha256
+        if version := packer.pack(service, "static", str(service.static)):
+            static_digests[service.name] = version.sha256
     if packer.errors:
         raise InputError(
             packer.errors, "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
@@ -62,41 +63,41 @@ def build_and_pack_sources(
 
 
 class _Packer:
-    """A packer that archives each directory once per use, and collects error messages in `errors`."""
+    """A packer that records each directory once per use, and collects error messages in `errors`."""
 
     def __init__(self, cluster: Cluster, file: Path, report: Reporter) -> None:
         self._paths, self._file, self._say = ProjectPaths(file.parent, cluster.state), file, report
-        self._archives: dict[tuple[str, str], SourceArchive] = {}
+        self._versions: dict[tuple[str, str], SourceVersion] = {}
         self.errors: list[str] = []
 
-    def pack(self, service: Service, key: Literal["source", "static"], path: str) -> SourceArchive | None:
-        """Return the archive, or record an error and return None."""
+    def pack(self, service: Service, key: Literal["source", "static"], path: str) -> SourceVersion | None:
+        """Return the version, or record an error and return None."""
         try:
-            if (key, path) not in self._archives:
-                self._archives[key, path] = self._pack(key, path)
+            if (key, path) not in self._versions:
+                self._versions[key, path] = self._pack(key, path)
             if key == "source":
-                _check_required_paths(service, self._archives[key, path])
+                _check_required_paths(service, self._versions[key, path])
         except (ValueError, OSError) as error:
             self.errors.append(self._with_location(service, key, _describe_error(path, error)))
             return None
-        for name in self._archives[key, path].likely_secrets:
+        for name in self._versions[key, path].likely_secrets:
             effect = "published" if key == "static" else "uploaded"
             text = (
                 f"{sanitize_line(name)} in {path} looks like a secret and will be {effect}; "
                 "remove it or add it to .nexusignore"
             )
             self._say(f"warning: {self._with_location(service, key, text)}")
-        return self._archives[key, path]
+        return self._versions[key, path]
 
     def _with_location(self, service: Service, key: str, message: str) -> str:
         return service.error_at((key,), message).render(self._file.name)
 
-    def _pack(self, key: str, path: str) -> SourceArchive:
+    def _pack(self, key: str, path: str) -> SourceVersion:
         # If services.yml is a link, both its directory and that of its target are private.
         for file in (self._file.resolve(), self._paths.directory / self._file.name) if key == "static" else ():
             if problem := check_static_directory(str(self._paths.resolve(path)), str(file)):
                 raise ValueError(problem)
-        return pack_source(Path(path), cache_dir(os.environ), self._paths, served=key == "static")
+        return scan_source(Path(path), SourceStore(cache_dir(os.environ)), self._paths, served=key == "static")
 
 
 def _describe_error(path: str, error: ValueError | OSError) -> str:
@@ -120,12 +121,12 @@ def _run_build(argv: Sequence[str], directory: Path, report: Reporter) -> None:
     report(f"build: done ({time.monotonic() - started_at:.1f} s)")
 
 
-def _check_required_paths(service: Service, archive: SourceArchive) -> None:
+def _check_required_paths(service: Service, version: SourceVersion) -> None:
     """Raise ValueError if the source lacks the service's executable or one of its mount points."""
     if service.image is None:
         root, paths, check_path = SOURCE_MOUNT_PATH, [(service.command or ("",))[0]], check_executable
     else:
         root, paths, check_path = service.source_target or SOURCE_MOUNT_PATH, service.mount_targets, check_mount_point
     for path in paths:
-        if path.startswith(f"{root}/") and (problem := check_path(archive.entries, path[len(root) + 1 :])):
+        if path.startswith(f"{root}/") and (problem := check_path(version.entries, path[len(root) + 1 :])):
             raise ValueError(problem)

@@ -106,19 +106,9 @@ class _RestartableStream:
         return self._archive.stream(self._existing_layers)
 
 
-def prune_images(remotes: Iterable[Remote], in_use: Iterable[str], progress: ProgressListener) -> None:
-    """Remove the managed images that are no longer needed. Unreachable hosts are skipped.
-
-    Args:
-        in_use: The images of the desired services. Every worker keeps them, because a service may move there.
-    """
-
-    def on_result(remote: Remote, result: list[str] | HostError) -> None:
-        for line in result if isinstance(result, list) else ():
-            progress.step(remote.host.name, f"{line}: superseded by two newer images")
-
-    images = sorted(set(in_use))
-    for_each_host(remotes, lambda r: _run_images_script(r, "tidy", *images), on_result)
+def prune_images(remote: Remote, needed: Iterable[str]) -> list[str]:
+    """Remove all other managed images, and return `removed IMAGE` for each. Raises HostError."""
+    return _run_images_script(remote, "tidy", *sorted(needed))
 
 
 def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:

@@ -1,7 +1,7 @@
-"""Decide which source archives, images and assets each host needs.
+"""Decide which sources, images and assets each host needs.
 
-On a host, a source is extracted atomically into a directory named `SERVICE/CHECKSUM`. The checksum is that of the archive
-built by `artifacts.source_archive`, which is reproducible: the same files give the same checksum on any machine.
+On a host, a source is a directory named `SERVICE/CHECKSUM`. The checksum is that of its manifest, which is reproducible:
+the same files give the same checksum on any machine.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from typing import Any, Literal
 
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...artifacts.source_entries import source_archive_name
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.inventory.registries import has_local_image
@@ -47,13 +46,14 @@ _DOCKER_ARCHES = {"armv7": "arm"}  # architectures that Docker names differently
 
 @dataclass(frozen=True, slots=True)
 class SourceUpload:
-    """A source archive to upload to a host.
+    """A version of a source to upload to a host.
 
     Attributes:
-        sha256: The checksum of the uncompressed archive.
+        sha256: The checksum that identifies the version.
         active_sha256: The checksum of the published version, or "" for a new service.
-        size: The number of bytes to transfer.
+        size: The uncompressed bytes of the files that the host is not known to have.
         kind: "static" for files that the load balancers serve.
+        is_fallback: Whether only a revert or a rollback needs this version.
     """
 
     service: str
@@ -61,16 +61,12 @@ class SourceUpload:
     active_sha256: str = ""
     size: int = 0
     kind: Literal["source", "static"] = "source"
+    is_fallback: bool = False
 
     @property
     def path(self) -> str:
         """The path on a host, relative to the directory of all sources."""
         return f"{self.service}/{self.sha256}"
-
-    @property
-    def archive(self) -> str:
-        """The path of the compressed archive, relative to the local cache."""
-        return source_archive_name(self.sha256)
 
 
 def with_source_digests(
@@ -123,21 +119,41 @@ def rollback_warnings(services: Services) -> Iterator[str]:
                 f"{service.name} stays at its previous version because services.yml still specifies the rolled-back one; "
                 f"change it, or undo the rollback: inv service.rollback {service.name}"
             )
+            if (digest := service.spec().secrets_digest) and digest != service.secrets_digest:
+                yield f"{service.name} keeps that version's secret values, because services.yml gives it other secrets"
+
+
+def sources_of(specs: Iterable[ServiceSpec]) -> list[SourceUpload]:
+    """Return the distinct sources and static files of these versions."""
+    sources = []
+    for spec in specs:
+        sources += [SourceUpload(spec.name, spec.source_sha256), SourceUpload(spec.name, spec.static_sha256, kind="static")]
+    return [source for source in dict.fromkeys(sources) if source.sha256]
+
+
+def has_unneeded_sources(existing: frozenset[str], needed: Iterable[ServiceSpec]) -> bool:
+    """Return whether a host with these paths has one to remove. Earlier static files do not count: they are still served."""
+    sources = sources_of(needed)
+    served = {source.service for source in sources if source.kind == "static"}
+    return any(path.partition("/")[0] not in served for path in existing - {source.path for source in sources})
 
 
 def missing_sources(
     services: Services, host: Host, existing: frozenset[str], published: Published | None
 ) -> tuple[SourceUpload, ...]:
-    """Return the sources and static files that the host may need and lacks. `existing` has the paths that it has."""
-    needed, placements = [], (published or Published()).volume_hosts
+    """Return the sources and static files that the host may need and lacks. `existing` has the paths that it has.
+
+    They include the versions that a revert or a rollback returns to, which a new host lacks. The desired one comes last.
+    """
+    needed, published = [], published or Published()
     for service in services:
-        current = _published_specs(published).get(service.name)
-        if can_run_on(service.spec(), host, placements) and (sha256 := service.spec().source_sha256):
-            needed.append(SourceUpload(service.name, sha256, current.source_sha256 if current else ""))
-        if host.has_role("loadbalancer") and service.static_sha256:
-            needed.append(
-                SourceUpload(service.name, service.static_sha256, current.static_sha256 if current else "", kind="static")
-            )
+        current, spec = published.services.get(service.name), service.spec()
+        desired = sources_of([replace(spec, static_sha256=service.static_sha256 or "")])
+        active = {source.kind: source.sha256 for source in sources_of([current] if current else [])}
+        earlier = [s for s in sources_of(published.needed or ()) if s.service == service.name and s not in desired]
+        for source in (*earlier, *desired):
+            if host.has_role("loadbalancer") if source.kind == "static" else can_run_on(spec, host, published.volume_hosts):
+                needed.append(replace(source, active_sha256=active.get(source.kind, ""), is_fallback=source in earlier))
     return tuple(upload for upload in needed if upload.path not in existing)
 
 

@@ -1,19 +1,27 @@
-"""Upload source archives to hosts, resuming after a lost connection."""
+"""Upload the files of sources that hosts lack, resuming after a lost connection.
+
+scripts/python/install_source.py is the receiver, and describes the exchange.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import os
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
-from itertools import chain
-from pathlib import Path
-from threading import Event
+from functools import cache, partial
+from queue import SimpleQueue
+
+from nexus_agents.protocol.source_manifest import parse_record, split_pages, split_records
 
 from ...artifacts.binaries import cache_dir
+from ...artifacts.source_store import DamagedObjectError, SourceStore
 from ...common.errors import HostError
-from ...common.formatting import Reporter, format_bytes
-from ...common.scripts import load_shell_script
+from ...common.formatting import Reporter, format_bytes, pluralize
+from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from ...config.model.cluster import Host
 from ...config.model.service import Published, Services
 from ...facts.model import Facts
@@ -21,116 +29,202 @@ from ...ssh.errors import command_error
 from ...ssh.execute import CommandLimits
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet
 from ...ssh.remote import Remote
+from ...workspace.state import StateDirectory
 from ..progress import ProgressListener, run_with_progress
 from .model import SourceUpload, missing_sources
 
-_CHUNK_SIZE = 1 << 17
+_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
+MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
+_COMPRESSION_LEVEL = 4  # each host has its own stream, so speed matters more than the last few percent
 _PROGRESS_INTERVAL = 5.0  # seconds between the progress lines of an upload
-_OFFSET_TIMEOUT = 60.0  # seconds
-_UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # the host prints nothing until the upload ends
-# The archive follows the script on stdin. `head -c` reads exactly the script's bytes.
-_RUN_FROM_STDIN = 'script=$(head -c "$1"); shift; eval "$script"'
+_UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200, max_output_bytes=1 << 28)  # 72 bytes per requested file
 
 
 def plan_source_uploads(
     services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published | None, report: Reporter
 ) -> dict[str, tuple[SourceUpload, ...]]:
-    """Return the archives to upload to each host. Warns about those that are not in the local cache.
+    """Return the sources to upload to each host. Warns about those that are not in the local cache.
 
-    An archive can be missing because another operator packed it.
+    A version can be missing because another operator deployed it.
     """
     by_host, absent = dict[str, tuple[SourceUpload, ...]](), dict[tuple[str, str], list[str]]()
+    new_bytes = cache(partial(_count_new_bytes, SourceStore(cache_dir(os.environ))))
     for host in hosts:
         pending = []
         for source in missing_sources(services, host, facts[host.name].source_archives, published):
-            archive = cache_dir(os.environ) / source.archive
-            if archive.exists():
-                pending.append(replace(source, size=archive.stat().st_size))
+            versions = frozenset(path for path in facts[host.name].source_archives if path.startswith(f"{source.service}/"))
+            if (size := new_bytes(source, versions)) is not None:
+                pending.append(replace(source, size=size))
             else:
                 verb = "serve the files of" if source.kind == "static" else "run"
+                verb = "revert or roll back" if source.is_fallback else verb
                 absent.setdefault((verb, source.service), []).append(host.name)
         if pending:
             by_host[host.name] = tuple(pending)
     for (verb, service), names in absent.items():
         report(
-            f"warning: {', '.join(names)} cannot {verb} {service} yet: this machine does not have the source of the active "
+            f"warning: {', '.join(dict.fromkeys(names))} cannot {verb} {service} yet: this machine does not have that "
             "version; deploy from the machine that packed it, or deploy a new version"
         )
     return by_host
 
 
+def _count_new_bytes(store: SourceStore, source: SourceUpload, existing: frozenset[str]) -> int | None:
+    """Return the size of the files that differ from the `SERVICE/CHECKSUM` versions, or None if the source is not stored."""
+    records = set(split_records(_load_manifest(store, source)))
+    if not records:
+        return None
+    for path in existing:
+        records.difference_update(split_records(store.manifest(path.partition("/")[2])))
+    return sum({entry.sha256: entry.size for entry in map(parse_record, records)}.values())
+
+
+def _load_manifest(store: SourceStore, source: SourceUpload) -> bytes:
+    """Return the version's manifest, or b"". An archive of release 0.2.0 is converted, and keeps its name on hosts."""
+    if (archive := store.legacy_archive(source.sha256)).exists():
+        from ...artifacts.source_scan import scan_source  # lazy: most clusters have no sources
+
+        with suppress(ValueError, OSError):
+            return store.manifest(scan_source(archive.resolve(), store, served=source.kind == "static").sha256)
+    return store.manifest(source.sha256)
+
+
 def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], progress: ProgressListener) -> None:
-    """Upload the archives to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
+    """Upload the sources to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
     progress.wave("service sources", pending)
+    store = SourceStore(cache_dir(os.environ))
+    if cluster_id := StateDirectory(fleet.cluster.state).cluster_id:  # now, because the deploy may be interrupted
+        store.pin(
+            cluster_id, store.pinned(cluster_id) | {source.sha256 for sources in pending.values() for source in sources}
+        )
 
     def work(remote: Remote) -> str:
-        size = sum(_upload_archive(remote, source, progress) for source in pending[remote.host.name])
+        report = partial(progress.step, remote.host.name)
+        size = sum(upload_source(remote, store, source, report) for source in pending[remote.host.name])
         return f"{format_bytes(size)} uploaded"
 
     run_with_progress([fleet[name] for name in pending], work, progress, MAX_PARALLEL_UPLOADS)
 
 
-def _upload_archive(remote: Remote, source: SourceUpload, progress: ProgressListener) -> int:
-    """Upload one archive and return its size in bytes.
+def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, report: Reporter) -> int:
+    """Install one version on a host, and return the number of bytes sent, including the script and the manifest.
 
-    After a lost connection the upload resumes where it stopped, even in a later deploy. It fails if a new connection makes
-    no progress.
+    After a lost connection the upload resumes where it stopped, even in a later deploy.
+
+    Raises:
+        HostError: The host rejected the files, a new connection made no progress, or the local cache is damaged.
     """
-    archive, host = cache_dir(os.environ) / source.archive, remote.host.name
-    size, last_offset = archive.stat().st_size, -1
-
-    def report(message: str) -> None:
-        progress.step(host, f"{source.service}: {message}")
-
+    host, manifest = remote.host.name, _load_manifest(store, source)
+    damaged = HostError(host, f"the local copy of {source.service} in {store.directory} is damaged", "run inv deploy again")
+    if not manifest:
+        raise damaged
+    argv = [
+        *_receiver_argv("install", source),
+        hashlib.sha256(manifest).hexdigest(),
+        source.active_sha256 or "-",
+        "caddy" if source.kind == "static" else "-",
+    ]
+    sent, remaining = 0, None
     while True:
-        upload = _ResumableUpload(archive, report)
-        argv, stdin = _upload_command(source, size, upload)
-        result = remote.run(argv, stdin, limit=_UPLOAD_LIMIT, on_line=upload.on_line)
+        sender = _Sender(store, manifest, lambda text: report(f"{source.service}: {text}"))
+        try:
+            result = remote.run(argv, sender.stdin(), limit=_UPLOAD_LIMIT, on_line=sender.on_line)
+        finally:
+            sender.stop()
+        sent += sender.sent
+        if sender.found_damage:
+            raise damaged
         if not result.connection_lost:
             break
-        if upload.offset <= last_offset:
+        if remaining is not None and sender.requested >= remaining:
             reason = f"the connection was lost while uploading {source.service}"
             raise HostError(host, reason, "deploy again to resume the upload")
-        last_offset = upload.offset
-        report("the connection was lost; resuming")
-    if result.code or not result.stdout.endswith(b"there\n"):
+        remaining = sender.requested
+        report(f"{source.service}: the connection was lost; resuming")
+    if result.code or not result.stdout.endswith(b"installed\n"):
         raise command_error(remote.host, result)
-    return size
+    return sent
 
 
-def _upload_command(source: SourceUpload, size: int, upload: _ResumableUpload) -> tuple[list[str], Iterator[bytes]]:
-    """Return the remote command and its stdin."""
-    script = load_shell_script("unpack-source").encode()
-    arguments = [source.service, source.sha256, source.active_sha256 or "-", source.kind, str(size)]
-    return ["sh", "-c", _RUN_FROM_STDIN, "nexus", str(len(script)), "", *arguments], chain([script], upload.chunks())
+def prepare_next_upload(remote: Remote, store: SourceStore, source: SourceUpload) -> None:
+    """Clone a large version on the host, which speeds up the next upload. A failure only costs that time."""
+    if store.manifest(source.sha256).count(0) >= MIN_ENTRIES_TO_CLONE:
+        remote.run(_receiver_argv("clone", source), [_receiver_code()], limit=_UPLOAD_LIMIT)
 
 
-class _ResumableUpload:
-    """An upload that starts at the byte that the host requests. `offset` is -1 until the host has requested one."""
+def _receiver_argv(verb: str, source: SourceUpload) -> list[str]:
+    directory = f"{_DIRECTORIES[source.kind]}/{source.service}"
+    return ["python3", "-I", "-S", "-X", "utf8", "-c", PYTHON_BOOTSTRAP, verb, directory, source.sha256]
 
-    def __init__(self, archive: Path, report: Reporter) -> None:
-        self._packed, self._report = archive, report
-        self._answered = Event()
-        self.offset = -1
+
+def _receiver_code() -> bytes:
+    return bundle_python_script("install_source", "protocol.source_manifest")
+
+
+class _Sender:
+    """One attempt to upload a version. `stdin` runs in its own thread, and answers the requests that `on_line` collects.
+
+    Attributes:
+        sent: The bytes written so far, after compression.
+        requested: The bytes of file content that the host lacks. Infinite until it has reported them.
+    """
+
+    def __init__(self, store: SourceStore, manifest: bytes, report: Reporter) -> None:
+        self._store, self._manifest, self._report = store, manifest, report
+        self._compressor = zlib.compressobj(_COMPRESSION_LEVEL)
+        self._offsets: dict[str, int] = {}
+        self._requests = SimpleQueue[dict[str, int] | None]()
+        self.sent, self.requested, self.found_damage = 0, float("inf"), False
 
     def on_line(self, line: str) -> None:
-        """Handle a line from the host: `from N`, or `there` if it has the whole archive."""
-        word, _, number = line.partition(" ")
-        if word == "from" and number.isdecimal():
-            self.offset = int(number)
-        self._answered.set()
+        """Handle a line from the host."""
+        match line.split():
+            case ["need", sha256, offset] if offset.isdecimal():
+                self._offsets[sha256] = int(offset)
+            case ["send"]:
+                self._requests.put(self._offsets)
+                self._offsets = {}
+            case _:
+                self.stop()
 
-    def chunks(self) -> Iterator[bytes]:
-        """Yield the rest of the file, and report progress periodically."""
-        if not self._answered.wait(_OFFSET_TIMEOUT) or self.offset < 0:
-            return
-        size, sent, reported_at = self._packed.stat().st_size, self.offset, time.monotonic()
-        self._report(f"resuming at {format_bytes(sent)} of {format_bytes(size)}" if sent else format_bytes(size))
-        with self._packed.open("rb") as file:
-            file.seek(sent)
-            while chunk := file.read(_CHUNK_SIZE):
+    def stop(self) -> None:
+        """End `stdin` if it is waiting for a request."""
+        self._requests.put(None)
+
+    def stdin(self) -> Iterator[bytes]:
+        """Yield the receiver's code and its input."""
+        try:
+            for chunk in filter(None, self._exchange()):
+                self.sent += len(chunk)
                 yield chunk
-                sent += len(chunk)
+        except DamagedObjectError:
+            self.found_damage = True
+
+    def _exchange(self) -> Iterator[bytes]:
+        yield _receiver_code()
+        pages = {hashlib.sha256(page).hexdigest(): page for page in split_pages(self._manifest)}
+        yield from self._compress([" ".join(f"{sha256}:{len(page)}" for sha256, page in pages.items()).encode(), b"\n"])
+        if (request := self._requests.get()) is None or not request.keys() <= pages.keys():
+            return
+        yield from self._compress(pages[sha256] for sha256 in request)
+        sizes = {entry.sha256: entry.size for entry in map(parse_record, split_records(self._manifest))}
+        # The store also holds the sources of other services and clusters, which this host must not be able to request.
+        if (request := self._requests.get()) is None or not request.keys() <= sizes.keys():
+            return
+        self.requested = total = sum(sizes[sha256] - offset for sha256, offset in request.items())
+        self._report(f"sending {pluralize(len(request), 'file')} ({format_bytes(total)})")
+        yield from self._compress(self._contents(request, total))
+
+    def _compress(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        yield from map(self._compressor.compress, chunks)
+        yield self._compressor.flush(zlib.Z_SYNC_FLUSH)
+
+    def _contents(self, offsets: Mapping[str, int], total: int) -> Iterator[bytes]:
+        done, reported_at = 0, time.monotonic()
+        for sha256, offset in offsets.items():
+            for chunk in self._store.read_object(sha256, offset):
+                yield chunk
+                done += len(chunk)
                 if time.monotonic() - reported_at > _PROGRESS_INTERVAL:
                     reported_at = time.monotonic()
-                    self._report(f"{format_bytes(sent)} of {format_bytes(size)}")
+                    self._report(f"{format_bytes(done)} of {format_bytes(total)}")

@@ -61,15 +61,27 @@ sys.exit(sys.argv[2] not in images)
 ' "$root/var/lib/nexus-worker/orders.json" "$1" 2>/dev/null </dev/null
 }
 
-# Retain the two newest images of each repository (current and previous), and every image that the cluster needs.
+image_id() {
+  docker image inspect --format '{{.Id}}' "$1" 2>/dev/null </dev/null
+}
+
+# Compare IDs as well as names: removing an image's last tag also removes the digest by which a service may refer to it.
 tidy() {
   [ -d "$records_dir" ] || return 0
-  find "$records_dir" -type f -printf '%T@ %f\n' | sort -rn | tr + / | awk '{
-    name = $2; sub(/@.*/, "", name); sub(/:[^\/:]*$/, "", name)
-    if (++count[name] > 2) { at = index($2, "@"); print $2, at ? name substr($2, at) : $2 }
+  needed_ids=
+  find "$records_dir" -type f -printf '%f\n' | LC_ALL=C sort | tr + / | awk '{
+    name = $1; sub(/@.*/, "", name); sub(/:[^\/:]*$/, "", name)
+    at = index($1, "@"); print $1, at ? name substr($1, at) : $1
   }' | while read -r image reference; do
     for needed; do if [ "$needed" = "$image" ]; then continue 2; fi; done
     if is_assigned "$image"; then continue; fi
+    if [ -z "$needed_ids" ]; then
+      docker info >/dev/null </dev/null   # if Docker is down, every image would appear to be gone
+      needed_ids=-$(for needed; do image_id "$needed" || :; done)
+    fi
+    if id=$(image_id "$reference"); then
+      case "$needed_ids" in *"$id"*) continue ;; esac
+    fi
     if docker image rm "$reference" >/dev/null 2>&1 </dev/null; then
       printf 'removed %s\n' "$image"
     elif docker image inspect "$reference" >/dev/null 2>&1 </dev/null; then

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import re
 import shlex
 import shutil
 import tarfile
@@ -70,6 +71,10 @@ class Programs:
             lambda: self.responses("static") == {text} and len(service_hosts(self.lab, "static")) == 2,
             describe=lambda: self.responses("static"),
         )
+
+    def pages(self, host: str) -> set[str]:
+        """Return the index page of each version on the host."""
+        return set(self.lab.run(host, f"grep -h . {RELEASES}/static/*/'web root/index.html'").splitlines())
 
     def releases(self, host: str) -> list[str]:
         return self.lab.run(host, f"ls {RELEASES}/static").split()
@@ -148,11 +153,22 @@ def test_scale_uploads_missing_source_of_the_active_version(programs: Programs) 
     assert programs.responses("static") == {"one"}
 
 
-def test_old_source_versions_are_pruned(programs: Programs) -> None:
-    for n in range(4):
+def test_only_changes_are_uploaded_and_old_versions_are_pruned(programs: Programs) -> None:
+    for n in range(3):
         programs.set_page(f"version {n}")
-        programs.lab.inv_ok("service.deploy", "--yes")
-    assert [len(programs.releases(host)) <= 4 for host in WORKERS] == [True] * 3
+        assert "static: sending 1 file (9 B)" in programs.lab.inv_ok("service.deploy", "--yes")
+    for host in WORKERS:
+        assert programs.pages(host) == {"version 1", "version 2"}
+        assert programs.lab.run(host, f"stat -c %h {RELEASES}/static/*/busybox").split() == ["2", "2"]
+
+
+def test_broken_versions_do_not_displace_the_working_one(programs: Programs) -> None:
+    (programs.directory / "dist/busybox").write_text("#!/bin/sh\nexit 1\n")
+    for n in range(4):
+        programs.set_page(f"broken {n}")
+        assert programs.lab.inv("service.deploy", "--yes").returncode == 1
+    assert [programs.pages(host) for host in WORKERS] == [{"one", "broken 3"}] * 3
+    programs.wait_until_static("one")
 
 
 def test_tar_archive_is_accepted_as_source(programs: Programs) -> None:
@@ -166,6 +182,8 @@ def test_tar_archive_is_accepted_as_source(programs: Programs) -> None:
     with extra_services(lab, service_lines({"packed": entry})):
         assert http_get(lab, instance(lab, "packed")) == "from a tar"
         assert lab.inv("plan").returncode == 0
+    # Removing the service removes its source, with the next deploy if the instance was still stopping.
+    eventually(lambda: lab.deploy() and not any("packed" in lab.run(host, f"ls {RELEASES}") for host in WORKERS))
 
 
 _SERVER = """
@@ -189,15 +207,12 @@ def test_node_source_includes_packages_and_runtime(services_lab: Lab) -> None:
         assert http_get(lab, instance(lab, "noded")).startswith("hello from v")
 
 
-# Kills the upload's connection once part of the archive has arrived. The writer is `cat`, a child of the session's shell.
+# Kills the upload's connection once part of a file has arrived. The receiver is a child of the session's sshd.
 _KILL_UPLOAD = f"""
 while :; do
-  for part in {RELEASES}/static/.part-*; do
+  for part in {RELEASES}/static/.incoming/*; do
     [ "$(stat -c %s "$part" 2>/dev/null || echo 0)" -gt 1000000 ] || continue
-    for writer in $(pgrep -x cat); do
-      [ "$(readlink "/proc/$writer/fd/1")" = "$part" ] || continue
-      kill -9 $(ps -o ppid= -p $(ps -o ppid= -p $writer)) && exit
-    done
+    kill -9 $(ps -o ppid= -p $(cat {RELEASES}/static/.lock)) && exit
   done
 done
 """
@@ -214,7 +229,9 @@ def test_interrupted_upload_resumes_in_the_same_deploy(programs: Programs) -> No
         assert result.returncode == 0, result.stderr
         output = result.stdout + result.stderr
         assert "static: the connection was lost; resuming" in output
-        assert "resuming at" in output.split("the connection was lost; resuming")[1]
+        remaining = re.search(r"w1 +static: sending 1 file \((.+)\)", output.split("the connection was lost; resuming")[1])
+        assert remaining
+        assert remaining[1] != "60 MB"
         newest = lab.run("w1", f"ls -t {RELEASES}/static").split()[0]
         checksum = lab.run("w1", f"sha256sum <{RELEASES}/static/{newest}/'web root/large'").split()[0]
         assert checksum == hashlib.sha256(large.read_bytes()).hexdigest()

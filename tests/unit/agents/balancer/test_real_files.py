@@ -12,13 +12,15 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.source_archive import pack_source
+from fabfile.artifacts.source_scan import scan_source
+from fabfile.artifacts.source_store import SourceStore
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.uploads.model import with_source_digests
+from fabfile.deploy.uploads.model import SourceUpload, with_source_digests
 from tests.support.caddy.binaries import caddy_binary
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes
 from tests.support.caddy.server import Balancer, Response, echo_instance, running_balancer
 from tests.support.hosts.script_host import SCRIPTS, make_root
+from tests.support.source_host import SourceHost
 
 SITE = "domain: a.test"
 APP = "domain: a.test, command: run, port: 1"
@@ -37,20 +39,12 @@ class Host:
         for name, text in files.items():
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             (directory / name).write_text(text)
-        archive = pack_source(directory, self.root / "cache", served=True)
-        packed = archive.compressed_path.read_bytes()
-        argv = [
-            "sh",
-            SCRIPTS / "service/unpack-source.sh",
-            self.root,
-            "web",
-            archive.sha256,
-            "-",
-            "static",
-            str(len(packed)),
-        ]
-        subprocess.run(argv, input=packed, check=True, capture_output=True)
-        return archive.sha256
+        store = SourceStore(self.root / "cache")
+        version = scan_source(directory, store, served=True).sha256
+        SourceHost(self.root).upload(store, SourceUpload("web", version, kind="static"))
+        prune = ["sh", str(SCRIPTS / "service/prune-sources.sh"), str(self.root), f"static/web/{version}"]
+        subprocess.run(prune, check=True, capture_output=True)
+        return version
 
     def publish(self, keys: str, version: str) -> None:
         """Publish a service with these services.yml keys and this version of its static files."""
@@ -70,7 +64,7 @@ def caddy_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 @pytest.fixture
 def host(caddy_path: str, tmp_path: Path) -> Iterator[Host]:
     root = make_root(tmp_path / "root")
-    paths = {"static": f"{tmp_path}/links", "static_brought": f"{root}/var/lib/nexus-static"}
+    paths = {"static": f"{root}/var/lib/nexus-balancer/static", "static_brought": f"{root}/var/lib/nexus-static"}
     settings = {**SETTINGS, "internal": True, **paths}
     with echo_instance() as instance, running_balancer(caddy_path, tmp_path / "lb", settings) as balancer:
         yield Host(balancer, root, instance)
@@ -214,4 +208,4 @@ def test_symlink_that_escapes_the_source_is_rejected(tmp_path: Path) -> None:
                 tar.addfile(link)
             tar.addfile(tarfile.TarInfo("index.html"))
         with pytest.raises(ValueError, match=message):
-            pack_source(archive, tmp_path / "cache", served=True)
+            scan_source(archive, SourceStore(tmp_path / "cache"), served=True)

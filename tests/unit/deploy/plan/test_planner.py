@@ -34,5 +34,5 @@ def test_plan_lists_source_uploads() -> None:
     }
     uploads = {"w1": (upload,), "mw1": (upload,)}
     plan = DeployPlan(CLUSTER, {}, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, source_uploads=uploads)
-    assert "  + web abababababab, 12 MB, to w1, mw1" in list(plan_lines(plan, diffs=False))
+    assert "  + web abababababab, 12 MB of new files, to w1, mw1" in list(plan_lines(plan, diffs=False))
     assert (plan.changed_hosts, plan.has_changes) == (["w1", "mw1"], True)

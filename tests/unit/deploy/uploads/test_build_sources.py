@@ -108,9 +108,18 @@ def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -
     uploads = plan_source_uploads(services, hosts, facts, None, project.messages.append)
     assert {name: [r.path for r in archives] for name, archives in uploads.items()} == {"w1": [f"web/{sha256}"]}
     assert uploads["w1"][0].size > 0
-    (project.path / "cache" / uploads["w1"][0].archive).unlink()
+    (project.path / "cache/sources/manifests" / sha256).unlink()
     assert plan_source_uploads(services, hosts, facts, None, project.messages.append) == {}
     assert "w1 cannot run web yet" in project.messages[-1]
+
+
+def test_new_worker_gets_the_source_for_a_revert(project: Project) -> None:
+    old = project.build().service("web").spec()
+    project.write("broken")
+    services, hosts = project.build(), [Host("w1", "a", ("worker",))]
+    published = replace(as_published(services), needed=(old, services.service("web").spec()))
+    uploads = plan_source_uploads(services, hosts, {"w1": bare_facts()}, published, project.messages.append)
+    assert [upload.sha256 for upload in uploads["w1"]] == [old.source_sha256, services.service("web").source_sha256]
 
 
 def test_static_files_go_to_balancers_and_source_to_workers(project: Project) -> None:

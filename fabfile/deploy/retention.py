@@ -1,0 +1,82 @@
+"""List the versions of services that hosts must be able to run: now, after a revert, or after a rollback."""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import TypeVar
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment
+from nexus_agents.protocol.codec import TracksRejected, decode
+from nexus_agents.protocol.rollouts import Rollout
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+
+from ..common.errors import HostError
+from ..config.model.versions import ServiceVersions
+from ..ssh.remote import Remote
+
+T = TypeVar("T")
+_PREFIXES = (keys.DESIRED_SERVICES, keys.ASSIGNMENTS, keys.ROLLOUTS, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS)
+
+
+def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
+    """Return one spec per needed version, or None if they are unknown."""
+    versions = read_service_versions(servers)
+    return versions.specs if versions else None
+
+
+def read_service_versions(servers: Iterable[Remote]) -> ServiceVersions | None:
+    """Read the needed versions in one transaction. Returns None if they are unknown; nothing may be removed then.
+
+    It uses plain HTTP, so that a no-op deploy does not import the Consul client.
+    """
+    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in _PREFIXES]).encode()
+    for remote in servers:
+        with suppress(OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
+            headers = {"X-Consul-Token": remote.token} if remote.token else {}
+            response = remote.http.request("PUT", "/v1/txn?consistent", body, headers)
+            if response.status == 200:
+                entries = [result["KV"] for result in json.loads(response.body)["Results"] or ()]
+                return parse_service_versions({entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in entries})
+    return None
+
+
+def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:
+    """Parse KV values by key. Returns None if a record is unreadable, or Consul has no desired services."""
+
+    def records(message_type: type[T], prefix: str) -> dict[str, T]:
+        """Decode the records of the desired services. Those of a removed service retain nothing."""
+        return {name: decode(message_type, values[prefix + name]) for name in desired.services if prefix + name in values}
+
+    try:
+        _require_complete(desired := decode(DesiredServices, values[keys.DESIRED_SERVICES]))
+        rollouts = records(Rollout, keys.ROLLOUTS)
+        active = (
+            *records(ServiceSpec, keys.APPROVED_VERSIONS).values(),
+            *(record.previous for record in rollouts.values()),
+            *_assigned_specs(values),
+            *desired.services.values(),
+        )
+        return ServiceVersions(active, tuple(records(ServiceSpec, keys.PREVIOUS_VERSIONS).values()), rollouts)
+    except (KeyError, ValueError):
+        return None
+
+
+def _assigned_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
+    for key, value in values.items():
+        host = key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]
+        if key == keys.assignment_key(host):
+            _require_complete(assignment := decode(Assignment, value))
+            yield from assignment.services.values()
+        elif key == keys.release_assignment_key(host):
+            _require_complete(commands := decode(ReleaseAssignment, value))
+            yield from (release.spec for release in commands.releases.values())
+
+
+def _require_complete(message: TracksRejected) -> None:
+    if message.rejected:
+        raise message.rejected[0].error

@@ -1,0 +1,39 @@
+"""Tests for scripts/service/prune-sources.sh."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.hosts.script_host import SCRIPTS, SHELLS
+
+pytestmark = pytest.mark.parametrize("shell", SHELLS)
+
+
+def prune(shell: str, root: Path, store: str, existing: str, *needed: str) -> set[str]:
+    """Create the `existing` directories, run the script, and return those that remain."""
+    directory = root / "var/lib" / store
+    for path in existing.split():
+        (directory / path).mkdir(parents=True)
+    subprocess.run([shell, SCRIPTS / "service/prune-sources.sh", root, *needed], check=True, capture_output=True)
+    return {str(path.relative_to(directory)) for path in directory.glob("*/*")}
+
+
+def test_only_needed_and_running_sources_remain(shell: str, tmp_path: Path) -> None:
+    units = tmp_path / "run/systemd/system"
+    units.mkdir(parents=True)
+    (units / "nexus-svc-web.2.service").write_text("BindReadOnlyPaths=/var/lib/nexus-releases/web/b:/run/source\n")
+    existing = "web/a web/.a.clone web/b web/c web/.c.clone web/.new web/.incoming gone/a late/.incoming"
+    remaining = prune(shell, tmp_path, "nexus-releases", existing, "source/web/a", "source/late/a")
+    assert remaining == {"web/a", "web/.a.clone", "web/b", "late/.incoming"}
+    assert not (tmp_path / "var/lib/nexus-releases/gone").exists()
+
+
+def test_linked_static_files_remain_until_the_service_is_removed(shell: str, tmp_path: Path) -> None:
+    for service in ("web", "gone"):
+        links = tmp_path / "var/lib/nexus-balancer/static" / service
+        links.mkdir(parents=True)
+        (links / "2").symlink_to(f"/var/lib/nexus-static/{service}/b")
+    assert prune(shell, tmp_path, "nexus-static", "web/a web/b web/c gone/b", "static/web/a") == {"web/a", "web/b"}
