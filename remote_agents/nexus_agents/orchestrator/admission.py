@@ -145,10 +145,19 @@ def plan_within_limits(
             break
         observed = replace(observed, capacity={**observed.capacity, **capacity})
     blocked = plan.incomplete | {service for service, _ in refusals}
-    waiting = {name: f"is waiting: {reason}" for name, reason in reasons.items() if name in blocked}
+    waiting = {
+        name: f"is waiting: {reason}{_update_hint(desired[name], observed)}"
+        for name, reason in reasons.items()
+        if name in blocked
+    }
     notes = (*plan.notes, *(f"{name} {reason}" for name, reason in waiting.items()))
     waiting = {name: text for name, text in waiting.items() if not isinstance(reasons[name], _PortInUseError)}
     return replace(plan, actions=tuple(actions), notes=notes, waiting={**plan.waiting, **waiting})
+
+
+def _update_hint(service: DesiredService, observed: ObservedState) -> str:
+    revisions = {revision for host in observed.assignments for revision in observed.assigned(service.name, host).values()}
+    return "; `update: stop-first` needs no extra instance" if service.can_overlap and revisions - {service.revision} else ""
 
 
 def next_admitted_job_step(

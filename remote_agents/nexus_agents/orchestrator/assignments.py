@@ -47,6 +47,9 @@ def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, Desir
             volumes=volumes,
             start_period=spec.check.start_period or 0.0,
             stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),
+            can_overlap=spec.can_overlap,
+            host_bound=spec.is_host_bound,
+            host_network=spec.uses_host_ports,
         )
     return desired
 
@@ -91,7 +94,7 @@ def refresh_assignments(
 def _newest_spec(assigned: ServiceSpec, spec: ServiceSpec | None) -> ServiceSpec:
     if spec is None or spec.revision != assigned.revision:
         return assigned
-    return replace(spec, slot=assigned.slot, address=assigned.address)
+    return replace(spec, slot=assigned.slot, address=assigned.address, restart_id=assigned.restart_id)
 
 
 def fit_transaction(

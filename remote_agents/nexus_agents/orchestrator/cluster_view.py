@@ -29,6 +29,7 @@ from .jobs import JobState, read_jobs, read_stop_requests
 from .maintenance import active_pauses, read_drains, read_pauses
 from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
+from .restarts import StoredRequests, read_restart_requests
 from .rollouts.store import rollout_indexes
 from .volume_store import read_volume_placements
 
@@ -49,6 +50,7 @@ _WATCHES = {
     "desired": (f"/v1/kv/{keys.DESIRED_SERVICES}", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
+    "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
     "rollouts": (f"/v1/kv/{keys.ROLLOUTS}?recurse", False),
     "jobs": (f"/v1/kv/{keys.JOBS}?recurse", False),
     "hosts": (f"/v1/kv/{keys.HOST_REQUESTS}?recurse", False),
@@ -162,6 +164,10 @@ class ClusterView:
     def releases(self) -> dict[str, IndexedRelease]:
         """Return the record of each service's latest release command."""
         return self._decode(read_releases, self._values.get("releases"))
+
+    def restart_requests(self) -> StoredRequests:
+        """Return the operator's restart requests by service."""
+        return self._decode(read_restart_requests, self._values.get("restarts"))
 
     def rollout_indexes(self) -> dict[str, int]:
         """Return the ModifyIndex of each service's rollout record."""

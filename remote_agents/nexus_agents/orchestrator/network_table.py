@@ -8,11 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ..common.check_paths import check_path_digest
 from ..protocol import keys
 from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
-from ..protocol.spec import CheckKind, DesiredServices, NetworkMode, PortMapping, ServiceSpec
+from ..protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from .addresses import AddressPool, listed_addresses
 from .assignments import Assignments, Unreadable
 from .placement.model import InstanceReports
@@ -176,7 +175,6 @@ def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> 
         ),
         host_network=spec.uses_host_ports,
         http=http if spec.routed and not spec.unverified else None,
-        check_path=check_path_digest(spec.check.path) if spec.check.kind is CheckKind.HTTP else "",
     )
 
 

@@ -42,6 +42,7 @@ from .notices import Notices, collect_anonymous_volumes, read_notices, service_e
 from .placement.backoff import BackoffTracker
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
+from .restarts import RestartTracker, apply_restarts
 from .rollouts.store import RolloutStore
 from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs
@@ -70,6 +71,7 @@ class PrimaryLoop:
         self._stale_reports: Mapping[str, float] = {}  # as stored
         self._network = NetworkStore(consul, lock)
         self._rollouts, self._tracker = RolloutStore(consul, lock), RolloutTracker()
+        self._restarts = RestartTracker()
         self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
         self.catalog: Mapping[str, CatalogEntry] | None = None  # read by the mirror's thread, so replaced and never modified
 
@@ -77,7 +79,7 @@ class PrimaryLoop:
         self.invalidate()
         self._liveness.dead_since.clear()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
-        self._tracker = RolloutTracker()
+        self._tracker, self._restarts = RolloutTracker(), RestartTracker()
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -158,6 +160,7 @@ class PrimaryLoop:
         counts = {name: count for name, count in counts.items() if name not in reverted or reverted[name].replicas.cpu}
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
+        specs, desired = apply_restarts(self._view.restart_requests(), specs, desired, self._assignments)
         backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
         admission = Admission(self._network.planner(inputs), self._assignments, specs)
         trusted = avoid_stale_hosts(replace(observed, backoffs=self._backoffs.reasons()), desired, self._stale_reports)
@@ -183,7 +186,17 @@ class PrimaryLoop:
             self.invalidate()  # reload the release record to get its new ModifyIndex
         if self._assignments is not None:
             self._run_jobs(specs, with_jobs, observed, inputs)
+        if self._assignments is not None:
+            self._track_restarts(specs, observed, reports)
         return "; ".join((plan.summary, *plan.notes))
+
+    def _track_restarts(self, specs: Specs, observed: ObservedState, reports: InstanceReports) -> None:
+        if requests := self._view.restart_requests():
+            instances = assigned_instances(self._service_assignments(), reports, observed, self._stale_reports)
+            if operations := self._restarts.update(requests, specs, instances, now()):
+                self._lock.write(operations, [])
+                self.invalidate()  # the watch may still have the old request
+                self._view.changed.set()
 
     def _order_versions(
         self, published: Specs, counts: Mapping[str, int], releases: Mapping[str, IndexedRelease], observed: ObservedState

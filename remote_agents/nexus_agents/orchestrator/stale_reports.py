@@ -35,6 +35,12 @@ class ReportAges:
         }
 
 
+def _is_movable(service: DesiredService) -> bool:
+    """On the host network, stop-first is the default because of the ports, which do not conflict across hosts."""
+    must_stop_first = service.in_place and not service.host_network
+    return service.count is not None and not (must_stop_first or service.host_bound or service.volumes)
+
+
 def avoid_stale_hosts(
     observed: ObservedState, desired: Mapping[str, DesiredService], stale: Collection[str]
 ) -> ObservedState:
@@ -44,7 +50,7 @@ def avoid_stale_hosts(
     its replicas stay until their replacements are up. Any other instance counts as not passing, so that a drain or an
     update does not rely on it.
     """
-    movable = {name for name, s in desired.items() if s.count is not None and not (s.in_place or s.volumes)}
+    movable = {name for name, service in desired.items() if _is_movable(service)}
     unverified = {
         (name, host): replace(instance, passing=False)
         for (name, host), instance in observed.instances.items()

@@ -107,7 +107,6 @@ class Endpoint:
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
     published: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)  # where its version listens for those
     host_network: bool = field(default=False, metadata=OPTIONAL)
-    check_path: str = field(default="", metadata=OPTIONAL)  # `check_path_digest` of its HTTP check
     http: HttpSettings | None = field(default=None, metadata=OPTIONAL)  # None if its version has no known route
     draining: bool = field(default=False, metadata=OPTIONAL)  # unassigned, but may still run and open connections
 

@@ -49,6 +49,7 @@ class Instance:
         passing: It is running, its check passes and its host is reachable.
         failures: The number of exits since it last passed.
         note: The worker's explanation, for display only.
+        busy: Its check has timed out, so it may still be working on requests.
     """
 
     revision: str
@@ -56,6 +57,7 @@ class Instance:
     state: InstanceState = InstanceState.RUNNING
     failures: int = 0
     note: str = ""
+    busy: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,11 +113,15 @@ class DesiredService:
 
     Attributes:
         count: The number of replicas, or None for one on every worker that has the labels.
-        in_place: Two versions must never run at once, so an update uses no surge replica.
+        in_place: Updates are stop-first, so they use no surge replica.
         volumes: The names of its volumes whose data is on a single host.
         start_period: Seconds that it may take to start.
-        held: It has no instances and must not get any yet, because its first release command has not succeeded.
+        held: It has no instances and must not get any yet, because it waits for a release command or a dependency.
         stackable: A host can run several of its instances.
+        can_overlap: A surge replica can start beside the replica that it replaces, even if the service is not stackable.
+        host_bound: A surge replica must not start anywhere else.
+        host_network: It listens on its host's addresses, which makes `in_place` the default.
+        restarting: The (instance, host) to replace even if they have the desired revision. Requires `can_overlap`.
     """
 
     name: str
@@ -127,6 +133,10 @@ class DesiredService:
     start_period: float = 0.0
     held: bool = False
     stackable: bool = False
+    can_overlap: bool = False
+    host_bound: bool = False
+    host_network: bool = False
+    restarting: frozenset[tuple[str, str]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +169,7 @@ class PlacementPlan:
         waiting: Service -> why it cannot run until the state of its volumes changes.
         drain_blockers: Drained host -> service -> why it is still there after the actions.
         missing_replicas: Service -> how many instances cannot be placed because workers are drained.
-        incomplete: The services that need more replicas than the eligible workers can take.
+        incomplete: The services that need more replicas, including a surge replica, than the eligible workers can take.
     """
 
     actions: tuple[Action, ...]

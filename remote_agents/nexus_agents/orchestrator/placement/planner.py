@@ -13,7 +13,14 @@ from ...protocol import keys
 from ...protocol.hosts import RemainingReason, RemainingService
 from .model import Action, DesiredService, ObservedState, PlacementPlan
 from .replicas import ServicePlacement, current_placement
-from .rollout import count_missing_from_drains, drain_blockers, plan_service, service_notes, volume_drain_blockers
+from .rollout import (
+    count_missing_from_drains,
+    drain_blockers,
+    lacks_capacity,
+    plan_service,
+    service_notes,
+    volume_drain_blockers,
+)
 from .volumes import VolumePlanner
 
 MAX_SUMMARY_ITEMS = 6  # services, and actions, that a summary names
@@ -79,7 +86,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         waiting=waiting,
         drain_blockers=remaining,
         missing_replicas=missing_replicas,
-        incomplete=frozenset(p.desired.name for p in placements if len(p.well_placed) + len(p.free) < p.count),
+        incomplete=frozenset(p.desired.name for p in placements if lacks_capacity(p)),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import count as count_from
 
 from ...protocol import keys
 from ...protocol.reports import InstanceState
@@ -13,6 +14,7 @@ from .model import DesiredService, Instance, ObservedState, Worker
 # An instance in one of these states is not up, even if its check passes.
 DOWN_STATES = (InstanceState.CRASH_LOOP, InstanceState.FAILED, InstanceState.STOPPING)
 _PREPARING = (InstanceState.PULLING, InstanceState.PULL_FAILED, InstanceState.WAITING)
+_BROKEN = (InstanceState.CRASH_LOOP, InstanceState.FAILED, *_PREPARING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,8 @@ class Replica:
         up: It is serving in the assigned revision.
         load: The number of assignments on its host, across all services.
         rank: Its position among the service's replicas on its host, from 1. The highest rank is removed first.
+        outdated: It must be replaced, because of its revision or a restart request.
+        busy: It is not up, but only because its check has timed out.
     """
 
     host: str
@@ -32,6 +36,18 @@ class Replica:
     load: int
     slot: int = 1
     rank: int = 1
+    outdated: bool = False
+    busy: bool = False
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether it certainly serves nothing. A failing check alone does not prove that."""
+        return self.state in _BROKEN
+
+    @property
+    def health(self) -> tuple[bool, ...]:
+        """A sort key that is higher for a replica that is more likely to serve."""
+        return self.up, self.busy, not self.is_broken
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +68,11 @@ class ServicePlacement:
         last_resort: Like `free`, for the hosts that only a backoff excludes. They are better than no host.
         backoffs: Host -> why the service failed there. Empty with `replicas: all`, which leaves no choice of host.
         drained: Live drained host -> whether the service's last instance may stop there.
-        duplicates: Further replicas on an eligible worker, from when the service was stackable. They count nowhere else.
+        duplicates: Further replicas on an eligible worker, if the service is not stackable: one whose replacement is
+            starting beside it, or those from when it was stackable. They count nowhere else.
         unreachable: The eligible hosts that may be about to be declared dead.
+        overlap_hosts: The eligible hosts on which a surge replica can start beside an old one.
+        draining: The result of `draining_slots`.
     """
 
     desired: DesiredService
@@ -69,6 +88,8 @@ class ServicePlacement:
     drained: Mapping[str, bool] = field(default_factory=dict)
     duplicates: tuple[Replica, ...] = ()
     unreachable: frozenset[str] = frozenset()
+    overlap_hosts: frozenset[str] = frozenset()
+    draining: frozenset[tuple[str, int]] = frozenset()
 
     @property
     def per_host(self) -> Counter[str]:
@@ -91,9 +112,7 @@ def current_placement(desired: DesiredService, observed: ObservedState, load: Ma
     paused_replicas = [r for r in replicas if workers[r.host].paused]
     usable = {n for n, w in workers.items() if w.alive and not w.drained and not w.paused}
     matching = {n for n in usable if desired.labels.items() <= workers[n].labels.items()}
-    backoffs = {
-        h: reason for (name, h), reason in observed.backoffs.items() if name == desired.name and desired.count is not None
-    }
+    backoffs = _applicable_backoffs(desired, observed, matching, replicas)
     eligible = matching - backoffs.keys()
     duplicates = tuple(r for r in replicas if r.rank > 1 and r.host in eligible and not desired.stackable)
     replicas = [r for r in replicas if not workers[r.host].paused and r not in duplicates]
@@ -101,13 +120,14 @@ def current_placement(desired: DesiredService, observed: ObservedState, load: Ma
 
     def is_well_placed(replica: Replica) -> bool:
         # A version that has only failed must not displace the old replicas that serve beside it.
-        return replica.host in (matching if desired.stackable and replica.up and not is_proven else eligible)
+        may_serve = replica.up or (replica.outdated and not replica.is_broken)
+        return replica.host in (matching if desired.stackable and may_serve and not is_proven else eligible)
 
     count = len(matching) if desired.count is None else desired.count
     if paused_replicas and desired.count is not None:
         # A paused replica that is down is not replaced, but an existing replacement on another worker stays.
         min_count = 0 if all(r.up for r in paused_replicas) else min(count, len(replicas))
-        count = max(count - len(paused_replicas), min_count)
+        count = max(count - len(paused_replicas) + includes_surge(desired, paused_replicas), min_count)
     well_placed = tuple(filter(is_well_placed, replicas))
     candidates = _Candidates(desired, observed, load, Counter(r.host for r in replicas))
     needed = max(1, count - len(well_placed))
@@ -125,7 +145,51 @@ def current_placement(desired: DesiredService, observed: ObservedState, load: Ma
         unreachable=frozenset(h for h in eligible if not workers[h].reachable),
         backoffs={h: reason for h, reason in backoffs.items() if h in matching},
         drained={n: w.allow_downtime for n, w in workers.items() if w.alive and w.drained and not w.paused},
+        overlap_hosts=frozenset(h for h in eligible if desired.can_overlap and observed.capacity.get((desired.name, h), 1)),
+        draining=draining_slots(desired, observed),
     )
+
+
+def _applicable_backoffs(
+    desired: DesiredService, observed: ObservedState, matching: set[str], replicas: Collection[Replica]
+) -> dict[str, str]:
+    """Return the backoffs by host. A surge replica that has no other host to go to keeps trying beside the old one."""
+    backoffs = {host: reason for (name, host), reason in observed.backoffs.items() if name == desired.name}
+    updating = {r.host for r in replicas if r.outdated and desired.can_overlap}
+    if desired.count is None or (updating and matching <= backoffs.keys()):
+        return {}
+    return {host: reason for host, reason in backoffs.items() if not (desired.host_bound and host in updating)}
+
+
+def includes_surge(desired: DesiredService, replicas: Collection[Replica]) -> bool:
+    """Return whether one of the replicas may be a surge replica beside the one that it replaces."""
+    return desired.can_overlap and len({(r.host, r.revision, r.outdated) for r in replicas}) > len(
+        {r.host for r in replicas}
+    )
+
+
+def draining_slots(desired: DesiredService, observed: ObservedState) -> frozenset[tuple[str, int]]:
+    """Return the (host, slot) of the service's instances that are unassigned, but that their worker still reports."""
+    return frozenset(
+        (host, keys.slot_of(name))
+        for name, host in observed.instances
+        if name.startswith(desired.name) and keys.service_of(name) == desired.name
+        if name not in observed.assignments.get(host, ())
+    )
+
+
+def free_slot(
+    desired: DesiredService, host: str, assigned: Collection[tuple[str, int]], draining: Collection[tuple[str, int]]
+) -> int:
+    """Return the slot for a new replica. Both collections have (host, slot).
+
+    An instance in a draining slot starts only after its predecessor has stopped. A start-first service therefore avoids
+    such a slot, and any other service prefers it.
+    """
+    reusable = [slot for on, slot in draining if on == host and (host, slot) not in assigned]
+    if reusable and not desired.can_overlap:
+        return min(reusable)
+    return next(slot for slot in count_from(1) if (host, slot) not in assigned and slot not in reusable)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,9 +219,14 @@ def current_replicas(desired: DesiredService, observed: ObservedState, load: Map
     for host, worker in sorted(observed.workers.items()):
         on_host = []
         for name, revision in observed.assigned(desired.name, host).items():
-            state, up = _replica_state(worker, revision, observed.instances.get((name, host)))
-            on_host.append(Replica(host, revision, state, up, load=load.get(host, 0), slot=keys.slot_of(name)))
-        on_host.sort(key=lambda r: (r.revision != desired.revision, not r.up, r.slot))
+            instance = observed.instances.get((name, host))
+            state, up = _replica_state(worker, revision, instance)
+            outdated = revision != desired.revision or (name, host) in desired.restarting
+            busy = not up and instance is not None and instance.busy and instance.revision == revision
+            on_host.append(
+                Replica(host, revision, state, up, load.get(host, 0), keys.slot_of(name), outdated=outdated, busy=busy)
+            )
+        on_host.sort(key=lambda r: (not r.outdated, r.health, -r.slot), reverse=True)
         replicas += [replace(replica, rank=rank) for rank, replica in enumerate(on_host, 1)]
     return replicas
 

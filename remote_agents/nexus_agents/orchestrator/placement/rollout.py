@@ -2,30 +2,31 @@
 
 Repairs come first: missing replicas are placed and surplus ones are removed. A rolling update takes its next step only
 when nothing needs repair, and replicas are spread again only when the update is complete. Both add one surge replica,
-and the repair removes the worst replica once that one is up.
+and the repair removes the worst replica once that one is up. An update's surge replica goes to a worker without a
+replica, or else beside the replica that it replaces. A restart request is an update to the same revision.
 
 A drain normally works like any other move: the replacement starts elsewhere and passes its check before the old
 instance stops. If no other worker can run it, the service continues with one replica fewer. Its last instance stops
 only if the operator allows downtime.
 
 Only two kinds of step reduce the number of instances that are up: an in-place update and a removal from a drained
-worker. Both require that no worker is free and that all other instances are up. An in-place update is never used for a
-version that has only failed so far.
+worker. Both require that all other instances are up. An update is in place if it is stop-first, or if the service is on
+the host network and no worker is free, but never for a version that has only failed so far.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import count as count_from
 from itertools import repeat
 
 from ...protocol.hosts import RemainingReason, RemainingService
 from ...protocol.reports import InstanceState
 from .model import Action, DesiredService, ObservedState
-from .replicas import Replica, ServicePlacement
+from .replicas import Replica, ServicePlacement, free_slot, includes_surge
 
 # A drain that allows downtime does not wait for a replacement in one of these states.
 FAILING_STATES = (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED)
+DUPLICATE_REASON = "another instance on this worker replaces it"
 
 
 def removable_without_replacement(
@@ -103,15 +104,16 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     # A worker with a backoff is better than none, but a replica never moves there from another such worker.
     chosen += placement.last_resort[: max(0, count - len(well_placed) - len(placement.misplaced) - len(chosen))]
     surplus = _removable(
-        _worst_first(desired, well_placed),
+        _worst_first(well_placed),
         len(well_placed) - count - _has_surge_replica(placement),
         sum(r.up for r in well_placed) - count,
     )
     placed_count = len(well_placed) + len(chosen) - len(surplus)
     # With `replicas: all`, a replica on a drained worker has no replacement.
     replaceable = [r for r in placement.misplaced if desired.count is not None or r.host not in placement.drained]
+    is_starting = bool(chosen) or any(not (r.up or r.outdated) for r in well_placed)
     replaced = _removable(
-        _worst_first(desired, replaceable),
+        _worst_first(r for r in replaceable if not (r.busy and is_starting)),
         placed_count + len(placement.misplaced) - count,
         placement.up - sum(r.up for r in surplus) - count,
     )
@@ -119,20 +121,36 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     on_drained = [r for r in placement.misplaced if r.host in placement.drained and r not in replaced]
     dropped = removable_without_replacement(placement, staying, len(chosen), on_drained)
     uncovered = max(0, count - placed_count - len(placement.misplaced))  # replicas that only dead workers have
-    covered = sorted(placement.lost, key=lambda r: (r.revision != desired.revision, r.host))[uncovered:]
+    if uncovered and includes_surge(desired, placement.lost):
+        uncovered += 1  # which of the two works is unknown until their worker returns
+    covered = sorted(placement.lost, key=lambda r: (r.outdated, r.host))[uncovered:]
     repair = (
         *_place(placement, chosen, _placement_reasons(placement)),
-        *(_remove(desired, r, f"{count} desired, {len(well_placed)} assigned") for r in surplus),
+        *(_remove(desired, r, _surplus_reason(placement, r)) for r in surplus),
         *(_remove(desired, r, _removal_reason(placement, r.host)) for r in replaced),
         *(_remove(desired, r, "the worker is drained and no other worker can run it") for r in dropped),
         *(_remove(desired, r, "the worker is dead and its replica was replaced") for r in covered),
     )
-    updated_hosts = {r.host for r in staying if r.up and r.revision == desired.revision}
-    duplicates = [r for r in placement.duplicates if r.host in updated_hosts or not r.up]
+    first = {r.host: r for r in staying}
+    duplicates = [r for r in placement.duplicates if not is_still_needed(desired, r, first.get(r.host))]
     return (
         *(repair or _rolling_step(placement) or _spreading_step(placement)),
-        *(_remove(desired, r, "a worker can run only one instance of it") for r in duplicates),
+        *(_remove(desired, r, DUPLICATE_REASON) for r in duplicates),
     )
+
+
+def is_still_needed(desired: DesiredService, duplicate: Replica, first: Replica | None) -> bool:
+    """Return whether a further replica of a service that is not stackable must stay. `first` has rank 1 on its host."""
+    if first and first.up and not first.outdated:
+        return False
+    is_being_replaced = desired.can_overlap and duplicate.outdated and duplicate.rank == 2 and not (first and first.outdated)
+    return duplicate.up or (is_being_replaced and not duplicate.is_broken)
+
+
+def _surplus_reason(placement: ServicePlacement, replica: Replica) -> str:
+    if replica.outdated and any(r.up and not r.outdated for r in placement.well_placed):
+        return "its replacement is ready"
+    return f"{placement.count} desired, {len(placement.well_placed)} assigned"
 
 
 def _placement_reasons(placement: ServicePlacement) -> Iterator[str]:
@@ -150,14 +168,14 @@ def _has_surge_replica(placement: ServicePlacement) -> bool:
 
     It is while a replica starts that will replace an old version, or a replica on a host that has more of them.
     """
-    new, per_host = [r for r in placement.well_placed if r.revision == placement.desired.revision], placement.per_host
+    new, per_host = [r for r in placement.well_placed if not r.outdated], placement.per_host
     is_updating = len(new) < len(placement.well_placed)
     return any(is_updating or per_host[r.host] < max(per_host.values()) for r in new if not r.up)
 
 
-def _worst_first(desired: DesiredService, replicas: Iterable[Replica]) -> list[Replica]:
+def _worst_first(replicas: Iterable[Replica]) -> list[Replica]:
     by_host = sorted(replicas, key=lambda r: r.host, reverse=True)
-    return sorted(by_host, key=lambda r: (r.revision == desired.revision, r.up, -r.rank, -r.load))
+    return sorted(by_host, key=lambda r: (not r.outdated, r.health, -r.rank, -r.load))
 
 
 def _removable(replicas: Iterable[Replica], excess: int, spare: int) -> list[Replica]:
@@ -173,20 +191,46 @@ def _removable(replicas: Iterable[Replica], excess: int, spare: int) -> list[Rep
 def _rolling_step(placement: ServicePlacement) -> tuple[Action, ...]:
     """Return the next step of a rolling update. Empty if the update is complete or must wait."""
     desired = placement.desired
-    old = [r for r in placement.well_placed if r.revision != desired.revision]
+    old = [r for r in placement.well_placed if r.outdated]
     if not old or blocking_replicas(placement):
         return ()
-    down = [r for r in old if not r.up]
-    if down:
-        return (_replace(desired, down[0], f"it is not ready ({down[0].state}), so it is updated first"),)
-    # Never use a flapping worker, because the surge replica stays where it is placed.
-    surge_hosts = [host for host in placement.stable if not placement.per_host[host]]
-    if surge_hosts and not desired.in_place:
-        return _place(placement, surge_hosts[:1], [f"extra instance to replace {old[0].revision} without downtime"])
-    if _has_only_failed(placement):
-        return ()
+    # Assigning the same revision to the same slot would not restart anything.
+    down = [r for r in old if not r.up and r.revision != desired.revision]
+    surge = _surge_step(placement, old)
+    expendable = [r for r in down if r.is_broken or not (surge or (r.busy and desired.can_overlap))]
+    if expendable:
+        return (_replace(desired, expendable[0], f"it is not ready ({expendable[0].state}), so it is updated first"),)
+    if surge or desired.can_overlap or _has_only_failed(placement):
+        return surge
     reason = "it must not run twice" if desired.in_place else "no worker is free for an extra instance"
     return (_replace(desired, old[0], f"updated in place: {reason}"),)
+
+
+def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Action, ...]:
+    """Return the placement of a surge replica. Empty if the update is stop-first or no host can take one."""
+    desired, per_host, candidates = placement.desired, placement.per_host, _worst_first(old)
+    if desired.in_place:
+        return ()
+    # The repair removes replicas in the same order, so each host ends up with as many as it had.
+    beside = [r.host for r in candidates if r.host in placement.overlap_hosts]
+    # Never move to a flapping worker, because the surge replica stays where it is placed.
+    others = () if desired.host_bound else placement.stable
+    empty = [host for host in others if not per_host[host] and candidates[0].revision != desired.revision]
+    hosts = sorted((*empty, *beside, *others), key=lambda host: host in placement.unreachable)
+    return _place(placement, hosts[:1], [surge_reason(desired, candidates[0])])
+
+
+def surge_reason(desired: DesiredService, old: Replica) -> str:
+    """Return the reason for the surge replica that replaces `old`."""
+    purpose = "restart" if old.revision == desired.revision else f"replace {old.revision}"
+    return f"extra instance to {purpose} without downtime"
+
+
+def lacks_capacity(placement: ServicePlacement) -> bool:
+    """Return whether the eligible workers cannot take all replicas, or the surge replica of a start-first update."""
+    is_updating = placement.desired.can_overlap and any(r.outdated for r in placement.well_placed)
+    is_stuck = is_updating and not blocking_replicas(placement) and not _rolling_step(placement)
+    return is_stuck or len(placement.well_placed) + len(placement.free) < placement.count
 
 
 def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
@@ -195,7 +239,7 @@ def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
     Each move reduces the difference and load plays no part, so replicas never move back and forth.
     """
     replicas, per_host = placement.well_placed, placement.per_host
-    is_steady = len(replicas) == placement.count and all(r.up and r.revision == placement.desired.revision for r in replicas)
+    is_steady = len(replicas) == placement.count and all(r.up and not r.outdated for r in replicas)
     most = max(per_host.values(), default=0)
     hosts = [host for host in placement.stable if per_host[host] + 1 < most and host not in placement.unreachable]
     return _place(placement, hosts[:1], ["to spread the replicas over the workers"]) if is_steady else ()
@@ -209,11 +253,11 @@ def _has_only_failed(placement: ServicePlacement) -> bool:
 
 def blocking_replicas(placement: ServicePlacement) -> tuple[Replica, ...]:
     """Return the replicas that must be up before a rolling update can continue. Empty if there is no update."""
-    desired, well_placed, misplaced = placement.desired, placement.well_placed, placement.misplaced
-    old = [r for r in well_placed if r.revision != desired.revision]
+    well_placed, misplaced = placement.well_placed, placement.misplaced
+    old = [r for r in (*well_placed, *placement.duplicates) if r.outdated]
     if not old:
         return ()
-    new_down = tuple(r for r in (*well_placed, *misplaced) if r.revision == desired.revision and not r.up)
+    new_down = tuple(r for r in (*well_placed, *misplaced) if not r.outdated and not r.up)
     if new_down or not all(r.up for r in old):
         return new_down
     return tuple(r for r in (*misplaced, *placement.lost) if not r.up)
@@ -276,11 +320,11 @@ def _format_labels(desired: DesiredService) -> str:
 
 
 def _place(placement: ServicePlacement, hosts: Iterable[str], reasons: Iterable[str]) -> tuple[Action, ...]:
-    """Return a new replica for each entry of `hosts`, in the lowest free slot there."""
+    """Return a new replica for each entry of `hosts`."""
     desired, actions = placement.desired, []
-    taken = {(r.host, r.slot) for r in (*placement.well_placed, *placement.misplaced)}
+    taken = {(r.host, r.slot) for r in (*placement.well_placed, *placement.misplaced, *placement.duplicates)}
     for host, reason in zip(hosts, reasons, strict=False):
-        slot = next(slot for slot in count_from(1) if (host, slot) not in taken)
+        slot = free_slot(desired, host, taken, placement.draining)
         taken.add((host, slot))
         actions.append(Action("place", desired.name, host, desired.revision, reason, slot))
     return tuple(actions)

@@ -7,12 +7,13 @@ never move them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ...protocol import keys
 from .model import Action, DesiredService, ObservedState
-from .replicas import Replica, ServicePlacement, current_replicas
+from .replicas import Replica, ServicePlacement, current_replicas, draining_slots, free_slot
+from .rollout import DUPLICATE_REASON, is_still_needed, surge_reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,11 +68,12 @@ class VolumePlanner:
     def _plan_on_host(self, service: DesiredService, data_host: str) -> VolumeServicePlan:
         """Plan a service that can run only on `data_host`."""
         replicas, worker = self._replicas(service), self._observed.workers.get(data_host)
-        replica = next((r for r in replicas if r.host == data_host), None)
+        local = [r for r in replicas if r.host == data_host]
+        replica = local[0] if local else None
         if worker and worker.paused:
             wait_reason = f"is waiting for {data_host}, which has its data and is paused"
             return self._make_plan(service, data_host, "" if replica else wait_reason)
-        removals = _removals(service, (r for r in replicas if r is not replica), f"its data is on {data_host}")
+        removals = _removals(service, (r for r in replicas if r.host != data_host), f"its data is on {data_host}")
         if service.count == 0:
             return self._make_plan(
                 service, data_host, "", _removals(service, replicas, f"0 desired, {len(replicas)} assigned")
@@ -80,18 +82,13 @@ class VolumePlanner:
             suffix = " and is not in the cluster" if worker is None else ""
             return self._make_plan(service, data_host, f"is waiting for {data_host}, which has its data{suffix}", removals)
         if worker.drained and (worker.allow_downtime or replica is None):  # nothing starts during maintenance
-            stopped = _removals(service, [replica] if replica else [], f"{data_host} is drained")
+            stopped = _removals(service, local, f"{data_host} is drained")
             wait_reason = f"is waiting for {data_host}, which has its data and is drained"
             return self._make_plan(service, data_host, wait_reason, (*stopped, *removals))
         if replica is None and (removals or (running := self._still_running(service, data_host))):
             note = "" if removals else f"{service.name} is waiting for {running} to stop, because its data is on {data_host}"
             return self._make_plan(service, data_host, "", removals, note)
-        actions = removals
-        if replica is None:
-            actions = (Action("place", service.name, data_host, service.revision, "its volumes are placed there"),)
-        elif replica.revision != service.revision:
-            reason = "updated in place on the host that has its data"
-            actions = (*removals, Action("replace", service.name, data_host, service.revision, reason, replica.slot))
+        actions = (*removals, *self._local_steps(service, data_host, local))
         missing_labels = " ".join(f"{k}={v}" for k, v in sorted(service.labels.items()) if worker.labels.get(k) != v)
         note = (
             f"{service.name} stays on {data_host}, which has its data and lacks {missing_labels}: inv volume.move"
@@ -99,6 +96,21 @@ class VolumePlanner:
             else ""
         )
         return self._make_plan(service, data_host, "", actions, note)
+
+    def _local_steps(self, service: DesiredService, host: str, replicas: Sequence[Replica]) -> tuple[Action, ...]:
+        """Return the next steps towards one current replica on the data's host. `replicas` are those there, by rank."""
+        slot = free_slot(service, host, {(host, r.slot) for r in replicas}, draining_slots(service, self._observed))
+        if not replicas:
+            return (Action("place", service.name, host, service.revision, "its volumes are placed there", slot),)
+        first, *others = replicas
+        surplus = [r for r in others if not (service.can_overlap and is_still_needed(service, r, first))]
+        removals = _removals(service, surplus, DUPLICATE_REASON)
+        if not first.outdated:
+            return removals
+        if service.can_overlap and not (first.is_broken and first.revision != service.revision):
+            return (*removals, Action("place", service.name, host, service.revision, surge_reason(service, first), slot))
+        reason = "updated in place on the host that has its data"
+        return (*removals, Action("replace", service.name, host, service.revision, reason, first.slot))
 
     def _make_plan(
         self,

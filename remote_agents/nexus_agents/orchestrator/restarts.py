@@ -1,0 +1,93 @@
+"""Follow the operator's restart requests, and end each one when it is complete or a replacement fails.
+
+Placement treats the instances from before a request like an old version. Without the request, an unfinished replacement is
+a surplus replica and is removed. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from ..common.consul import decode_entry, set_operation
+from ..protocol import keys
+from ..protocol.codec import to_data, try_from_data
+from ..protocol.rollouts import RestartRequest
+from .assignments import Assignments, Specs
+from .placement.model import DesiredService
+from .rollouts.failures import AssignedInstance, FailureDetector
+
+FAILURE_RETENTION = 60.0  # seconds for which the command can read why a restart failed
+StoredRequests = Mapping[str, tuple[int, RestartRequest | None]]  # service -> ModifyIndex, and the request if it is valid
+
+
+def read_restart_requests(entries: Iterable[Mapping[str, Any]]) -> StoredRequests:
+    """Decode the KV entries below `keys.RESTART_REQUESTS`."""
+    return {
+        e["Key"].removeprefix(keys.RESTART_REQUESTS): (e["ModifyIndex"], try_from_data(RestartRequest, decode_entry(e)))
+        for e in entries
+    }
+
+
+def apply_restarts(
+    requests: StoredRequests, specs: Specs, desired: Mapping[str, DesiredService], assignments: Assignments
+) -> tuple[Specs, dict[str, DesiredService]]:
+    """Return the specs for new instances, which satisfy the requests, and the services with the instances to replace."""
+    specs, desired = dict(specs), dict(desired)
+    for name, (_, request) in requests.items():
+        if request and not request.failure and name in desired and desired[name].can_overlap:
+            restarting = frozenset(
+                (instance, host)
+                for host, assigned in assignments.items()
+                for instance, spec in assigned.items()
+                if keys.service_of(instance) == name and spec.restart_id != request.id
+            )
+            specs[name] = replace(specs[name], restart_id=request.id)
+            desired[name] = replace(desired[name], restarting=restarting)
+    return specs, desired
+
+
+@dataclass(frozen=True, slots=True)
+class _Progress:
+    first_seen: float  # monotonic seconds
+    detector: FailureDetector = field(default_factory=FailureDetector)
+
+
+class RestartTracker:
+    """Decides when each request ends. Call `update` in each cycle."""
+
+    def __init__(self) -> None:
+        self._progress: dict[tuple[str, int], _Progress] = {}  # by service and ModifyIndex
+
+    def update(
+        self, requests: StoredRequests, specs: Specs, instances: Mapping[str, Sequence[AssignedInstance]], now: float
+    ) -> list[dict[str, Any]]:
+        """Return the KV operations that end one request, or none. They fail if the operator has written a newer request.
+
+        Args:
+            instances: The result of `assigned_instances`.
+            now: The monotonic time in seconds.
+        """
+        current = [(name, index) for name, (index, _) in requests.items()]
+        self._progress = {key: self._progress.get(key) or _Progress(now) for key in current}
+        for name, (index, request) in sorted(requests.items()):
+            key, updated = keys.restart_request_key(name), None
+            if request and name in specs and specs[name].can_overlap:
+                updated = _next_state(request, instances.get(name, ()), self._progress[name, index], now)
+            if updated is None:
+                return [{"Verb": "check-index", "Key": key, "Index": index}, {"Verb": "delete", "Key": key}]
+            if updated != request:
+                return [{**set_operation(key, to_data(updated)), "Verb": "cas", "Index": index}]
+        return []
+
+
+def _next_state(
+    request: RestartRequest, instances: Sequence[AssignedInstance], progress: _Progress, now: float
+) -> RestartRequest | None:
+    if request.failure:
+        return request if now - progress.first_seen < FAILURE_RETENTION else None
+    replacements = [instance for instance in instances if instance.spec.restart_id == request.id]
+    if failures := progress.detector.update(replacements, now):
+        return replace(request, failure=failures[0].failure)
+    return None if sum(instance.is_up for instance in replacements) == len(instances) else request
