@@ -76,6 +76,17 @@ class ServiceRoute:
     connected: tuple[Endpoint, ...]  # those whose TCP connections continue
     publish: tuple[PortMapping, ...]
 
+    def destinations(self, port: int, protocol: PortProtocol) -> list[tuple[str, int]]:
+        """Return the (address, port) to which a port of the service leads.
+
+        During an update, the versions can differ in their ports. A port leads to the targets that declare it. If there are
+        none, the main port of a version that is starting or draining leads to the main port of the targets.
+        """
+        declaring = [t for t in self.targets if any((p.host, p.protocol) == (port, protocol) for p in t.ports)]
+        if not declaring and protocol is PortProtocol.TCP and any(endpoint.port == port for endpoint in self.endpoints):
+            return [(target.address, target.target_port(target.port or port)) for target in self.targets]
+        return [(target.address, target.target_port(port, protocol)) for target in declaring or self.targets]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishedPort:
@@ -84,6 +95,7 @@ class PublishedPort:
     service: str
     port: PortMapping
     targets: tuple[str, ...]  # addresses
+    other_ports: Mapping[str, int] = field(default_factory=dict)  # of the targets whose version has another container port
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,14 +203,24 @@ def _select(states: list[tuple[Endpoint, EndpointState]]) -> tuple[Endpoint, ...
 def _published(
     settings: RouterSettings, name: str, entry: ServiceEntry, states: list[tuple[Endpoint, EndpointState]]
 ) -> Iterator[PublishedPort]:
-    local = _select([(e, state) for e, state in states if e.host == settings.host and not e.host_network])
+    local = tuple(e for e in _select([(e, state) for e, state in states if e.host == settings.host]) if not e.host_network)
     listens_on_host = any(e.host == settings.host and e.host_network for e in entry.endpoints)
     for port in entry.publish:
         if port.on_balancers and not settings.balancer:
             continue
         targets = _select(states) if port.on_balancers else local
         if targets or (listens_on_host and not port.on_balancers):
-            yield PublishedPort(service=name, port=port, targets=tuple(e.address for e in targets))
+            other_ports = {
+                target.address: own.container
+                for target in targets
+                for own in target.published
+                if (own.host, own.protocol) == (port.host, port.protocol) and not _is_listed(own, entry.publish)
+            }
+            yield PublishedPort(service=name, port=port, targets=tuple(e.address for e in targets), other_ports=other_ports)
+
+
+def _is_listed(port: PortMapping, ports: Collection[PortMapping]) -> bool:
+    return any((p.host, p.container, p.protocol) == (port.host, port.container, port.protocol) for p in ports)
 
 
 def _leased_sources(settings: RouterSettings, leases: Mapping[str, str]) -> Iterator[tuple[str, Source]]:
@@ -216,12 +238,13 @@ def _is_valid_host(host: ClusterHost, settings: RouterSettings) -> bool:
 
 
 def _is_valid_service(name: str, entry: ServiceEntry, settings: RouterSettings) -> bool:
-    ports = (*entry.publish, *(port for endpoint in entry.endpoints for port in endpoint.ports))
+    ports = (*entry.publish, *(port for endpoint in entry.endpoints for port in (*endpoint.ports, *endpoint.published)))
     return (
         all(_NAME.fullmatch(text) for text in (name, *entry.aliases))
         and _is_address(entry.address, settings.service_range)
         and all(_is_address(endpoint.address, settings.network) for endpoint in entry.endpoints)
         and all(0 < number < 65536 for port in ports for number in (port.host, port.container))
+        and all(0 < endpoint.port < 65536 for endpoint in entry.endpoints if endpoint.port)
         and all(port.address is None or _is_address(port.address) for port in ports)
         and all(_is_network(source) for port in ports for source in port.allow_from)
     )

@@ -134,10 +134,11 @@ def _services(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     yield f"ip daddr {settings.internal_resolver} {to_dns}:{INTERNAL_DNS_PORT}"
     yield from _skip_isolated(routing)
     for service in routing.services.values():
-        mapped = {(p.host, p.protocol) for target in service.targets for p in target.ports if p.host != p.container}
-        for port, protocol in sorted(mapped):
-            targets = [f"{target.address}:{target.target_port(port, protocol)}" for target in service.targets]
-            yield from _balance(f"ip daddr {service.address} {protocol.value} dport {port}", targets)
+        for port, protocol in sorted({(p.host, p.protocol) for endpoint in service.endpoints for p in endpoint.ports}):
+            destinations = service.destinations(port, protocol)
+            if destinations != [(target.address, port) for target in service.targets]:
+                targets = [f"{address}:{number}" for address, number in destinations]
+                yield from _balance(f"ip daddr {service.address} {protocol.value} dport {port}", targets)
         yield from _balance(f"ip daddr {service.address}", [target.address for target in service.targets])
 
 
@@ -154,7 +155,7 @@ def _published(routing: Routing) -> Iterator[str]:
     for published in routing.published:
         port = published.port
         match = f"meta nfproto ipv4 {_limits(port)}{port.protocol.value} dport {port.host}"
-        yield from _balance(match, [f"{target}:{port.container}" for target in published.targets])
+        yield from _balance(match, [f"{t}:{published.other_ports.get(t, port.container)}" for t in published.targets])
 
 
 def _balance(match: str, targets: Sequence[str]) -> Iterator[str]:
