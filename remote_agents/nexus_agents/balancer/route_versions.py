@@ -32,7 +32,8 @@ def serving_route(route: Route, endpoints: Endpoints, history: RouteHistory) -> 
     variants = [r for r in passing or (_for_endpoint(route, e, earlier) for e, _ in endpoints) if r]
     if route in passing or not variants:
         return route
-    return earlier[0] if earlier and earlier[0] in variants else variants[0]
+    applied = [(r.port, r.scheme, r.static_sha256) for r in earlier[:1]]
+    return next((r for r in variants if (r.port, r.scheme, r.static_sha256) in applied), variants[0])
 
 
 def can_serve(endpoint: Endpoint, route: Route) -> bool:

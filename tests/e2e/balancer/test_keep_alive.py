@@ -1,4 +1,4 @@
-"""Keep-alive connections, WebSockets and downloads while instances are added, restarted and removed.
+"""Keep-alive connections, WebSockets and downloads while instances are added, restarted, removed and killed.
 
 The load is real TLS traffic at full speed.
 """
@@ -16,14 +16,13 @@ import pytest
 
 from fabfile.artifacts.model import parse_version
 from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, fetch, make_tls_context
-from tests.e2e.support.lab import Lab, eventually, service_hosts, services
+from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts, services
 from tests.support.websocket_service import PACE, PROGRAM, EchoSocket, SlowDownload
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 ECHO = LoadTarget("127.0.7.6", "echo.lab.test")
 LATE = LoadTarget("127.0.7.6", "late.lab.test")
 STREAMS_SINCE = (2, 7, 0)  # the first Caddy version that can keep WebSockets open across a reload
-RELOADS = 40  # the minimum per test; requests are only at risk during a reload
 GRACE = 10.0  # seconds for which Caddy's old configuration may finish requests in flight
 
 
@@ -45,6 +44,11 @@ class KeepAliveClients:
         for thread in self._threads:
             thread.join(20)
 
+    def wait_for(self, count: int) -> None:
+        """Wait until `count` more requests have ended."""
+        total = self.sent + count
+        eventually(lambda: self.sent >= total)
+
     def _send_requests(self) -> None:
         connection = ConnectionPool(self._target, make_tls_context(self._target))
         while not self._stopping.is_set():
@@ -62,8 +66,8 @@ class KeepAliveClients:
 
 
 def caddy_reloads(lab: Lab) -> int:
-    """Count the route updates for hello in the balancer agent's log."""
-    return int(lab.run("lb1", "journalctl -u nexus-balancer -o cat | grep -c 'Caddy routes hello to'", check=False))
+    """Count the reloads in the balancer agent's log."""
+    return int(lab.run("lb1", "journalctl -u nexus-balancer -o cat | grep -c 'loaded a new config'", check=False))
 
 
 def change_instances(lab: Lab) -> None:
@@ -75,23 +79,41 @@ def change_instances(lab: Lab) -> None:
     eventually(lambda: services(lab)["hello"]["passing"] == 2)
 
 
-@pytest.mark.parametrize(("users", "pause"), [(16, 0.0), (64, 0.15)])
-def test_keep_alive_clients_survive_instance_changes(services_lab: Lab, users: int, pause: float) -> None:
-    """Scale up, restart and scale down repeatedly, until Caddy has reloaded `RELOADS` times.
-
-    At full speed, 64 clients would be limited by this process and not by the balancer, hence the pause.
-    If a client's thread stalls for the whole drain, Caddy closes its connection as idle, and a request that is sent at that
-    moment is lost. On a busy machine, this affects about one in 30,000 requests. Without the drain, each reload loses
-    several.
-    """
+def test_instance_changes_need_no_reload_and_fail_no_request(services_lab: Lab) -> None:
     before = caddy_reloads(services_lab)
-    with KeepAliveClients(HELLO, users, pause) as load:
-        while (reloads := caddy_reloads(services_lab) - before) < RELOADS:
-            change_instances(services_lab)
-            assert caddy_reloads(services_lab) - before >= reloads + 2, "the routes did not change under load"
-    assert load.sent > 1000
-    summary = f"{len(load.failures)} of {load.sent} in {reloads} reloads: {load.failures[:5]}"
-    assert len(load.failures) * 4 <= reloads, summary
+    with KeepAliveClients(HELLO, 16, 0.05) as load:
+        change_instances(services_lab)
+        load.wait_for(100)
+    assert (load.failures, caddy_reloads(services_lab)) == ([], before)
+
+
+def test_no_get_fails_while_the_dns_server_and_the_agents_are_frozen_or_dead(services_lab: Lab) -> None:
+    units = "nexus-dns nexus-balancer nexus-router"
+    with KeepAliveClients(HELLO, 8, 0.05) as load:
+        try:
+            for command in ("kill --signal STOP", "kill --signal KILL", "stop"):
+                services_lab.run("lb1", f"systemctl {command} {units}")
+                load.wait_for(200)
+        finally:
+            services_lab.run("lb1", f"systemctl restart {units}")
+        load.wait_for(200)
+    assert load.failures == []
+
+
+def test_no_get_fails_when_an_instance_dies_while_all_managers_are_down(services_lab: Lab) -> None:
+    worker = service_hosts(services_lab, "hello")[0]
+    try:
+        for manager in MANAGERS:
+            services_lab.run(manager, "systemctl kill --signal STOP consul")
+        with KeepAliveClients(HELLO, 8, 0.01) as load:
+            load.wait_for(100)
+            services_lab.run(worker, "kill -KILL $(systemctl show -P MainPID 'nexus-svc-hello*' | grep '^[1-9]')")
+            load.wait_for(600)
+    finally:
+        for manager in MANAGERS:
+            services_lab.run(manager, "systemctl kill --signal CONT consul")
+    assert load.failures == []
+    services_lab.wait_healthy()
 
 
 @pytest.fixture

@@ -59,7 +59,7 @@ def test_every_host_exports_its_metrics(services_lab: Lab) -> None:
     ]
     for name in ("nexus_service_up", "nexus_service_cpu_seconds_total", "nexus_service_memory_bytes"):
         assert values_by_label(running[name], "service")["hello"] > 0, name
-    eventually(lambda: "caddy_reverse_proxy_upstreams_healthy" in metrics(lab)["lb1"])
+    eventually(lambda: "caddy_admin_http_requests_total" in metrics(lab)["lb1"])
     for host in HOSTS:
         resident = lab.run(host, "grep VmRSS /proc/$(systemctl show -P MainPID nexus-metrics)/status").split()[1]
         assert int(resident) < 30_000, host

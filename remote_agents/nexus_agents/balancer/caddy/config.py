@@ -82,7 +82,7 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "peers": the ADDRESS:PORT of each other load balancer's HTTP server.
             - "trusted_proxies": a list of networks.
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
-            - "hold", "upstreams", "black_hole": `can_hold`, `directory` and `black_hole` of `DeliverySettings`.
+            - "hold", "upstreams", "black_hole": `is_current`, `directory` and `black_hole` of `DeliverySettings`.
             - "static": the directory of the symlinks that `static_files` maintains.
             - "runtime", "handover": the arguments of `drain_route`.
     """
@@ -168,7 +168,7 @@ def _service_routes(
     common: Json = {"trusted_proxies": list(trusted)} if trusted else {}
     delivery = DeliverySettings(
         directory=settings.get("upstreams") or UPSTREAMS_DIR,
-        can_hold=bool(settings.get("hold")),
+        is_current=bool(settings.get("hold")),
         black_hole=settings.get("black_hole") or f"{BLACK_HOLE}:0",
         proxy_options={**common, "stream_close_delay": streams} if streams else common,
     )

@@ -37,6 +37,9 @@ _REPEATABLE: Json = {
     "header": {"Transfer-Encoding": None, "Upgrade": None},
     "vars": {"{http.request.header.Content-Length}": ["", "0"]},
 }
+# An HTTP/2 request can have a body that no header declares. On a kept connection, an instance that does not read the body
+# would parse it as the next request.
+_DISCARD_BODY: Json = {"handler": "request_body", "set": "{nexus.nothing}"}
 # Caddy exposes the cause of a failure only as text. test_real_retries.py checks these patterns against each release.
 _UNDELIVERED: Json = {"vars_regexp": {_MESSAGE: {"pattern": "^(dial |making dial info|tls: first record)"}}}
 _RESET: Json = {"vars_regexp": {_MESSAGE: {"pattern": "(reset by peer|connection abort|broken pipe)$"}}}
@@ -52,7 +55,7 @@ class DeliverySettings:
     """What all routes of a load balancer share."""
 
     directory: str  # of `upstream_files`
-    can_hold: bool  # whether Caddy has `{file.*}` placeholders and retains a request's body after a failed dial
+    is_current: bool  # Caddy 2.11.2 or later: it has `{file.*}`, can discard a body, and retains one after a failed dial
     black_hole: str  # an ADDRESS:PORT to which connections time out
     proxy_options: Json  # for each `reverse_proxy` handler
 
@@ -64,13 +67,13 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     text = f"Service {route.service} has no healthy instances. Try again in a few seconds.\n"
     unavailable = text_response(503, text, RETRY_AFTER)
     # Connections to a wildcard's instances differ in their TLS server name.
-    can_keep = not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain))
+    can_keep = settings.is_current and not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain))
     first = [
         *_select(route, group, unavailable, settings),
-        *([{"match": [_REPEATABLE], "handle": [_kept_proxy(proxy, group)]}] if can_keep else []),
+        *([{"match": [_REPEATABLE], "handle": [_DISCARD_BODY, _kept_proxy(proxy, group)]}] if can_keep else []),
         {"handle": [proxy]},
     ]
-    retryable = [_UNDELIVERED, _REPEATABLE] if settings.can_hold else [_REPEATABLE]
+    retryable = [_UNDELIVERED, _REPEATABLE] if settings.is_current else [_REPEATABLE]
     recovery = [
         {"match": [_LANES_BUSY], "handle": [_attempt(proxy)]},
         {"match": [{"not": retryable}, {**_TIMED_OUT, "not": [_UNDELIVERED]}], "handle": [_FAIL]},
@@ -118,7 +121,7 @@ def _map(source: str, patterns: dict[str, str]) -> Json:
 
 def _lookup(settings: DeliverySettings, group: str, entry: str = _BUCKET) -> list[Json]:
     """Return matchers that select the instance at `entry`. The second one covers a directory that was just replaced."""
-    policy = "first_exist_fallback" if settings.can_hold else "first_exist"  # the newer one does not open the file
+    policy = "first_exist_fallback" if settings.is_current else "first_exist"  # the newer one does not open the file
     return [{"file": {"root": f"{settings.directory}/{group}/{entry}", "try_files": ["/*"], "try_policy": policy}}] * 2
 
 
@@ -156,7 +159,7 @@ def _retries(route: Route, group: str, proxy: Json, settings: DeliverySettings, 
     deadline = {"handle": [{**_map("{http.request.duration_ms}", {_EXPIRED: in_time}), "defaults": ["expired"]}]}
     following = [*_lookup(settings, group, f"after-{_ID}"), *_lookup(settings, group)]
     steps = [deadline, *[{"match": following, "handle": attempt([_SELECTED], **proxy["load_balancing"])}] * 2]
-    if not settings.can_hold:
+    if not settings.is_current:
         return [*steps, *[{"match": following, "handle": attempt([_SELECTED], try_duration="1s")}] * 4]
     slots = [f"{{file.{settings.directory}/{group}/{slot}}}" for slot in SLOTS]
     return [

@@ -23,7 +23,7 @@ from nexus_agents.balancer.caddy import admin
 from nexus_agents.balancer.caddy.admin import CaddyAdmin, CaddyUnreachableError
 from nexus_agents.balancer.caddy.config import build_config, encode
 from nexus_agents.balancer.publisher import BalancerInput, Publisher
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import Route, Scheme
 from tests.support.caddy.binaries import caddy_binary, count_listeners, free_ports
 from tests.support.caddy.config_reader import route
 from tests.support.caddy.server import echo_instance, send_request
@@ -64,7 +64,7 @@ def balancer_settings(version: str, directory: Path, **overrides: Any) -> dict[s
 
 ALL_KINDS = (
     route(headers={"X-Frame-Options": None, "X-Own": "a {brace}"}),
-    route("alone", path="/api", sticky=True, scheme="h2c", timeout=0.5),
+    route("alone", path="/api", sticky=True, scheme=Scheme.H2C, timeout=0.5),
     route("gone", domain="gone.example.org"),
     route("public", domain="www.example.org"),
     route("bare", domain="192.0.2.7"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 import struct
@@ -108,7 +109,7 @@ DEAD = ("127.0.0.1", 1)
 @pytest.fixture
 def holding(balancer: Balancer) -> Balancer:
     if not balancer.publisher._settings["hold"]:
-        pytest.skip("this Caddy can neither hold a request nor retry one with a body")
+        pytest.skip("this Caddy neither holds requests nor keeps connections")
     return balancer
 
 
@@ -147,12 +148,12 @@ def recording(together: int = 1) -> tuple[type[Dropping], list[tuple[str, int]],
     return Recording, requests, connections
 
 
-def test_only_gets_reuse_connections_and_idle_ones_are_closed(balancer: Balancer) -> None:
+def test_only_gets_reuse_connections_and_idle_ones_are_closed(holding: Balancer) -> None:
     handler, requests, connections = recording()
     with echo_instance(handler=handler) as address:
-        balancer.publish([route()], address)
+        holding.publish([route()], address)
         for method in ("GET", "POST") * 10:
-            assert balancer.request("web.test", f"/{method}", method).status == 204
+            assert holding.request("web.test", f"/{method}", method).status == 204
         gets, posts = ({port for path, port in requests if path == name} for name in ("/GET", "/POST"))
         assert len(gets) < len(posts) == 10
         wait(lambda: not connections)
@@ -277,3 +278,13 @@ def test_a_retried_authentication_does_not_repeat_the_request(balancer: Balancer
 def test_numbers_below(limit: int) -> None:
     pattern = re.compile(numbers_below(limit))
     assert [n for n in range(2 * limit + 100) if pattern.fullmatch(str(n))] == list(range(limit))
+
+
+@pytest.mark.parametrize(("version", "size"), [("--http1.1", 3), ("--http2", 0)])
+def test_a_body_never_enters_a_kept_connection(holding: Balancer, instance: Instance, version: str, size: int) -> None:
+    """The GET has a body of undeclared length."""
+    holding.publish([route()], instance)
+    target = ["--resolve", f"web.test:{holding.https}:127.0.0.1", f"https://web.test:{holding.https}/"]
+    argv = ["curl", "-ksS", "--noproxy", "*", version, "-H", "Expect:", "-X", "GET", "-T", "-", *target]
+    echoed = json.loads(subprocess.run(argv, input=b"abc", capture_output=True, check=True).stdout)
+    assert (echoed["size"], echoed["headers"].get("Connection")) == (size, "close" if size else None)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.resources import SCRIPTS_DIR
+from nexus_agents.common.router_files import BLACK_HOLE
 from nexus_agents.protocol.network import Endpoint, ServiceEntry
 from nexus_agents.protocol.spec import PortMapping, PortProtocol
 from tests.support.hosts.namespace import PATH
@@ -413,3 +414,23 @@ def test_single_host_routes_without_a_mesh_and_removal_leaves_nothing() -> None:
         host.namespace.run(f"mount -t tmpfs tmpfs /var/lib; . {SCRIPTS_DIR}/lib/remove_routing.sh; remove_routing")
         leftovers = "nft list ruleset; ls /run/netns; ls /sys/class/net/nexus0/brif; cat /proc/sys/net/ipv4/ip_forward"
         assert host.namespace.run(leftovers) == "0\n"
+
+
+def test_load_balancer_aborts_connections_to_a_dead_host_but_not_to_a_draining_instance(cluster: Cluster) -> None:
+    with cluster.instances["web.2"].open() as server, cluster.h1.open() as client:
+        server.bind((WEB_2, 0))
+        server.listen()
+        client.connect(server.getsockname())
+        services = changed("web", endpoints=(endpoint("web", WEB_1), endpoint("web.2", WEB_2, draining=True)))
+        cluster.apply(services)
+        client.sendall(b"x")
+        cluster.h1.tick(replace(network_state(services, cluster.serial), live_hosts=("h1",)))
+        with pytest.raises(ConnectionAbortedError):
+            client.sendall(b"x")
+
+
+def test_connections_to_the_black_hole_time_out(cluster: Cluster) -> None:
+    with cluster.h1.open() as client:
+        client.settimeout(SILENCE)
+        with pytest.raises(TimeoutError):
+            client.connect((BLACK_HOLE, 0))
