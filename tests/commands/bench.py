@@ -63,7 +63,7 @@ def scale(
 def balancer(
     c: Context, runs: int = 3, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
 ) -> None:
-    """Compare the load balancer's throughput with a bare Caddy. Needs the deployed lab; takes 30 minutes."""
+    """Compare the load balancer's throughput with a bare Caddy. Needs the deployed lab; takes 5 minutes."""
     from tests.bench.balancer import benchmark
 
     cluster, count = _load_lab(inventory_, runs)

@@ -8,28 +8,29 @@ from collections.abc import Mapping, Sequence
 KEEPALIVE, NO_KEEPALIVE = "bare Caddy, upstream keep-alive", "bare Caddy, no upstream keep-alive"
 PORTS = {KEEPALIVE: 9443, NO_KEEPALIVE: 9444}
 UNIT = "nexus-bench-caddy"
-_DIRECTORY = f"/run/{UNIT}"
+_DIRECTORY = f"/var/log/{UNIT}"  # on the file system of the managed access log
 BINARY = "/usr/local/bin/caddy"
 
 
-def caddyfile(domain: str, upstreams: Sequence[str], admin: str, ports: Mapping[str, int] = PORTS) -> str:
+def caddyfile(domain: str, upstreams: Sequence[str], directory: str, ports: Mapping[str, int] = PORTS) -> str:
     """Return a Caddyfile with two loopback sites: one with the default transport, one without upstream keep-alive.
 
     Args:
         upstreams: `ADDRESS:PORT` of each instance.
-        admin: The address of the admin API. It must differ from that of the managed Caddy.
+        directory: Where Caddy creates its admin socket and access log.
     """
     no_keepalive = " {\n\t\ttransport http {\n\t\t\tkeepalive off\n\t\t}\n\t}"
+    common = f"\tbind 127.0.0.1\n\ttls internal\n\tlog {{\n\t\toutput file {directory}/bare.log\n\t}}\n"
     sites = "".join(
-        f"https://{domain}:{port} {{\n\tbind 127.0.0.1\n\ttls internal\n\treverse_proxy {' '.join(upstreams)}{extra}\n}}\n"
+        f"https://{domain}:{port} {{\n{common}\treverse_proxy {' '.join(upstreams)}{extra}\n}}\n"
         for port, extra in ((ports[KEEPALIVE], ""), (ports[NO_KEEPALIVE], no_keepalive))
     )
-    return f"{{\n\tadmin {admin}\n\tauto_https disable_redirects\n\tskip_install_trust\n}}\n{sites}"
+    return f"{{\n\tadmin unix/{directory}/bare.sock\n\tauto_https disable_redirects\n\tskip_install_trust\n}}\n{sites}"
 
 
 def start_script(domain: str, upstreams: Sequence[str]) -> str:
     """Return a root shell script that restarts the bare Caddy as a transient unit and waits for both sites."""
-    text = shlex.quote(caddyfile(domain, upstreams, f"unix/{_DIRECTORY}/admin.sock"))
+    text = shlex.quote(caddyfile(domain, upstreams, _DIRECTORY))
     environment = " ".join(f"--setenv={name}={_DIRECTORY}" for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"))
     return f"""set -eu
 {stop_script()}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -14,19 +15,19 @@ from fabfile.lab import engine
 from fabfile.lab.compose import container_name
 from fabfile.lab.nodes import STATE_DIRECTORY
 from tests.bench.balancer import bare_caddy, services
-from tests.bench.balancer.http_load import HttpSample
+from tests.bench.balancer.http_load import HttpSample, parse_wrk
 from tests.bench.balancer.load_generators import Generator, find_wrk, python_generator, run_under_load, wrk
-from tests.bench.balancer.report import CHANGES, CONNECTIONS, NEXUS, NO_CHANGES, NOTES, Results, goals, results_table
+from tests.bench.balancer.report import CHANGES, CONNECTIONS, GET, NEXUS, NOTES, POST, Results, goals, results_table
 from tests.bench.harness import machine
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.tools import WORK
 from tests.bench.lab.cluster import LabCluster
 from tests.bench.lab.project import BenchProject
 
-_LOAD_SECONDS = 10.0  # duration of a load without changes
-_STEADY_TIMEOUT = 180.0  # seconds to wait for a steady state before each load
+_LOAD_SECONDS = 4.0  # duration of a load without changes
+_STEADY_TIMEOUT = 180.0  # seconds to wait for a steady state
 _PORTS = {NEXUS: 443, **bare_caddy.PORTS}
-LoadDuring = Callable[[int, int, Callable[[], None]], HttpSample]  # (port, connections, action to run under load)
+LoadDuring = Callable[[int, int, Callable[[], None], str], HttpSample]  # (port, connections, action under load, method)
 
 
 class Bench:
@@ -35,6 +36,7 @@ class Bench:
     def __init__(self, cluster: Cluster, lab: LabCluster, progress: Progress) -> None:
         self._lab, self._project, self._progress = lab, BenchProject(cluster, WORK / "balancer"), progress
         self._host = cluster.hosts_with_role("loadbalancer")[0].name
+        self._wrk: list[str] = []  # the command that runs wrk on that host, if there is one
         self.shipped, self.deploy_services = self._project.shipped, self._project.deploy
 
     def generator(self) -> Generator:
@@ -47,8 +49,17 @@ class Bench:
             pid = docker.run("inspect", "--format", "{{.State.Pid}}", node).strip()
             if Path(f"/proc/{pid}/ns/net").exists():  # missing if Docker runs on another machine
                 prefix = ["nsenter", "--target", pid, "--net"]
+                self._wrk = [*prefix, program]
                 return wrk(program, services.DOMAIN, self._project.directory / "hosts", prefix)
         return python_generator(services.DOMAIN, ["docker", "exec", "--interactive", node, "python3"], docker.env)
+
+    def describe_backend(self) -> str:
+        """Measure one instance without a proxy. The comparison needs it to be at least three times faster than Caddy."""
+        if not self._wrk:
+            return "The instances' own rate was not measured."
+        argv = [*self._wrk, "-t1", f"-c{max(CONNECTIONS)}", f"-d{_LOAD_SECONDS:g}s", f"http://{self._instances()[0]}/"]
+        sample = parse_wrk(subprocess.run(argv, capture_output=True, text=True, check=True).stdout)
+        return f"One instance without a proxy: {sample.rate:.0f} requests/s."
 
     def caddy_version(self) -> str:
         return self._lab.run(self._host, f"{bare_caddy.BINARY} version").split()[0].removeprefix("v")
@@ -91,13 +102,14 @@ def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
         try:
             bench.deploy_services(services.services(bench.shipped))
             load = partial(run_under_load, generator)
-            results = measure_rounds(
-                bench.prepare, {NO_CHANGES: _wait, CHANGES: bench.change}, _PORTS, load, count, progress
-            )
+            bench.prepare()
+            progress(backend := bench.describe_backend())
+            results = dict(measure_rounds(_wait, _PORTS, load, count, progress))
+            results[CONNECTIONS[0], CHANGES] = {NEXUS: [load(_PORTS[NEXUS], CONNECTIONS[0], bench.change)]}
             consul, caddy = lab.watcher().version(), bench.caddy_version()
         finally:
             bench.restore()
-    head = f"{machine.size()}. Caddy {caddy}. Consul {consul}. Load: {generator.name}. {count} rounds.\n"
+    head = f"{machine.size()}. Caddy {caddy}. Consul {consul}. Load: {generator.name}. {count} rounds. {backend}\n"
     return [head, results_table(results), goals(results), NOTES]
 
 
@@ -106,25 +118,23 @@ def _wait() -> None:
 
 
 def measure_rounds(
-    prepare: Callable[[], None],
-    phases: Mapping[str, Callable[[], None]],
+    wait: Callable[[], None],
     ports: Mapping[str, int],
     load: LoadDuring,
     count: int,
     progress: Progress,
 ) -> Results:
-    """Measure every balancer in `ports` for each phase and number of connections. Their order rotates each round."""
+    """Measure every balancer in `ports` for each method and number of connections. Their order rotates each round."""
     results: dict[tuple[int, str], dict[str, list[HttpSample]]] = {
-        (connections, phase): {name: [] for name in ports} for phase in phases for connections in CONNECTIONS
+        (connections, method): {name: [] for name in ports} for method in (GET, POST) for connections in CONNECTIONS
     }
     names = list(ports)
     for number in range(count):
         first = number % len(names)
-        for (connections, phase), samples in results.items():
+        for (connections, method), samples in results.items():
             for name in (*names[first:], *names[:first]):
-                prepare()
-                sample = load(ports[name], connections, phases[phase])
+                sample = load(ports[name], connections, wait, method)
                 samples[name].append(sample)
                 counted = f"{sample.rate:.0f} requests/s, {sample.lost} lost"
-                progress(f"  round {number + 1}/{count}  {connections} connections, {phase}  {name}: {counted}")
+                progress(f"  round {number + 1}/{count}  {connections} connections, {method}  {name}: {counted}")
     return results

@@ -1,4 +1,4 @@
-"""Send sequential requests on each of several keep-alive connections: `keepalive_load.py ADDRESS PORT DOMAIN CONNECTIONS`.
+"""Send sequential requests on keep-alive connections: `keepalive_load.py ADDRESS PORT DOMAIN CONNECTIONS METHOD`.
 
 It uses only the standard library, because it runs on the load balancer's host when wrk is unavailable. When stdin closes,
 it prints one JSON line with the fields of `http_load.HttpSample` and exits.
@@ -18,7 +18,8 @@ TIMEOUT = 15.0  # seconds until a request counts as lost
 
 
 class Load:
-    def __init__(self, address: str, port: int, domain: str) -> None:
+    def __init__(self, address: str, port: int, domain: str, method: str = "GET") -> None:
+        self._method, self._body = method, b"a=1" if method == "POST" else None
         self._address, self._port, self._domain = address, port, domain
         self._context = ssl.create_default_context()
         self._context.check_hostname, self._context.verify_mode = False, ssl.CERT_NONE
@@ -46,7 +47,7 @@ class Load:
             started = time.monotonic()
             try:
                 connection = connection or self._connect()
-                connection.request("GET", "/")
+                connection.request(self._method, "/", self._body)
                 response = connection.getresponse()
                 response.read()
                 good = response.status < 400
@@ -92,5 +93,5 @@ def _percentile(percent: int, ordered: "list[float]") -> float:
 
 
 if __name__ == "__main__":
-    load = Load(sys.argv[1], int(sys.argv[2]), sys.argv[3])
+    load = Load(sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[5])
     print(json.dumps(load.run(int(sys.argv[4]), lambda _: sys.stdin.buffer.read())), flush=True)

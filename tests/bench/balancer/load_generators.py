@@ -33,12 +33,12 @@ class Generator:
     """A load generator.
 
     Attributes:
-        argv: Returns the command line for a port and a number of connections.
+        argv: Returns the command line for a port, a number of connections and a method.
         by_signal: Whether it stops on SIGINT. Otherwise it stops when its stdin closes.
     """
 
     name: str
-    argv: Callable[[int, int], Sequence[str]]
+    argv: Callable[[int, int, str], Sequence[str]]
     parse: Callable[[str], HttpSample]
     by_signal: bool
     env: Mapping[str, str] = field(default_factory=lambda: dict(os.environ))
@@ -64,9 +64,12 @@ def wrk(program: str, domain: str, hosts: Path, prefix: Sequence[str] = ()) -> G
         prefix: A command prefix that enters the balancer's network namespace.
     """
     hosts.write_text(f"{_LOOPBACK} {domain}\n")
+    post = hosts.with_name("post.lua")
+    post.write_text('wrk.method = "POST"\nwrk.body = "a=1"\n')
 
-    def argv(port: int, connections: int) -> list[str]:
+    def argv(port: int, connections: int, method: str) -> list[str]:
         load = ["-t", "1", "-c", str(connections), "-d", f"{_MAX_SECONDS}s", "--timeout", "15s", "--latency"]
+        load += ["--script", str(post)] if method == "POST" else []
         with_hosts = ["unshare", "--mount", "sh", "-c", _WITH_HOSTS_FILE, "sh", str(hosts)]
         return [*prefix, *with_hosts, program, *load, f"https://{domain}:{port}/"]
 
@@ -83,16 +86,27 @@ def _wrk_version(program: str) -> str:
 def python_generator(domain: str, python: Sequence[str], env: Mapping[str, str] | None = None) -> Generator:
     """Return the fallback generator. `python` starts an interpreter on the balancer's host and forwards stdin to it."""
 
-    def argv(port: int, connections: int) -> list[str]:
-        return [*python, "-c", _KEEPALIVE_LOAD.read_text(encoding="utf-8"), _LOOPBACK, str(port), domain, str(connections)]
+    def argv(port: int, connections: int, method: str) -> list[str]:
+        return [
+            *python,
+            "-c",
+            _KEEPALIVE_LOAD.read_text(encoding="utf-8"),
+            _LOOPBACK,
+            str(port),
+            domain,
+            str(connections),
+            method,
+        ]
 
     name = "Python threads (they use more CPU than wrk, which moves the ratios towards 1)"
     return Generator(name, argv, parse_keepalive_load, by_signal=False, env=dict(env or os.environ))
 
 
-def run_under_load(generator: Generator, port: int, connections: int, action: Callable[[], None]) -> HttpSample:
+def run_under_load(
+    generator: Generator, port: int, connections: int, action: Callable[[], None], method: str = "GET"
+) -> HttpSample:
     """Generate load while `action` runs. Raises NexusError if the generator produced no result."""
-    argv = generator.argv(port, connections)
+    argv = generator.argv(port, connections, method)
     with tempfile.TemporaryFile("w+") as out:  # a pipe could fill up
         process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=out, stderr=out, env=generator.env)
         try:

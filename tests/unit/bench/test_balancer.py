@@ -17,10 +17,11 @@ from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.services import parser
 from nexus_agents.balancer.caddy.config import build_config, encode
+from nexus_agents.balancer.upstream_files import UpstreamFiles
 from tests.bench.balancer import bare_caddy, benchmark, keepalive_load, load_generators, report, services
 from tests.bench.balancer.bare_caddy import KEEPALIVE, NO_KEEPALIVE
 from tests.bench.balancer.http_load import HttpSample, lost_of_sent, parse_keepalive_load, parse_wrk, rate_ratio
-from tests.bench.balancer.report import CHANGES, NEXUS, NO_CHANGES
+from tests.bench.balancer.report import CHANGES, GET, NEXUS
 from tests.bench.lab.project import link_sources
 from tests.support.caddy.binaries import free_ports, newest_in_cache
 from tests.support.messages import make_route
@@ -87,7 +88,7 @@ def test_lost_of_sent_sums_all_rounds() -> None:
 
 
 RESULTS = {
-    (16, NO_CHANGES): {
+    (16, GET): {
         NEXUS: [sample(900), sample(960)],
         KEEPALIVE: [sample(1800), sample(2000)],
         NO_KEEPALIVE: [sample(1000)] * 2,
@@ -98,8 +99,8 @@ RESULTS = {
 
 def test_table_has_a_row_for_each_balancer() -> None:
     rows = report.results_table(RESULTS).splitlines()
-    assert rows[2] == "| 16, no changes | Nexus Ops | 930 | 900–960 | 2.50 | 9.00 | 0 of 18600 | 1 |"
-    assert rows[3] == f"| 16, no changes | {KEEPALIVE} | 1900 | 1800–2000 | 2.50 | 9.00 | 0 of 38000 | 0.49 (0.48–0.50) |"
+    assert rows[2] == "| 16, GET | Nexus Ops | 930 | 900–960 | 2.50 | 9.00 | 0 of 18600 | 1 |"
+    assert rows[3] == f"| 16, GET | {KEEPALIVE} | 1900 | 1800–2000 | 2.50 | 9.00 | 0 of 38000 | 0.49 (0.48–0.50) |"
     assert rows[6].endswith("| 1400 of 9400 | 1.25 (1.25–1.25) |")
     assert len(rows) == 8
 
@@ -107,8 +108,7 @@ def test_table_has_a_row_for_each_balancer() -> None:
 def test_goals_report_missed_ratios_and_lost_requests() -> None:
     lines = report.goals(RESULTS).splitlines()
     assert lines == [
-        f"- MISSED: 16 connections, Nexus Ops ÷ {KEEPALIVE} (at least 0.95): 0.49",
-        f"- MISSED: 16 connections, Nexus Ops ÷ {NO_KEEPALIVE} (at least 0.95): 0.93",
+        f"- MISSED: 16 connections, Nexus Ops ÷ {KEEPALIVE} (at least 0.9): 0.49",
         "- lost by Nexus Ops with changes: 2 of 10002",
     ]
 
@@ -146,7 +146,7 @@ def caddy(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def wait_until_ready(port: int) -> None:
-    """Wait for status 200. Caddy considers an upstream that started after it unhealthy for a second."""
+    """Wait for status 200."""
     target = LoadTarget("127.0.0.1", services.DOMAIN, port=port)
     deadline = time.monotonic() + 60
     while True:
@@ -167,8 +167,8 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
     upstreams = [("127.0.0.1", first), ("127.0.0.1", second)]
     ports = {NEXUS: managed, KEEPALIVE: keepalive, NO_KEEPALIVE: no_keepalive}
     dials = [f"{host}:{port}" for host, port in upstreams]
-    (tmp_path / "Caddyfile").write_text(bare_caddy.caddyfile(services.DOMAIN, dials, f"unix/{tmp_path}/bare.sock", ports))
-    route = make_route("bench", domain=services.DOMAIN, check_path="/")
+    (tmp_path / "Caddyfile").write_text(bare_caddy.caddyfile(services.DOMAIN, dials, str(tmp_path), ports))
+    route = make_route("bench", domain=services.DOMAIN)
     settings = {
         "email": None,
         "internal": True,
@@ -177,9 +177,11 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
         "bind": "127.0.0.1",
         "access_log": f"{tmp_path}/access.log",
         "listen": f"unix/{tmp_path}/managed.sock",
+        "upstreams": f"{tmp_path}/upstreams",
         "runtime": str(tmp_path),
     }
-    (tmp_path / "managed.json").write_bytes(encode(build_config([route], {"bench": upstreams}, settings)))
+    (tmp_path / "managed.json").write_bytes(encode(build_config([route], settings)))
+    UpstreamFiles(f"{tmp_path}/upstreams").write("bench", upstreams)
 
     def home_variables(subdirectory: str) -> Mapping[str, str]:
         return {name: str(tmp_path / subdirectory) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
@@ -211,26 +213,24 @@ def load_until(enough: int) -> benchmark.LoadDuring:
             assert time.monotonic() < deadline, "the load makes no progress"
             time.sleep(0.02)
 
-    def measure(port: int, connections: int, action: Callable[[], None]) -> HttpSample:
+    def measure(port: int, connections: int, action: Callable[[], None], method: str) -> HttpSample:
         action()
-        return HttpSample(**keepalive_load.Load("127.0.0.1", port, services.DOMAIN).run(connections, wait))  # type: ignore[arg-type]
+        return HttpSample(**keepalive_load.Load("127.0.0.1", port, services.DOMAIN, method).run(connections, wait))  # type: ignore[arg-type]
 
     return measure
 
 
 @pytest.mark.slow
 def test_every_balancer_is_measured_in_every_phase_without_loss(balancers: Mapping[str, int]) -> None:
-    phases_run, prepared, messages = list[str](), list[str](), list[str]()
-    phases = {NO_CHANGES: lambda: phases_run.append(NO_CHANGES), CHANGES: lambda: phases_run.append(CHANGES)}
-    results = benchmark.measure_rounds(lambda: prepared.append(""), phases, balancers, load_until(50), 1, messages.append)
+    messages = list[str]()
+    results = benchmark.measure_rounds(lambda: None, balancers, load_until(50), 1, messages.append)
     counted = {
         key: {name: (s[0].lost, s[0].good >= 50, 0 < s[0].p50 <= s[0].p99) for name, s in samples.items()}
         for key, samples in results.items()
     }
     expected = dict.fromkeys((NEXUS, KEEPALIVE, NO_KEEPALIVE), (0, True, True))
-    assert counted == {(n, phase): expected for n in (16, 64) for phase in (NO_CHANGES, CHANGES)}
-    assert phases_run == [NO_CHANGES] * 6 + [CHANGES] * 6
-    assert (len(prepared), len(messages)) == (12, 12)
+    assert counted == {(n, phase): expected for n in (16, 64) for phase in (GET, report.POST)}
+    assert len(messages) == 12
     assert len(report.results_table(results).splitlines()) == 2 + 12
 
 
@@ -238,28 +238,29 @@ def test_balancer_order_rotates_between_rounds() -> None:
     """The first balancer of a round runs on a machine that is not warmed up."""
     requested_ports: list[int] = []
 
-    def load(port: int, connections: int, action: Callable[[], None]) -> HttpSample:
+    def load(port: int, connections: int, action: Callable[[], None], method: str) -> HttpSample:
         requested_ports.append(port)
         return sample(100)
 
     ports = {NEXUS: 1, KEEPALIVE: 2, NO_KEEPALIVE: 3}
-    benchmark.measure_rounds(lambda: None, {NO_CHANGES: lambda: None}, ports, load, 3, lambda _: None)
-    assert requested_ports == [1, 2, 3, 1, 2, 3, 2, 3, 1, 2, 3, 1, 3, 1, 2, 3, 1, 2]
+    benchmark.measure_rounds(lambda: None, ports, load, 3, lambda _: None)
+    assert requested_ports == [1, 2, 3] * 4 + [2, 3, 1] * 4 + [3, 1, 2] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("wrk") is None, reason="needs wrk, and root for its hosts file")
 def test_wrk_connects_by_domain_name(balancers: Mapping[str, int], tmp_path: Path) -> None:
     """wrk must resolve the domain to loopback and send it as SNI, or a balancer has no certificate to offer."""
     load = load_generators.wrk(str(shutil.which("wrk")), services.DOMAIN, tmp_path / "hosts")
     assert load.name.startswith("wrk 4")
     for port in balancers.values():
-        result = load_generators.run_under_load(load, port, 16, lambda: time.sleep(3))
+        result = load_generators.run_under_load(load, port, 16, lambda: time.sleep(3), report.POST)
         assert (result.lost, result.good > 0, 0 < result.p50 <= result.p99) == (0, True, True)
 
 
 def test_refused_connections_count_as_lost_requests() -> None:
     (port,) = free_ports(1)
-    lost = load_until(20)(port, 2, lambda: None)
+    lost = load_until(20)(port, 2, lambda: None, GET)
     assert (lost.good, lost.lost >= 20, lost.p99) == (0, True, 0)
 
 
