@@ -6,6 +6,7 @@
 - `assets`: extract assets from an image, for pulls and deploys (`worker.files.assets`).
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
+- `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
 - `check`: the periodic drift check (`drift.check`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `errand`: make an outbound network call for the alerts agent (`alerts.sender`).
@@ -52,6 +53,10 @@ def main(argv: list[str]) -> int:
         from .worker.files import assets
 
         return assets.main(argv[1:])
+    if argv[:1] == ["failure-log"] and len(argv) == 3:
+        from .worker.health import failure_log
+
+        return failure_log.main(argv[1:])
     if argv[:1] == ["secret-owner"] and len(argv) == 4:
         from .worker.files import secret_owner
 

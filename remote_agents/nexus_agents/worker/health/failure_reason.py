@@ -1,11 +1,12 @@
 """Explain why an instance is not running, from its log and its check output.
 
-The reason is one line: the last line of the log, how the process exited, or the output of the check. `read_log` queries
+The reason is one line: the error in the log, how the process exited, or the output of the check. `read_log` queries
 the journal, `explain` is pure, and `FailureReasons` decides when to query.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import subprocess
@@ -18,8 +19,9 @@ from ...protocol.reports import InstanceState
 from ..files.secret_masking import make_masker
 from ..lifecycle import Evaluation
 from ..volumes.mounts import volumes_unit
+from .log_excerpt import select_excerpt
 
-JOURNAL_LINES = 30
+JOURNAL_LINES = 200  # a server may log its shutdown at length after the error
 MAX_REASON_LENGTH = 200  # characters
 JOURNAL_TIMEOUT = 3.0  # seconds
 MAX_LOOKUPS_PER_TICK = 3  # journal queries per reconciliation; each one delays the other instances
@@ -49,12 +51,22 @@ def read_log(instance: str) -> list[Mapping[str, Any]]:
     The service's secrets are masked in each MESSAGE. The list is empty if the journal cannot be read.
     """
     units = [f"--unit={unit}" for unit in (unit_name(instance), volumes_unit(instance))]
-    argv = ["journalctl", "--quiet", "--no-pager", "--output=json", f"--lines={JOURNAL_LINES}", *units]
+    return read_journal(instance, units, JOURNAL_LINES)
+
+
+def read_journal(instance: str, matches: Iterable[str], lines: int) -> list[Mapping[str, Any]]:
+    """Return the last entries that journalctl's `matches` select, as `read_log` does."""
+    fields = "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_SYSTEMD_INVOCATION_ID"
+    argv = ["journalctl", "--quiet", "--no-pager", "--output=json", fields, f"--lines={lines}", *matches]
     try:
         result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=JOURNAL_TIMEOUT, errors="replace")
         entries = [json.loads(line) for line in result.stdout.splitlines()]
     except (subprocess.TimeoutExpired, OSError, ValueError):
         return []
+    for entry in entries:
+        if isinstance(entry.get("MESSAGE"), list):  # journald returns a line with color codes as a list of bytes
+            with contextlib.suppress(TypeError, ValueError):
+                entry["MESSAGE"] = bytes(entry["MESSAGE"]).decode()
     mask = make_masker(instance)
     return [{**e, "MESSAGE": mask(e["MESSAGE"])} if isinstance(e.get("MESSAGE"), str) else e for e in entries]
 
@@ -65,7 +77,7 @@ def explain(entries: Iterable[Mapping[str, Any]], running: bool = False) -> Reas
     Args:
         running: Whether the process is running. If so, entries from before its last start are ignored.
     """
-    last_line = exit_status = ""
+    output, last_exited, exit_status = list[str](), list[str](), ""
     for entry in entries:
         text = entry.get("MESSAGE")
         if not isinstance(text, str) or not text.strip():  # journald returns a binary message as a list of bytes
@@ -73,10 +85,16 @@ def explain(entries: Iterable[Mapping[str, Any]], running: bool = False) -> Reas
         if entry.get("SYSLOG_IDENTIFIER") == _SYSTEMD:
             match = _EXIT_MESSAGE.search(text)
             exit_status = f"{match[1]}, {match[2]}" if match else exit_status
-            if running and text.startswith("Started "):
-                last_line = ""
+            if match:
+                last_exited = output  # the same list, because the journal may store the last lines after this message
+            elif text.startswith("Starting ") or (text.startswith("Started ") and (running or output is last_exited)):
+                output = []
         elif not any(ignored in text for ignored in _IGNORED_MESSAGES):
-            last_line = " ".join(text.split())
+            output.append(text)
+    excerpt = select_excerpt(output)
+    if not running and not excerpt.has_error and last_exited:  # the next run has started, but has not failed yet
+        excerpt = select_excerpt(last_exited)
+    last_line = " ".join(excerpt.headline.split())
     if running:
         return Reason(_sanitize(last_line))
     return Reason(

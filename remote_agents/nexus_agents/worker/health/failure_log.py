@@ -1,0 +1,35 @@
+"""The `failure-log` subcommand: print the log lines that explain why a version of an instance failed.
+
+Usage, as root: `nexus-agents.pyz failure-log INSTANCE REVISION`. It runs on the worker because only the worker has the
+secret values of every version, which it masks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from ...protocol.keys import unit_name
+from .failure_reason import read_journal
+from .log_excerpt import Excerpt, select_excerpt
+
+JOURNAL_LINES = 2000  # a Go program prints the stack of every goroutine
+
+
+def main(argv: Sequence[str]) -> int:
+    """Print the lines, if there are any, and return 0."""
+    instance, revision = argv
+    matches = [f"_SYSTEMD_UNIT={unit_name(instance)}", f"NEXUS_REVISION={revision}"]
+    for line in explain_last_runs(read_journal(instance, matches, JOURNAL_LINES)).lines:
+        print(line)
+    return 0
+
+
+def explain_last_runs(entries: Iterable[Mapping[str, Any]]) -> Excerpt:
+    """Return the better excerpt of the last two runs: a revert often stops the last one before it reaches the error."""
+    runs: dict[str, list[str]] = {}
+    for entry in entries:
+        if isinstance(message := entry.get("MESSAGE"), str):
+            runs.setdefault(str(entry.get("_SYSTEMD_INVOCATION_ID")), []).extend(message.splitlines())
+    excerpts = [select_excerpt(lines) for lines in list(runs.values())[-2:]]
+    return max(reversed(excerpts), key=lambda excerpt: (excerpt.has_error, len(excerpt.lines)), default=Excerpt())
