@@ -20,7 +20,7 @@ from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
 from .image import ImageBuild
 from .routes import MaintenancePage, ServiceRoute
-from .versions import with_current_settings
+from .versions import ServiceVersions, with_current_settings
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 
@@ -232,6 +232,12 @@ class Published:
     anonymous_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # service -> paths in its container
     hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing
     unreadable: tuple[str, ...] = ()  # published services that are not in `services` because their spec is corrupt
+    versions: ServiceVersions | None = field(default=None, compare=False)  # see `deploy.retention`; None if unknown
+
+    @property
+    def needed(self) -> tuple[ServiceSpec, ...] | None:
+        """The versions that hosts must be able to run, or None if they are unknown."""
+        return self.versions.specs if self.versions else None
 
 
 def desired_services(services: Services) -> DesiredServices:

@@ -7,11 +7,13 @@ long as services.yml still describes that version, a deploy keeps the previous o
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from nexus_agents.protocol.codec import from_data, to_data
-from nexus_agents.protocol.spec import UNVERSIONED_KEYS, RolledBackVersion, ServiceSpec, content_hash
+from nexus_agents.protocol.rollouts import Rollout
+from nexus_agents.protocol.spec import UNVERSIONED_KEYS, NetworkMode, RolledBackVersion, ServiceSpec, content_hash
 
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
 _UNVERSIONED_FIELDS = UNVERSIONED_KEYS | {"secrets_digest"}
@@ -30,16 +32,41 @@ YAML_KEYS = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class ServiceVersions:
+    """The versions whose sources, images, secrets and files the workers need. A version may be listed several times.
+
+    Attributes:
+        active: Those that the primary may start: the desired, assigned and approved ones, and the targets of reverts.
+        previous: The targets of `service.rollback`.
+        rollouts: The primary's records, by service. A record may belong to a revision that is no longer desired.
+    """
+
+    active: tuple[ServiceSpec, ...] = ()
+    previous: tuple[ServiceSpec, ...] = ()
+    rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+
+    @property
+    def specs(self) -> tuple[ServiceSpec, ...]:
+        """One spec per version."""
+        return tuple({(s.name, s.revision, s.static_sha256): s for s in (*self.previous, *self.active)}.values())
+
+
 def version_digest(spec: ServiceSpec) -> str:
     """Return a digest that identifies the version. It does not depend on the values of secrets."""
     return content_hash({key: value for key, value in to_data(spec).items() if key not in _UNVERSIONED_FIELDS})
 
 
 def with_current_settings(previous: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return the spec of the `previous` version with the unversioned settings of `current`."""
+    """Return the spec of the `previous` version with the unversioned settings of `current`.
+
+    It gets the current secret values if both use the same secrets, so that a rollback does not undo a rotation.
+    """
     old = {key: value for key, value in to_data(previous).items() if key not in _ALWAYS_CURRENT_FIELDS}
     new = {key: value for key, value in to_data(current).items() if key in _ALWAYS_CURRENT_FIELDS}
     spec = from_data(ServiceSpec, old | new)
+    if _secret_usage(previous) != _secret_usage(current):
+        return replace(spec, secrets_digest=previous.secrets_digest)
     if spec.secrets_digest != previous.secrets_digest:
         return replace(spec, revision=content_hash(replace(spec, revision=""))[:12])
     return spec
@@ -67,23 +94,14 @@ def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
         return "it used different networks"  # a rollback must not undo isolation
     if current.hostname != before.hostname:  # another service may have that name now
         return "it used a different hostname"
-    files = {(file.source, file.sha256) for file in current.files}
-    if any((file.source, file.sha256) not in files for file in before.files):
-        return "it used different files"
-    if (current.secrets, current.secret_files) != (before.secrets, before.secret_files):
-        return "it used different secrets"
-    if current.port != before.port:
+    if current.port != before.port and current.network != NetworkMode.CLUSTER:
         return "it used a different port"
     if current.ports != before.ports:
         return "it used different ports"
     if (current.https_ports, current.h2c_ports) != (before.https_ports, before.h2c_ports):
         return "it used a different scheme"
-    if _secret_names_in_env(current) != _secret_names_in_env(before):  # the hosts only have the current secrets
-        return "it used different secrets"
     if _named_volumes(current) != _named_volumes(before):  # replicas and labels were validated for the current volumes
         return "it used different named volumes"
-    if current.check.path != before.check.path:  # the load balancers check that path too
-        return "it used a different health check path"
     return ""
 
 
@@ -105,5 +123,7 @@ def _named_volumes(spec: ServiceSpec) -> set[tuple[str, bool]]:
     return {(volume.source, volume.shared) for volume in spec.volumes if volume.is_named}
 
 
-def _secret_names_in_env(spec: ServiceSpec) -> set[str]:
-    return {part.partition(":")[0] for parts in spec.secret_env.values() for part in parts[1::2]}
+def _secret_usage(spec: ServiceSpec) -> tuple[dict[str, str], set[str]]:
+    """Return what `secrets_digest` covers apart from the values: the variables, and the names of all secrets."""
+    interpolated = {part.partition(":")[0] for parts in spec.secret_env.values() for part in parts[1::2]}
+    return dict(spec.secrets), {*spec.secrets.values(), *spec.secret_files, *interpolated}

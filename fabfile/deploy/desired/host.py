@@ -44,6 +44,7 @@ class ClusterContext:
         unmanaged_chains: Chains of other firewalls that block traffic by default.
         placements: Volume name -> the host that stores it.
         existing_service_files: The service files on each host. They are retained if there is no services.yml.
+        retained_files: The secrets and files of earlier service versions that each worker keeps.
         allowed_addresses: The hosts' own addresses, from which every firewall allows SSH. Derived.
         managers: The addresses that every Consul agent joins. Derived.
         network: The range of the cluster network. Derived.
@@ -66,6 +67,7 @@ class ClusterContext:
     services: Services = field(default_factory=Services)
     placements: Mapping[str, str] = field(default_factory=dict)
     existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
+    retained_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
     managers: tuple[str, ...] = field(init=False, compare=False, repr=False)
     network: str = field(init=False, compare=False, repr=False)
@@ -114,9 +116,11 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(scheduled_drills_manifest(context.cluster, host))
     if host.has_role("worker"):
         existing = context.existing_service_files.get(host.name, ())
-        registries = context.cluster.registries
+        registries, retained = context.cluster.registries, context.retained_files.get(host.name, ())
         parts.append(
-            service_files_manifest(context.services, context.secrets, host, existing, context.placements, registries)
+            service_files_manifest(
+                context.services, context.secrets, host, existing, context.placements, registries, retained
+            )
         )
     return Manifest(
         tuple(a for p in parts for a in p.accounts),

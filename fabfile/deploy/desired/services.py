@@ -31,6 +31,7 @@ from ...config.model.service import Service, Services
 from ...config.services.keys.secrets import check_service_secrets, fits_env_variable, instance_secret_names
 from ...facts.manifest import Directory, File, Manifest, text_file
 from ...facts.model import Facts
+from ...facts.paths import RETAINED_DIRECTORY
 from ...workspace.vault.credentials import with_password_hashes
 
 SERVICES_DIRECTORY = "/etc/nexus/services"
@@ -78,6 +79,24 @@ def _secrets_digest(stored: ServiceSecrets, service: Service) -> str:
     return _keyed_digest(stored, [service.name, _secret_values(stored, service)])
 
 
+def retained_secrets_file(stored: ServiceSecrets, spec: ServiceSpec, values_file: bytes) -> File | None:
+    """Extract a version's secrets from a host's values file. Returns None unless they match the spec's keyed digest."""
+    try:
+        entry = json.loads(values_file)["services"][spec.name]
+        values = {"variables": entry["variables"], "files": entry["files"]}
+        if _keyed_digest(stored, [spec.name, values]) != spec.secrets_digest:
+            return None
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+    content = {"salt": _keyed_digest(stored, "salt"), "services": {spec.name: {"digest": spec.secrets_digest, **values}}}
+    return text_file(retained_secrets_path(spec), json.dumps(content, sort_keys=True) + "\n", *_ROOT_ONLY)
+
+
+def retained_secrets_path(spec: ServiceSpec) -> str:
+    """Return where a worker stores the secrets of a version that services.yml no longer describes."""
+    return f"{RETAINED_DIRECTORY}/{spec.name}.secrets-{spec.secrets_digest}"
+
+
 def _keyed_digest(stored: ServiceSecrets, value: object) -> str:
     text = json.dumps(value, sort_keys=True, separators=(",", ":"))
     return hmac.new(bytes.fromhex(stored.key), text.encode(), hashlib.sha256).hexdigest()[:32]
@@ -97,6 +116,7 @@ def service_files_manifest(
     existing: Iterable[File],
     placements: VolumeHosts = MappingProxyType({}),
     registries: Mapping[str, RegistryLogin] = MappingProxyType({}),
+    retained: Iterable[File] = (),
 ) -> Manifest:
     """Return the files of all services that the host can run. Without a services.yml, retain the `existing` files."""
     files = tuple(file for file in existing if file.path.startswith(f"{SERVICES_DIRECTORY}/"))
@@ -105,14 +125,13 @@ def service_files_manifest(
         files = (
             *_secret_values_files(eligible, secrets.services),
             *(file for service in eligible for file in _project_files(service, services)),
+            *retained,
         )
         if stored := secrets.services:
             files = (*files, *registry_logins_file(eligible, registries, stored, _keyed_digest(stored, "registries")))
     if not files:
         return Manifest()
-    directories = [SERVICES_DIRECTORY] + [SERVICE_FILES_DIRECTORY] * any(
-        file.path.startswith(f"{SERVICE_FILES_DIRECTORY}/") for file in files
-    )
+    directories = sorted({SERVICES_DIRECTORY, *(file.path.rpartition("/")[0] for file in files)})
     return Manifest(directories=tuple(Directory(path, "0700", "root", "root") for path in directories), files=files)
 
 

@@ -17,7 +17,7 @@ from ...consul_client import lock
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
-from ...facts.paths import CONSUL_BINARY
+from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.network import DesiredHosts
+from nexus_agents.protocol.rollouts import Rollout
 
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
@@ -53,6 +54,7 @@ from .compatibility import check_agent_compatibility, check_balancers, supported
 from .diff import HostPlan, diff_host
 from .hosts import desired_hosts, diff_hosts
 from .network import links_to_test
+from .retained_files import HostCopies, StoreReader, plan_retained_files
 from .waves import managers_joining_first
 
 
@@ -76,6 +78,7 @@ class DeployPlan:
         images: The resolved images of the services, and the hosts to upload them to.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
         publishes: Whether the rollout ends by publishing the hosts and the services.
+        rollouts: The unfinished and failed rollouts of the desired versions, by service.
     """
 
     cluster: Cluster
@@ -99,6 +102,12 @@ class DeployPlan:
     moves_to_mesh: bool = False
     host_changes: tuple[str, ...] = ()
     publishes: bool = True
+    rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+
+    @property
+    def retries(self) -> dict[str, str]:
+        """The failed revisions that the deploy tries again, by service."""
+        return {name: record.revision for name, record in self.rollouts.items() if record.has_failed}
 
     def hosts_to_publish(self, published: DesiredHosts | None) -> DesiredHosts:
         """Return the list of hosts that replaces `published` once this plan is applied."""
@@ -151,6 +160,7 @@ def plan_deploy(
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
     old_ports_open: bool = False,
+    read_stored: StoreReader = lambda *_: b"",
 ) -> DeployPlan:
     """Check the preconditions, and compute the desired state and the changes of each selected host.
 
@@ -165,6 +175,7 @@ def plan_deploy(
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
         old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
+        read_stored: Reads the large secrets and files that must be retained.
     """
     state = StateDirectory(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
@@ -231,6 +242,7 @@ def plan_deploy(
     levels = consul.levels_to_apply(deployed, [h.name for h in selected])
     if len(levels) > 1 or min(deployed.values(), default=FULL_SECURITY_LEVEL) < FULL_SECURITY_LEVEL:
         checks.require_reachable([_with_security_hint(f) for f in errors])
+    copies = HostCopies(facts, secrets.services, read_stored)
     context = ClusterContext(
         cluster,
         cluster_id,
@@ -249,6 +261,7 @@ def plan_deploy(
         services=services,
         placements=(published or Published()).volume_hosts,
         existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
+        retained_files={h.name: plan_retained_files(h, services, published, copies, prune=bool(changes)) for h in selected},
     )
     plans = _plan_hosts(context, selected, builds, facts)
     if level is None:
@@ -290,7 +303,13 @@ def plan_deploy(
         ),
         host_changes=diff_hosts(listed, hosts) if published else (),
         moves_to_mesh=moves_to_mesh,
+        rollouts=_desired_rollouts(services, published),
     )
+
+
+def _desired_rollouts(services: Services, published: Published | None) -> dict[str, Rollout]:
+    records = published.versions.rollouts if published and published.versions else {}
+    return {s.name: records[s.name] for s in services if s.name in records and records[s.name].revision == s.spec().revision}
 
 
 def _spec_format(fact: Facts) -> int:

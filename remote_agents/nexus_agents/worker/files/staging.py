@@ -2,13 +2,15 @@
 
 A deploy uploads them to `UPLOAD_DIR` before it publishes the services, and the spec contains their digests. Each instance
 gets its own copies under /run when it starts. A restart, by systemd or after a crash loop, therefore never picks up the
-next version's values, and no version starts with the values of another. If a deploy is interrupted, the version that is
-still desired finds its values in the host's previous generation.
+next version's values, and no version starts with the values of another. The values of the versions that a revert or a
+rollback needs are in `UPLOAD_DIR/retained`. If a deploy that removes a service is interrupted, the service finds its values
+in the host's previous generation.
 """
 
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
 import json
 import os
@@ -90,7 +92,7 @@ def start_blocker(spec: ServiceSpec, runtime_dir: str) -> str:
 
 
 def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
-    """Load the spec's secrets and files from the last deploy, the previous deploy, or the instance's own copies.
+    """Load the spec's secrets and files from the uploaded, the retained or the instance's own copies.
 
     Raises:
         MissingFilesError: The required version is in none of them, or the source is missing.
@@ -102,7 +104,7 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
     public = InstanceFiles(contents=contents, executables=frozenset(file.sha256 for file in spec.files if file.executable))
     if not digest:
         return public
-    for path in _value_files(copies_dir):
+    for path in _value_files(spec.name, copies_dir):
         entry = _read_values(path, spec.name)
         if entry.get("digest") == digest:
             with contextlib.suppress(KeyError, TypeError, ValueError):
@@ -110,21 +112,22 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
                 composed = _interpolate_secrets(spec.secret_env, files)
                 aliases = {alias: name for alias, name in spec.secret_paths.items() if "/" not in alias}
                 return replace(public, digest=digest, variables=variables, secrets=files, composed=composed, aliases=aliases)
-    raise MissingFilesError("secrets for this version not found on this host; inv deploy uploads only the latest")
+    raise MissingFilesError("secrets for this version not found on this host; run inv deploy")
 
 
 def secret_values(instance: str, runtime_dir: str) -> set[str]:
     """Return the service's secret values of every version on this host, because its log spans several versions."""
     values: set[str] = set()
-    for path in _value_files(instance_dir(instance, runtime_dir)):
+    for path in _value_files(service_of(instance), instance_dir(instance, runtime_dir)):
         entry = _read_values(path, service_of(instance))
         with contextlib.suppress(KeyError, AttributeError):
             values.update(map(str, (*entry["variables"].values(), *entry["files"].values())))
     return values
 
 
-def _value_files(copies_dir: str) -> tuple[str, ...]:
-    return (*_uploaded_paths("secret-values.json"), f"{copies_dir}/{_VALUES_FILE}")
+def _value_files(service: str, copies_dir: str) -> tuple[str, ...]:
+    retained = glob.glob(f"{UPLOAD_DIR}/retained/{service}.secrets-*")
+    return (*_uploaded_paths("secret-values.json"), *retained, f"{copies_dir}/{_VALUES_FILE}")
 
 
 def _interpolate_secrets(variables: Mapping[str, Sequence[str]], values: Mapping[str, str]) -> dict[str, str]:
@@ -225,11 +228,13 @@ def _read_values(path: str, service: str) -> Mapping[str, Any]:
 def _read_content(service: str, file: FileMount, copies_dir: str) -> bytes:
     """Return the first copy of the file that has the expected checksum. Raises MissingFilesError."""
     source, digest = file.source, file.sha256
-    for path in (*_uploaded_paths(f"files/{service}.{source.replace('/', '+')}"), f"{copies_dir}/{digest}"):
+    uploaded = _uploaded_paths(f"files/{service}.{source.replace('/', '+')}")
+    renamed = glob.glob(f"{UPLOAD_DIR}/files/{service}.*")  # a newer version may have the same content under another name
+    for path in (*uploaded, f"{UPLOAD_DIR}/retained/{service}.{digest[:32]}", f"{copies_dir}/{digest}", *renamed):
         with contextlib.suppress(OSError), open(path, "rb") as candidate:
             if hashlib.sha256(content := candidate.read()).hexdigest() == digest:
                 return content
-    raise MissingFilesError(f"file {source} for this version not found on this host; inv deploy uploads only the latest")
+    raise MissingFilesError(f"file {source} for this version not found on this host; run inv deploy")
 
 
 def _write(path: str, content: bytes, mode: int) -> None:
