@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -114,6 +115,7 @@ def plan(
         check_consul_upgrade,
         fetch_acl_drift,
         fetch_published_services,
+        fetch_stored_file,
         probe_hosts,
         refuse_orphans_and_duplicates,
         refuse_unlisted_members,
@@ -139,7 +141,16 @@ def plan(
         published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
         services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
         deploy_plan = plan_deploy(
-            cluster, services, selected, facts, errors, print_message, adopt, published=published, drift=drift
+            cluster,
+            services,
+            selected,
+            facts,
+            errors,
+            print_message,
+            adopt,
+            published=published,
+            drift=drift,
+            read_stored=partial(fetch_stored_file, fleet),
         )
         deploy_plan = replace(deploy_plan, images=images)
         refuse_orphans_and_duplicates(fleet, facts, selected)
@@ -154,7 +165,7 @@ def plan(
     if file:
         plan_file.write_plan(file, deploy_plan, hosts)
         print_message(f"plan saved to {out}; to apply it: inv deploy {out}")
-    if deploy_plan.has_changes:
+    if deploy_plan.has_changes or deploy_plan.retries:
         raise Exit(code=2)
 
 
@@ -199,7 +210,13 @@ def deploy(
     progress = JsonProgress() if json else None
     try:
         options = DeployOptions(
-            f"deploy --hosts {selector}", yes, adopt, rebuild_sources=True, check=check, progress=progress
+            f"deploy --hosts {selector}",
+            yes,
+            adopt,
+            rebuild_sources=True,
+            retry=[s.name for s in services],
+            check=check,
+            progress=progress,
         )
         run_deploy(cluster, services, selected, options)
     except Exit as exit_request:

@@ -6,17 +6,20 @@ Every command that deploys goes through `run_deploy`.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol.rollouts import RolloutState
+
 from ..common.errors import MultipleErrors
 from ..config.model.cluster import Cluster, Host
 from ..config.model.image import ImagePlan
-from ..config.model.service import Published, Service, Services, startup_allowance
+from ..config.model.service import Published, Service, Services
 from ..console.output import confirm, print_message
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
 from ..facts.managers import running_managers
@@ -28,6 +31,7 @@ from .plan.observe import (
     check_consul_upgrade,
     fetch_acl_drift,
     fetch_published_services,
+    fetch_stored_file,
     probe_hosts,
     refuse_if_locked,
     refuse_orphans_and_duplicates,
@@ -36,7 +40,6 @@ from .plan.observe import (
 from .views import ConsoleProgress
 
 if TYPE_CHECKING:
-    from ..health.services import RecentRestarts, ServicesHealth
     from .plan.planner import DeployPlan
     from .release_commands import ReleaseCommandRetry
 
@@ -52,10 +55,12 @@ class DeployOptions:
         required_hosts: The hosts that must be reachable; other unreachable hosts are skipped. None means all selected hosts.
         wait: Wait until the changed services are ready.
         rebuild_sources: Build and pack the sources of services instead of reusing the published ones.
+        retry: The services whose failed version is tried again. Only the deploy commands set it.
         on_confirmed: Called after the operator confirms and before the rollout.
         check: Called before the confirmation prompt. Raises to reject the plan.
         upgrade: Treat the deploy as a Consul upgrade even if the version is unchanged.
         removed_host: A host that is being removed and may still be listed as alive.
+        on_applied: Called once the cluster matches the plan, even an empty one, while the connections are still open.
     """
 
     command: str
@@ -64,11 +69,13 @@ class DeployOptions:
     required_hosts: tuple[Host, ...] | None = None
     wait: bool = True
     rebuild_sources: bool = False
+    retry: Collection[str] = ()
     on_confirmed: Callable[[Fleet], None] = lambda _: None
     check: Callable[[Fleet, DeployPlan], None] = lambda *_: None
     progress: ConsoleProgress | None = None
     upgrade: bool = False
     removed_host: str = ""
+    on_applied: Callable[[Fleet, PendingWork], None] = lambda *_: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,10 +84,12 @@ class PendingWork:
 
     Attributes:
         new_services: The services that are new to the cluster, for `wait_for_services`.
+        updated_services: The services of which it rolls out a version, likewise.
         summary: Returns the success message, to print after the last step that can fail.
     """
 
     new_services: tuple[Service, ...] = ()
+    updated_services: frozenset[str] = frozenset()
     summary: Callable[[], str] | None = None
 
 
@@ -108,6 +117,14 @@ class _PreparedDeploy:
         known = (self.published or Published()).services
         return tuple(service for service in self.services if service.name not in known)
 
+    @property
+    def updated_services(self) -> frozenset[str]:
+        """The services with a new revision, and those whose rollout is retried or was left unfinished."""
+        known = (self.published or Published()).services
+        changed = (s.name for s in self.plan.services if s.name in known and s.spec().revision != known[s.name].revision)
+        resumed = (name for name, record in self.plan.rollouts.items() if record.state is not RolloutState.MONITORING)
+        return frozenset((*changed, *resumed))
+
 
 def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: DeployOptions) -> PendingWork:
     """Deploy the selected hosts. Returns the remaining work, which is empty unless `options.wait` is false."""
@@ -120,11 +137,15 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         for error in prepared.plan.unreachable:
             print_message(f"warning: {error.message} (skipped)")
         if not prepared.plan.has_changes:
-            _finish_without_changes(fleet, prepared, options, progress)
+            with _pruning_afterwards(fleet, prepared, progress):
+                _finish_without_changes(fleet, prepared, options, progress)
+                options.on_applied(fleet, PendingWork(updated_services=prepared.updated_services))
             return PendingWork()
         _confirm_plan(fleet, prepared, options, progress)
         _run_passes(fleet, prepared, options, progress)
-        _await_services(fleet, prepared, options.wait)
+        with _pruning_afterwards(fleet, prepared, progress):
+            _await_services(fleet, prepared, options.wait)
+            options.on_applied(fleet, PendingWork(prepared.new_services, prepared.updated_services))
 
     def summary() -> str:
         changed = len(prepared.plan.changed_hosts)
@@ -135,9 +156,23 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
             f"the secrets changed since {shared_file_path(cluster).name} was written: run inv secrets.sync and commit it"
         )
     if not options.wait:
-        return PendingWork(prepared.new_services, summary)
+        return PendingWork(prepared.new_services, prepared.updated_services, summary)
     print_message(summary())
     return PendingWork()
+
+
+@contextmanager
+def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: ConsoleProgress) -> Iterator[None]:
+    """Remove unneeded sources and images after the block, even if the new version of a service failed."""
+    from .uploads.prune import prune_unused
+
+    prune = partial(prune_unused, fleet, prepared.plan, (prepared.published or Published()).needed, progress)
+    try:
+        yield
+    except Exit:
+        prune()
+        raise
+    prune()
 
 
 def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], options: DeployOptions) -> _PreparedDeploy:
@@ -161,9 +196,18 @@ def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], optio
         services = with_packed_sources(cluster, services, published)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
     plan = plan_deploy(
-        cluster, services, selected, facts, errors, print_message, options.adopt, published=published, drift=drift
+        cluster,
+        services,
+        selected,
+        facts,
+        errors,
+        print_message,
+        options.adopt,
+        published=published,
+        drift=drift,
+        read_stored=partial(fetch_stored_file, fleet),
     )
-    plan = replace(plan, images=images)
+    plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
@@ -176,13 +220,14 @@ def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], optio
 def _finish_without_changes(
     fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress
 ) -> None:
-    """Finish a deploy whose plan is empty, retrying any release commands that failed earlier."""
+    """Finish a deploy whose plan is empty, retrying any release commands and versions that failed earlier."""
     cluster, failed = fleet.cluster, prepared.failed_release_commands
     if failed.names:
         confirm(f"Retry the failed release command of {', '.join(failed.names)}?", options.yes)
-        failed.retry()
-        if options.wait:
-            wait_for_services(fleet, prepared.services)
+    if retries := prepared.plan.retries:
+        confirm(f"Retry the failed version of {', '.join(retries)}?", options.yes)
+    if failed.names or prepared.updated_services:
+        _await_services(fleet, prepared, options.wait)
         return
     if options.adopt:
         record_secrets_version(prepared.running_managers, cluster)  # otherwise the next command would be refused again
@@ -212,6 +257,7 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
     from .plan.planner import plan_deploy
     from .rollout.execute import roll_out
     from .rollout.network import connect_hosts
+    from .wait import wait_for_services
 
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
     images, is_first_pass = initial.images, True
@@ -225,7 +271,18 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             published = fetch_published_services(fleet, facts)
         is_first_pass, drift = False, initial.acl_drift or None
         return plan_deploy(
-            cluster, services, selected, facts, errors, print_message, options.adopt, level, published, drift, old_ports_open
+            cluster,
+            services,
+            selected,
+            facts,
+            errors,
+            print_message,
+            options.adopt,
+            level,
+            published,
+            drift,
+            old_ports_open,
+            read_stored=partial(fetch_stored_file, fleet),
         )
 
     def deploy_levels(levels: Sequence[int], old_ports_open: bool = False, publishes: bool = True) -> None:
@@ -241,7 +298,7 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
         deploy_levels(initial.levels[-1:], old_ports_open=True)
         if services.entries:
             prepared.failed_release_commands.retry()
-            wait_for_services(fleet, services, new=prepared.new_services)
+            wait_for_services(fleet, services, new=prepared.new_services, updated=prepared.updated_services)
 
     levels = initial.levels
     if initial.moves_to_mesh:
@@ -273,13 +330,18 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
 
 
 def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None:
-    """Retry failed release commands, then wait for the services if there is anything to wait for."""
+    """Retry failed release commands and versions, then wait for the services if there is anything to wait for."""
     from ..workspace.state import StateDirectory
+    from .previous_versions import retry_rollouts
+    from .wait import wait_for_services
 
     if prepared.plan.moves_to_mesh:  # the migration has done both
         return
-    if (prepared.failed_release_commands.retry() or prepared.plan.service_changes) and wait:
-        wait_for_services(fleet, prepared.services, new=prepared.new_services)
+    if retries := prepared.plan.retries:
+        print_message(f"{', '.join(retries)}: retrying the version that failed")
+        retry_rollouts(prepared.running_managers, retries)
+    if (prepared.failed_release_commands.retry() or prepared.plan.service_changes or prepared.updated_services) and wait:
+        wait_for_services(fleet, prepared.services, new=prepared.new_services, updated=prepared.updated_services)
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
 
 
@@ -290,83 +352,3 @@ def with_packed_sources(cluster: Cluster, services: Services, published: Publish
     from .uploads.build_sources import build_and_pack_sources  # lazy: most clusters have no sources
 
     return build_and_pack_sources(cluster, services, print_message, published)
-
-
-def wait_for_services(fleet: Fleet, services: Services, names: set[str] | None = None, new: Sequence[Service] = ()) -> None:
-    """Wait until the services match services.yml and are ready.
-
-    Args:
-        names: The services to wait for. None means all.
-        new: The services that are new to the cluster.
-
-    Raises:
-        Exit: With code 1 on timeout, or if a ready instance crashed during the wait, even if it is ready again.
-    """
-    from ..health.services import CrashDetector, ServicesHealth
-    from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
-    from .release_commands import retry_premature_release_commands, show_failed_release_commands
-
-    desired = {s.name for s in services}
-
-    def lists_all(health: ServicesHealth) -> bool:
-        return desired <= {s.name for s in health.services}
-
-    changed = [s for s in services if names is None or s.name in names]
-    seconds = SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
-    crash_detector = CrashDetector(names, {s.name for s in new})
-    latest = ServicesHealth()
-
-    def observe(health: ServicesHealth) -> None:
-        nonlocal latest
-        latest = health
-        crash_detector.observe(health)
-
-    converge = partial(
-        wait_until_converged,
-        fleet,
-        names,
-        seconds,
-        lambda text: print_message(f"services: {text}"),
-        lists_all,
-        observe,
-    )
-    if converge() or (retry_premature_release_commands(fleet, new) and converge()):
-        _fail_on_crashes(crash_detector.crashed)
-        print_message("All services are ready.")
-        return
-    show_failed_release_commands(fleet, changed)
-    _report_not_ready(fleet, latest, names, desired)
-    raise Exit(code=1)
-
-
-def _report_not_ready(fleet: Fleet, health: ServicesHealth, names: set[str] | None, desired: set[str]) -> None:
-    """Print the services that are not ready, and the rollbacks that could help."""
-    from ..health.queries import manager_remotes
-    from ..health.routing import find_loopback_listeners, probe_routers
-    from .previous_versions import can_roll_back
-
-    pending = [s for s in health.services if not s.is_converged and (names is None or s.name in names)]
-    not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))
-    print_message("error: not all services are ready" + (f": {', '.join(not_ready)}" if not_ready else ""))
-    print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
-    failing = {i.host for service in pending for i in service.instances if i.check_output}
-    probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
-    for problem in find_loopback_listeners(health.network, probes):
-        print_message(f"hint: {problem.text}")
-    if "all" in health.paused:
-        return
-    for service in pending:
-        # If all instances pass, the service only lacks hosts, and its version is not the cause.
-        version_works = bool(service.instances) and all(i.current and i.passing for i in service.instances)
-        if not version_works and can_roll_back(manager_remotes(fleet), service.name):
-            print_message(f"hint: to return to the previous version: inv service.rollback {service.name}")
-
-
-def _fail_on_crashes(crashed: Mapping[tuple[str, str], RecentRestarts]) -> None:
-    if not crashed:
-        return
-    for (name, host), restarts in crashed.items():
-        print_message(f"error: {name} on {host} crashed after it was ready: {restarts.text}")
-    name, _ = next(iter(crashed))
-    print_message(f"hint: the change is applied; inv service.logs {name} shows the cause")
-    raise Exit(code=1)

@@ -1,4 +1,4 @@
-"""Save the previous version of each service and roll back to it."""
+"""Save the previous version of each service, roll back to it, and retry a version that failed."""
 
 from __future__ import annotations
 
@@ -8,20 +8,32 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import TracksRejected, decode, to_data, try_decode
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
+from ..config.model.cluster import Cluster
 from ..config.model.service import Services, desired_services_digest
-from ..config.model.versions import build_rollback_spec, changed_version_keys, find_rollback_blocker, without_rollback_marker
+from ..config.model.versions import (
+    build_rollback_spec,
+    changed_version_keys,
+    find_rollback_blocker,
+    version_digest,
+    without_rollback_marker,
+)
 from ..consul_client.api import Consul, ConsulApiError, query_first_server
 from ..consul_client.published_services import encode_txn_value
+from ..facts.model import Facts
 from ..health.queries import fetch_kv_entries
-from ..health.services import parse_services_health
+from ..health.services import ServiceHealth, parse_services_health
 from ..ssh.remote import Remote
+from .desired.services import can_run_on
+from .plan.retained_files import has_files_of
 
 Message = TypeVar("Message")
+_MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
 _HTTP_CONFLICT = 409  # Consul rolled back a transaction because its check failed
 
 
@@ -32,12 +44,16 @@ class ServiceRollback:
     Attributes:
         changed_keys: The keys in which the two versions differ.
         writes: The KV operations of the transaction that applies it.
+        spec: The spec that it publishes.
+        is_running: Whether a revert has already restored that version, so that no instance is replaced.
     """
 
     service: str
     changed_keys: tuple[str, ...]
     writes: tuple[Mapping[str, Any], ...]
     undoes_rollback: bool  # the service is already rolled back, so this would restore the rejected version
+    spec: ServiceSpec
+    is_running: bool
 
 
 def save_previous_versions(servers: Iterable[Remote], services: Services) -> None:
@@ -52,23 +68,46 @@ def save_previous_versions(servers: Iterable[Remote], services: Services) -> Non
         desired = try_decode(DesiredServices, entry["Value"]) if entry else None  # this deploy overwrites a corrupt value
         published = desired.services if desired else {}
         replaced = {n: spec for n, spec in published.items() if n in specs and specs[n].revision != spec.revision}
-        for name in replaced.keys() & (_healthy_services(consul) if replaced else set()):
-            consul.request(
-                "PUT", f"/v1/kv/{keys.previous_version_key(name)}", to_data(without_rollback_marker(replaced[name]))
-            )
+        health = _read_health(consul) if replaced else {}
+        for name in replaced.keys() & health.keys():
+            record = health[name].rollout
+            good = replaced[name] if _version_works(health[name]) else record.previous if record else None
+            if good and good.revision != specs[name].revision:
+                consul.request("PUT", f"/v1/kv/{keys.previous_version_key(name)}", to_data(without_rollback_marker(good)))
         return True
 
     query_first_server(servers, save)
 
 
-def _healthy_services(consul: Consul) -> set[str]:
-    """Return the services that have a healthy instance of their published version, or that need no instances."""
+def _read_health(consul: Consul) -> dict[str, ServiceHealth]:
     health = parse_services_health(fetch_kv_entries(consul), consul.request("GET", "/v1/health/state/any"))
-    return {s.name for s in health.services if s.is_converged or any(i.passing and i.current for i in s.instances)}
+    return {service.name: service for service in health.services}
+
+
+def _version_works(service: ServiceHealth) -> bool:
+    """Return whether the published version was rolled out, and has a healthy instance or needs none."""
+    if service.rollout and service.rollout.state is not RolloutState.MONITORING:
+        return False
+    return service.is_converged or any(i.passing and i.current for i in service.instances)
+
+
+def retry_rollouts(servers: Iterable[Remote], revisions: Mapping[str, str]) -> None:
+    """Make the primary try these revisions, by service, again if they have failed. Raises HostError."""
+
+    def retry(consul: Consul) -> bool:
+        for name, revision in revisions.items():
+            entry = consul.kv.get(keys.rollout_key(name))[1]
+            record = try_decode(Rollout, entry["Value"]) if entry else None
+            if record and record.has_failed and record.revision == revision:
+                path = f"/v1/kv/{keys.rollout_key(name)}?cas={entry['ModifyIndex']}"
+                consul.request("PUT", path, to_data(record.retried()))
+        return True
+
+    query_first_server(servers, retry)
 
 
 def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
-    """Plan the rollback of a service to its previous version.
+    """Plan the rollback of a service to the last version that worked. A version that failed is never a later target.
 
     Raises:
         InputError: The cluster has no such service.
@@ -82,15 +121,26 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
                 [f"{name}: service not found; the cluster runs {', '.join(services) or 'nothing'}"], "inv service.list"
             )
         current, previous = services[name], _read_key(consul, keys.previous_version_key(name), ServiceSpec)[0]
+        health = _read_health(consul).get(name) or ServiceHealth(name, 0, ())
+        works = _version_works(health)
+        if health.rollout and not (works and previous):
+            previous = health.rollout.previous
         if not previous or previous.revision == current.revision:
             raise RefusedError(
                 Refusal.NO_PREVIOUS_VERSION,
                 f"{name} has no previous healthy version",
-                "a version is saved when a deploy replaces it",
+                "a version is saved when a deploy replaces it, unless it has failed",
+            )
+        if version_digest(previous) == version_digest(current):
+            raise RefusedError(
+                Refusal.ROLLBACK_UNSUPPORTED,
+                f"only secret values of {name} have changed, and a rollback keeps the current ones",
+                "inv secrets.set NAME, then inv service.deploy",
             )
         if reason := find_rollback_blocker(current, previous):
-            hint = "restore the old version in services.yml and its files, then run inv service.deploy"
-            raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, f"{name} cannot be rolled back automatically: {reason}", hint)
+            raise RefusedError(
+                Refusal.ROLLBACK_UNSUPPORTED, f"{name} cannot be rolled back automatically: {reason}", _MANUAL_ROLLBACK_HINT
+            )
         services = {**services, name: build_rollback_spec(current, previous)}
         table = _read_key(consul, keys.ROUTES, RouteTable)[0] or RouteTable(routes=())
         value = DesiredServices(services=services, digest=desired_services_digest(services, table))
@@ -99,10 +149,28 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             {
                 "Verb": "set",
                 "Key": keys.previous_version_key(name),
-                "Value": encode_txn_value(without_rollback_marker(current)),
+                "Value": encode_txn_value(without_rollback_marker(current if works else previous)),
             },
         )
-        return ServiceRollback(name, changed_version_keys(current, previous), writes, current.rolled_back_from is not None)
+        return ServiceRollback(
+            service=name,
+            changed_keys=changed_version_keys(current, previous),
+            writes=writes,
+            undoes_rollback=current.rolled_back_from is not None,
+            spec=services[name],
+            is_running=health.is_reverted and services[name].revision == previous.revision,
+        )
+
+
+def check_rollback_files(spec: ServiceSpec, cluster: Cluster, facts: Mapping[str, Facts]) -> None:
+    """Raise RefusedError if a reachable worker that may run the version lacks its secrets or files."""
+    workers = [name for name in facts if can_run_on(spec, cluster.host(name), {})]
+    if lacking := [name for name in workers if not has_files_of(facts[name], spec)]:
+        raise RefusedError(
+            Refusal.ROLLBACK_UNSUPPORTED,
+            f"{spec.name} cannot be rolled back automatically: its secrets or files are missing on {', '.join(lacking)}",
+            _MANUAL_ROLLBACK_HINT,
+        )
 
 
 def can_roll_back(servers: Iterable[Remote], name: str) -> bool:

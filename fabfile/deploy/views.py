@@ -60,9 +60,9 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
         yield "published hosts"
         yield from (f"  {line}" for line in plan.host_changes)
         yield ""
-    if plan.service_changes:
+    if plan.service_changes or plan.retries:
         yield "services"
-        yield from (f"  {line}" for line in plan.service_changes)
+        yield from (f"  {line}" for line in service_lines(plan))
         yield ""
     if len(plan.levels) > 1:
         yield f"security is enabled in {len(plan.levels)} passes over all hosts, so that no host is disconnected"
@@ -73,7 +73,15 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT}; the deploy tests the new links first"
     if unchanged:
-        yield f"nothing to do: {', '.join(unchanged)}"
+        label = "host configuration unchanged" if plan.has_changes or plan.retries else "nothing to do"
+        yield f"{label}: {', '.join(unchanged)}"
+
+
+def service_lines(plan: DeployPlan) -> Iterator[str]:
+    """Yield a line for each service change, and for each failed version that is tried again."""
+    yield from plan.service_changes
+    for name, revision in plan.retries.items():
+        yield f"> {name} (the deploy retries the {plan.rollouts[name].state} version {revision})"
 
 
 def engine_lines(plan: DeployPlan) -> Iterator[str]:
@@ -95,7 +103,7 @@ def source_archive_lines(plan: DeployPlan) -> Iterator[str]:
         for upload in uploads:
             hosts.setdefault(upload, []).append(name)
     for upload, names in hosts.items():
-        yield f"+ {upload.service} {upload.sha256[:12]}, {format_bytes(upload.size)}, to {', '.join(names)}"
+        yield f"+ {upload.service} {upload.sha256[:12]}, {format_bytes(upload.size)} of new files, to {', '.join(names)}"
 
 
 def image_lines(plan: DeployPlan) -> Iterator[str]:
@@ -128,7 +136,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "acl": plan.acl_stale,
         "acl_drift": list(plan.acl_drift),
         "published_hosts": list(plan.host_changes),
-        "services": list(plan.service_changes),
+        "services": list(service_lines(plan)),
         "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode
+from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -209,12 +210,14 @@ def _read_unknown_credentials(fleet: Fleet, health: ClusterHealth) -> tuple[Unkn
 def _read_specs_and_domains(
     fleet: Fleet, health: ClusterHealth, facts: Mapping[str, Facts], services: Services
 ) -> tuple[Mapping[str, ServiceSpec], Collection[str]]:
-    """Return the published specs by name and the routed domains. Fall back to services.yml if they cannot be read."""
+    """Return the running specs by name and the routed domains. Fall back to services.yml if they cannot be read."""
     published = read_published_services(fleet.select(running_managers(fleet.cluster, facts)), stale=True)
     if published is not None and not published.unreadable and health.consul.server is not None:
         with suppress(HostError), parsing_host_data(health.consul.server, "the route table"):
             _, entry = Consul(fleet[health.consul.server]).kv.get(keys.ROUTES, consistency="stale")
-            return published.services, _route_domains(decode(RouteTable, entry["Value"]).routes if entry else ())
+            rollouts = {service.name: service.rollout for service in health.consul.services_health.services}
+            specs = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.services.items()}
+            return specs, _route_domains(decode(RouteTable, entry["Value"]).routes if entry else ())
     configured = list(services)
     return {s.name: s.spec() for s in configured}, _route_domains([route for s in configured for route in s.route_entries()])
 

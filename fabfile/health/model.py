@@ -113,8 +113,8 @@ class ClusterHealth:
     def notes(self) -> tuple[str, ...]:
         """One line for each condition that deserves attention but does not make the cluster unhealthy.
 
-        These are maintenance, recent restarts, drift from the daily check (which may have been fixed since), running
-        drills, and other firewalls (only `verify` tests whether they block cluster traffic).
+        These are maintenance, failed versions, recent restarts, drift from the daily check (which may have been fixed
+        since), running drills, and other firewalls (only `verify` tests whether they block cluster traffic).
         """
         return tuple(note.line for note in self.typed_notes)
 
@@ -129,6 +129,7 @@ class ClusterHealth:
         }
         return (
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
+            *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
             *(Problem.plain(ProblemKind.OTHER, line) for line in drift_report_lines(reports)),
             *(note for host in self.hosts for note in _drill_notes(host)),
@@ -328,6 +329,11 @@ def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
             ProblemKind.JOB_FAILED, f"job {name}: {service.job.problem}", {"name": name, "why": service.job.problem}
         )
     yield from (_instance_problem(name, note) for note in service.notes())
+
+
+def _rollout_problem(service: ServiceHealth) -> Problem:
+    values = {"name": service.name, "what": service.rollout_note}
+    return Problem(ProblemKind.ROLLOUT_FAILED, f"service {service.name}: {service.rollout_note}", values)
 
 
 def _missing_instances(name: str, passing: int, expected: int) -> Problem:

@@ -19,6 +19,7 @@ class ProblemKind(Enum):
     INSTANCE = auto()
     VOLUME_LOCKED = auto()
     SERVICE_WAITING = auto()
+    ROLLOUT_FAILED = auto()
     JOB_FAILED = auto()
     RESTORE_INCOMPLETE = auto()
     MEMBER_DOWN = auto()

@@ -10,11 +10,12 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys, legacy
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
-from nexus_agents.protocol.codec import parse_json, try_from_data, valid_entries
+from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
+from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
@@ -38,6 +39,9 @@ KV_PREFIXES = (
     keys.PRIMARY_LOCK,
     keys.EPOCH,
     keys.RELEASES,
+    keys.RESTART_REQUESTS,
+    keys.ROLLOUTS,
+    keys.APPROVED_VERSIONS,
     keys.JOBS,
     keys.HOST_REQUESTS,
     keys.HOST_REQUEST_STATUS,
@@ -202,7 +206,7 @@ class InstanceHealth:
     Attributes:
         state: The state that its worker reports, or `unknown` if there is no recent report or its host is down.
         passing: Whether its worker reports it as serving and its check as passing.
-        current: Whether it runs the desired revision.
+        current: Whether it runs the desired revision or, while that is reverted, the previous one.
         note: The worker's human-readable explanation. Often empty.
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
@@ -289,6 +293,9 @@ class ServiceHealth:
         anonymous_volumes: The directories that its image declares as volumes and no configured volume covers.
         held_volume: The first of its volumes that has a hold, if the hold names its command.
         address: The service address, to which its name resolves. None if it has none.
+        revision: The revision that its instances should run.
+        rollout: The update to the desired revision, if it is unfinished or has failed.
+        awaits: The services whose health or release command its new version needs. Empty once that version may start.
     """
 
     name: str
@@ -303,6 +310,24 @@ class ServiceHealth:
     anonymous_volumes: tuple[str, ...] = ()
     held_volume: HeldVolume | None = None
     address: str | None = None
+    revision: str = ""
+    rollout: Rollout | None = None
+    awaits: tuple[str, ...] = ()
+
+    @property
+    def is_reverted(self) -> bool:
+        """Whether the previous version runs in place of the desired one."""
+        return self.rollout is not None and self.rollout.state is RolloutState.REVERTED
+
+    @property
+    def rollout_note(self) -> str:
+        """What happened to the desired version if it has failed, and why. Otherwise empty."""
+        record = self.rollout
+        if record is None or not record.has_failed:
+            return ""
+        outcome = f"was reverted to {record.previous.revision}" if self.is_reverted else "failed and was not reverted"
+        cause = f": {record.failure.describe()}" if record.failure else ""
+        return sanitize_line(f"version {record.revision} {outcome}{cause}")
 
     @property
     def passing(self) -> int:
@@ -317,6 +342,8 @@ class ServiceHealth:
     @property
     def is_converged(self) -> bool:
         """Whether it has exactly the expected instances, all passing and current except those on paused hosts."""
+        if self.awaits:
+            return False
         return len(self.instances) == self.expected and all(i.paused or (i.passing and i.current) for i in self.instances)
 
     @property
@@ -351,6 +378,7 @@ class ServiceHealth:
         outdated_hosts = ", ".join(summarize_places(i.host for i in self.instances if i.passing and not i.current))
         return [
             *[f"{self.name} {self.waiting_reason}"] * bool(self.waiting_reason),
+            *[f"{self.name} is waiting for {', '.join(self.awaits)}"] * bool(self.awaits and not self.waiting_reason),
             *(f"{self.name} on {place}: {reason}" for place, reason in by_place.items()),
             *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
         ]
@@ -373,9 +401,20 @@ class ServiceHealth:
             ],
             "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
             "waits": self.waiting_reason or None,
+            **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
             **({"static": True} if self.is_static else {}),
         }
+
+
+def _rollout_json(record: Rollout) -> dict[str, Any]:
+    return {
+        "state": str(record.state),
+        "revision": record.revision,
+        "previous_revision": record.previous.revision,
+        "at": record.at,
+        "failure": to_data(record.failure) if record.failure else None,
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -444,6 +483,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     if network.table is None:
         reports = legacy.with_catalog_checks(reports, checks)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+    rollouts = _desired_rollouts(desired, values)
+    desired = replace(desired, services={n: running_spec(spec, rollouts.get(n)) for n, spec in desired.services.items()})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
     anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
@@ -492,6 +533,9 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
                 held_volume=_held_volume(spec, volumes),
                 address=network.service_address(name),
+                revision=sanitize_line(spec.revision) if spec else "",
+                rollout=rollouts.get(name),
+                awaits=_awaited_services(spec, values) if spec and name not in rollouts else (),
             )
         )
     restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
@@ -531,6 +575,22 @@ def maintenance_lines(health: ServicesHealth) -> list[str]:
 def restart_notes(health: ServicesHealth) -> list[str]:
     """List the recent restarts that do not make a service unhealthy."""
     return [f"service {service.name} on {line}" for service in health.services for line in service.restart_lines()]
+
+
+def _awaited_services(spec: ServiceSpec, values: Mapping[str, Any]) -> tuple[str, ...]:
+    if not spec.waits_for_others or (_desired_count(spec, None) == 0 and not spec.is_job):
+        return ()
+    approved = try_from_data(ServiceSpec, values.get(keys.approved_version_key(spec.name)))
+    if approved and approved.revision == spec.revision:
+        return ()
+    return tuple(map(sanitize_line, dict.fromkeys((*spec.depends_on, *spec.awaited_releases))))
+
+
+def _desired_rollouts(desired: DesiredServices, values: Mapping[str, Any]) -> dict[str, Rollout]:
+    records = {name: try_from_data(Rollout, values.get(keys.rollout_key(name))) for name in desired.services}
+    return {
+        name: record for name, record in records.items() if record and record.revision == desired.services[name].revision
+    }
 
 
 def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:

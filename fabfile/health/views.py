@@ -103,7 +103,7 @@ def print_service_table(services_health: ServicesHealth) -> None:
         ["service", "desired", "passing", "hosts"],
         [
             [
-                s.name,
+                s.name + " (reverted)" * s.is_reverted,
                 "all" if s.desired is None else str(s.desired),
                 str(s.passing),
                 " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances)) or "-",
@@ -126,7 +126,7 @@ def print_instance_table(service: ServiceHealth) -> None:
             f"{i.host}/{i.slot}",
             keys.instance_name(service.name, i.slot),
             i.address or "-",
-            i.label + " (previous version)" * (i.passing and not i.current),
+            i.label + " (previous version)" * (i.passing and i.current == service.is_reverted),
             "yes" if i.passing else "no",
         ]
         for i in service.instances

@@ -9,6 +9,7 @@ from typing import TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.rollouts import RolloutState
 
 from ..common.errors import HostError
 from ..common.formatting import join_truncated
@@ -20,6 +21,7 @@ from .services import InstanceHealth, ServiceHealth, ServicesHealth
 T = TypeVar("T")
 SERVICE_READY_TIMEOUT = 120.0  # seconds for services to become ready, in addition to their start_period
 POLL_INTERVAL = 0.5  # seconds
+_QUICK_POLL_PERIOD = 10.0  # seconds of polling four times as often, within which most rollouts end
 CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services are stuck
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
 ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
@@ -27,9 +29,9 @@ _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 _MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
-def poll(read: Callable[[], T]) -> Iterator[T]:
+def poll(read: Callable[[], T], quick: bool = False) -> Iterator[T]:
     """Yield the result of `read` repeatedly. Its HostError is raised only after `ELECTION_TIMEOUT` without a result."""
-    last_success = time.monotonic()
+    started = last_success = time.monotonic()
     while True:
         try:
             result = read()
@@ -39,7 +41,12 @@ def poll(read: Callable[[], T]) -> Iterator[T]:
         else:
             yield result
             last_success = time.monotonic()
-        time.sleep(POLL_INTERVAL)
+        time.sleep(POLL_INTERVAL / 4 if quick and time.monotonic() - started < _QUICK_POLL_PERIOD else POLL_INTERVAL)
+
+
+def poll_services(fleet: Fleet, quick: bool = True) -> Iterator[ServicesHealth]:
+    """Yield the health of all services repeatedly. With `quick`, the first readings are closer together."""
+    return poll(lambda: fetch_services_health(manager_remotes(fleet)), quick)
 
 
 def wait_until_converged(
@@ -68,8 +75,9 @@ def wait_until_converged(
     """
     deadline, reported = time.monotonic() + seconds, ""
     stuck_since, most_ready = float("inf"), None
+    attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
-    readings = poll(lambda: fetch_services_health(manager_remotes(fleet)))
+    readings = poll_services(fleet)
     while True:
         health = next(readings)
         observe(health)
@@ -97,11 +105,13 @@ def wait_until_converged(
         if any(s.release_command_host or any(i.state == InstanceState.PULLING for i in s.instances) for s in services):
             deadline = time.monotonic() + seconds  # the worker enforces its own timeouts for pulls and release commands
         ready = sum(i.passing and i.current for s in services for i in s.instances)
+        if new := {(s.name, s.is_reverted, len(s.backoff_hosts)) for s in services if s.rollout} - attempts:
+            attempts, most_ready = attempts | new, None  # a revert, or an attempt on another host, gets the full time
         if most_ready is None or ready > most_ready:  # only a new maximum counts: an instance that flaps is not progress
             deadline, most_ready = time.monotonic() + seconds, ready
         stuck_since = min(stuck_since, time.monotonic()) if _are_all_stuck(services) else float("inf")
         if time.monotonic() > min(deadline, stuck_since + CRASH_LOOP_TIMEOUT):
-            for reason in (reason for s in services if not s.is_converged for reason in s.reasons()):
+            for reason in (reason for s in services if not (s.is_converged or s.rollout_note) for reason in s.reasons()):
                 report(reason)
             return False
 
@@ -130,8 +140,15 @@ def _describe_progress(service: ServiceHealth) -> str:
         if i.state == InstanceState.PULLING
     ]
     counts = f"{service.name} {service.passing}/{'all' if service.desired is None else service.desired}"
+    if service.is_reverted:
+        return f"{service.name} {'reverted' if service.is_converged else 'reverting'}"
+    if service.rollout or any(i.passing and not i.current for i in service.instances):
+        total = len({i.host for i in service.instances}) if service.desired is None else service.desired
+        counts = f"{service.name} {min(total, sum(i.passing and i.current for i in service.instances))}/{total} updated"
     if service.release_command_host:
         return f"{counts} (release command running on {service.release_command_host})"
+    if service.awaits and not service.waiting_reason:
+        return f"{counts} (waiting for {', '.join(service.awaits)})"
     return f"{counts} (pulling image on {', '.join(dict.fromkeys(pulling))})" if pulling else counts
 
 
@@ -142,7 +159,17 @@ def _pull_progress(layers: tuple[int, int] | None) -> str:
 def _are_all_stuck(services: list[ServiceHealth]) -> bool:
     """Return whether waiting cannot help: each pending service is crashing, failing to pull its image, or blocked."""
     pending = [s for s in services if not s.is_converged]
-    return bool(pending) and all(s.waiting_reason or s.rollout_failed or any(i.stuck for i in s.instances) for s in pending)
+    return bool(pending) and all(map(_is_stuck, pending))
+
+
+def _is_stuck(service: ServiceHealth) -> bool:
+    if service.waiting_reason:
+        return True
+    if service.rollout is None:
+        return service.rollout_failed or any(i.stuck for i in service.instances)
+    if service.is_reverted:  # the broken instances are about to be replaced
+        return any(i.stuck and i.current for i in service.instances)
+    return service.rollout.state is RolloutState.FAILED  # otherwise the primary has not decided yet
 
 
 def restart_instance(fleet: Fleet, name: str, instance: InstanceHealth, seconds: float) -> None:

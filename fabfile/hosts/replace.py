@@ -9,10 +9,10 @@ from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Services
 from ..console.output import print_message
-from ..deploy.operations import wait_for_services
 from ..deploy.plan import checks as plan_checks
 from ..deploy.plan.binaries import resolve_binaries
 from ..deploy.plan.observe import probe_hosts
+from ..deploy.wait import wait_for_services
 from ..facts.identity import read_identities
 from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available

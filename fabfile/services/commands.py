@@ -59,6 +59,8 @@ def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, 
         if name:
             print_instance_table(health.services[0])
         for service in health.services:
+            if service.rollout_note:
+                print_message(f"{service.name}: {service.rollout_note}")
             for note in service.explanations():
                 print_message(f"{service.name} on {note.places}: {note.text}")
         for line in restart_notes(health):
@@ -77,12 +79,24 @@ def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, 
 @command(help={"name": "service to wait for (default: all)"})
 def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Apply services.yml to the cluster and wait until all services are ready."""
+    from ..deploy.operations import DeployOptions, run_deploy
+    from ..deploy.wait import wait_for_services
+
     cluster, services = load_with_services(inventory_)
     _require_service(services, name)
-    pending = _deploy_services(
-        cluster, services, yes, f"service.deploy{f' --name {name}' if name else ''}", new_sources=True
+    options = DeployOptions(
+        f"service.deploy{f' --name {name}' if name else ''}",
+        yes,
+        required_hosts=(),
+        wait=False,
+        rebuild_sources=True,
+        retry=[name] if name else [service.name for service in services],
+        on_applied=lambda fleet, work: wait_for_services(
+            fleet, services, {name} if name else None, work.new_services, work.updated_services
+        ),
     )
-    _wait_and_finish(cluster, services, {name} if name else None, pending)
+    if summary := run_deploy(cluster, services, cluster.hosts, options).summary:
+        print_message(summary())
 
 
 @command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
@@ -145,45 +159,38 @@ def _require_service(services: Services, name: str) -> None:
         )
 
 
-def _deploy_services(
-    cluster: Cluster, services: Services, yes: bool, command_line: str, new_sources: bool = False
-) -> PendingWork:
+def _deploy_services(cluster: Cluster, services: Services, yes: bool, command_line: str) -> PendingWork:
     """Deploy to the reachable hosts, so that scaling works while a host is down. It catches up on the next deploy."""
     from ..deploy.operations import DeployOptions, run_deploy
 
-    options = DeployOptions(command_line, yes, required_hosts=(), wait=False, rebuild_sources=new_sources)
+    options = DeployOptions(command_line, yes, required_hosts=(), wait=False)
     return run_deploy(cluster, services, cluster.hosts, options)
 
 
 def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | None, pending: PendingWork) -> None:
-    from ..deploy.operations import wait_for_services
+    from ..deploy.wait import wait_for_services
     from ..ssh.fleet import Fleet
 
     with Fleet(cluster) as fleet:
-        wait_for_services(fleet, services, names, pending.new_services)
+        wait_for_services(fleet, services, names, pending.new_services, pending.updated_services)
     if pending.summary:
         print_message(pending.summary())
 
 
 @command(positional=["name"], help={"name": "service name"})
 def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Restart a service's instances one at a time, draining each first and waiting until it is healthy again."""
-    from ..config.model.service import startup_allowance
-    from ..health.queries import fetch_service_health
+    """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
     from ..health.services import summarize_places
-    from ..health.wait import restart_instance
     from ..ssh.fleet import Fleet
+    from .restart import fetch_restart_state, restart_service
 
-    cluster, services = load_with_services(inventory_)
-    seconds = 60.0 + startup_allowance([s for s in services if s.name == name], 1)
-    with Fleet(cluster) as fleet:
-        instances = fetch_service_health(fleet, name).instances
-        hosts = ", ".join(summarize_places(instance.host for instance in instances))
+    with Fleet(load_inventory(inventory_)) as fleet:
+        state = fetch_restart_state(fleet, name)
+        hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
+        if hosts and state.in_place_reason:
+            print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
         confirm(f"Restart {name} on {hosts or 'no host'}, one at a time?", yes)
-        for instance in instances:
-            restart_instance(fleet, name, instance, seconds)
-            print_message(f"{name} on {instance.place}: restarted, passing")
-    print_message(f"{name}: {len(instances)} of {len(instances)} restarted")
+        restart_service(fleet, state, print_message)
 
 
 @command(
@@ -237,23 +244,29 @@ def maintenance(
 def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     from ..consul_client.api import query_first_server
-    from ..deploy.operations import wait_for_services
     from ..deploy.plan.observe import probe_hosts, refuse_if_locked
-    from ..deploy.previous_versions import apply_service_rollback, plan_service_rollback
+    from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
+    from ..deploy.wait import wait_for_services
     from ..health.queries import manager_remotes
     from ..ssh.fleet import Fleet
 
     cluster, services = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
-        refuse_if_locked(probe_hosts(fleet, ())[0])
+        facts, _ = probe_hosts(fleet, ())
+        refuse_if_locked(facts)
         consul, planned = query_first_server(
             manager_remotes(fleet), lambda consul: (consul, plan_service_rollback(consul, name))
         )
-        print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
-        confirm(f"Replace the instances of {name}?", yes)
+        if planned.is_running:
+            print_message(f"{name} was reverted and already runs the previous version")
+            confirm("Keep that version, so that deploys do not retry the failed one?", yes)
+        else:
+            check_rollback_files(planned.spec, cluster, facts)
+            print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
+            confirm(f"Replace the instances of {name}?", yes)
         apply_service_rollback(consul, planned)
         print_message("services.yml was not changed: deploys keep this version until its definition or source changes")
-        wait_for_services(fleet, services, {name})
+        wait_for_services(fleet, services, {name}, updated={name})
 
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
@@ -317,7 +330,7 @@ def _select_instance(fleet: Fleet, name: str, place: str) -> tuple[str, int]:
     if not matching:
         hint = f"it runs on {join_truncated((i.place for i in instances), 10)}" if instances else "inv service.list"
         raise InputError([f"{name} has no instance{f' on {place}' if place else ''}"], hint)
-    chosen = min(matching, key=lambda i: (not i.passing, i.host_down))
+    chosen = min(matching, key=lambda i: (not i.passing, i.host_down, not i.current))
     return chosen.host, chosen.slot
 
 

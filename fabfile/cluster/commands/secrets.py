@@ -235,9 +235,7 @@ def unset(c: Context, name: str, inventory_: str = "", debug: bool = False) -> N
             ["; ".join(filter(None, (problem, did_you_mean(name, load_service_secrets(cluster).values))))],
             "inv secrets.list",
         )
-    print_message(
-        f"{name}: removed locally. The next deploy removes it from the workers, and the one after that their rollback copy."
-    )
+    print_message(f"{name}: removed locally. Deploys remove it from the workers once no revert or rollback needs it.")
 
 
 def _validate_secret_name(name: str) -> None:

@@ -20,6 +20,8 @@ class ServiceState(Enum):
 
     HEALTHY = "healthy"
     UPDATING = "updating"
+    REVERTED = "reverted"
+    UPDATE_FAILED = "update failed"
     DEGRADED = "degraded"
     DOWN = "down"
     STOPPED = "stopped"
@@ -89,6 +91,8 @@ def _service_row(
         return ServiceRow(
             service.name, "ok", ServiceState.STATIC, "on load balancers", version=short_version(spec), traffic=traffic
         )
+    if service.rollout and service.is_reverted:  # the specs are read less often than the health
+        spec = service.rollout.previous
     level, state = _service_status(service)
     counts = Counter(
         (i.host, i.passing, "is down" if i.host_down or i.host in dead else _instance_status(i)) for i in service.instances
@@ -116,6 +120,8 @@ def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:
         return "bad", ServiceState.DOWN
     if service.passing < service.expected or service.waiting_reason:
         return "bad", ServiceState.DEGRADED
+    if service.rollout and service.rollout.has_failed:
+        return "warn", ServiceState.REVERTED if service.is_reverted else ServiceState.UPDATE_FAILED
     return ("ok", ServiceState.HEALTHY) if service.is_converged else ("warn", ServiceState.UPDATING)
 
 
@@ -126,6 +132,8 @@ def _instance_status(instance: InstanceHealth) -> str:
 
 
 def _service_notes(service: ServiceHealth) -> Iterator[str]:
+    if service.rollout_note:
+        yield service.rollout_note
     if service.waiting_reason:
         yield service.waiting_reason
     if service.release_command_host:

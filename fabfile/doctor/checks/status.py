@@ -99,6 +99,14 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.SERVICE_WAITING,
     ),
     Check(
+        "rollout",
+        "no service's latest version has failed or was reverted",
+        Severity.RISK,
+        "service {name}: {what}",
+        "inv service.logs {name}\nfix the cause, then run inv service.deploy",
+        kind=ProblemKind.ROLLOUT_FAILED,
+    ),
+    Check(
         "job",
         "the last run of each job succeeded",
         Severity.BROKEN,

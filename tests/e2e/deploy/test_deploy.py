@@ -25,7 +25,7 @@ def test_plan_exits_2_on_drift_and_deploy_fixes_it(restored_lab: Lab) -> None:
     plan = restored_lab.inv("plan")
     assert plan.returncode == 2
     assert "-# by hand" in plan.stdout
-    assert "nothing to do: m1, m2, m3, w2, lb1" in plan.stdout
+    assert "host configuration unchanged: m1, m2, m3, w2, lb1" in plan.stdout
     restored_lab.deploy()
     assert restored_lab.run("w1", "sha256sum /etc/consul.d/consul.hcl /usr/local/bin/consul") == checksums
 

@@ -99,6 +99,6 @@ def test_service_deploy_reports_success_only_after_the_wait(
     fake_cluster: Mock, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     fake_cluster.versions.return_value = {"m1": "1.21.0"}
-    monkeypatch.setattr(deploy_operations, "wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
+    monkeypatch.setattr("fabfile.deploy.wait.wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)

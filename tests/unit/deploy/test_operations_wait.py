@@ -9,8 +9,8 @@ import pytest
 from invoke.exceptions import Exit
 
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy import previous_versions
-from fabfile.deploy.operations import wait_for_services
+from fabfile.deploy import wait as deploy_wait
+from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
 from nexus_agents.protocol.reports import InstanceState
@@ -38,7 +38,7 @@ def wait(
 
     monkeypatch.setattr(health_wait, "POLL_INTERVAL", 0)
     monkeypatch.setattr(health_wait, "fetch_services_health", read)
-    wait_for_services(Mock(cluster=SIX_HOSTS), SERVICES, names, [s for s in SERVICES if s.name == new])
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, names, [s for s in SERVICES if s.name == new])
 
 
 @pytest.mark.parametrize(
@@ -97,9 +97,9 @@ def test_timeout_names_the_service_and_a_useful_rollback(
     health = ServicesHealth((ServiceHealth("slow", 1, (web(),)), ServiceHealth("web", 2, (instance,))))
     monkeypatch.setattr(health_wait, "SERVICE_READY_TIMEOUT", -1)
     monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: health)
-    monkeypatch.setattr(previous_versions, "can_roll_back", lambda *_: has_previous)
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: has_previous)
     with pytest.raises(Exit):
-        wait_for_services(Mock(cluster=SIX_HOSTS), SERVICES)
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES)
     output = capsys.readouterr().err
     assert "error: not all services are ready: web\n" in output
     assert "inv service.logs web\n" in output

@@ -110,7 +110,11 @@ def test_abandoned_version_ends_wait_with_reason(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setitem(globals(), "health", lambda _: ServicesHealth((web,)))
     converged, elapsed, messages = run_wait(monkeypatch, {0: ""})
     assert (converged, elapsed < 10) == (False, True)
-    assert messages == ["web 1/1", "web on w2: No module named 'x'", "web: the previous version is still running on w1"]
+    assert messages == [
+        "web 0/1 updated",
+        "web on w2: No module named 'x'",
+        "web: the previous version is still running on w1",
+    ]
 
 
 def test_instance_waiting_for_volume_in_use_is_not_stuck() -> None:

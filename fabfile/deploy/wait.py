@@ -1,0 +1,219 @@
+"""Follow the rollout of services to its end, and explain a failure."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import textwrap
+import time
+from collections.abc import Collection, Iterator, Sequence
+
+from invoke.exceptions import Exit
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
+
+from ..common.errors import HostError
+from ..common.formatting import sanitize_line
+from ..config.model.service import Service, Services, startup_allowance
+from ..console.output import print_message
+from ..facts.paths import AGENT_ZIPAPP
+from ..health import wait as health_wait
+from ..health.queries import manager_remotes
+from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
+from ..ssh.fleet import Fleet
+from .previous_versions import can_roll_back
+from .release_commands import show_failed_release_commands
+
+WATCH_PERIOD = 5.0  # seconds for which the command watches a new version that serves; the primary watches longer
+_MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its output is not trusted
+
+
+class _Observer:
+    """The latest reading of a wait, and the failures seen so far. Arguments are as for `wait_for_services`."""
+
+    def __init__(self, names: set[str] | None, new: Sequence[Service], updated: Collection[str]) -> None:
+        self._names, self._updated = names, updated
+        self.crashes = CrashDetector(names, {service.name for service in new})
+        self.health = ServicesHealth()
+
+    def observe(self, health: ServicesHealth) -> None:
+        self.health = health
+        self.crashes.observe(health)
+
+    @property
+    def services(self) -> list[ServiceHealth]:
+        return [s for s in self.health.services if self._names is None or s.name in self._names]
+
+    def in_state(self, *states: RolloutState) -> dict[str, Rollout]:
+        """Return this command's rollouts that are in one of the states, by service."""
+        return {
+            s.name: s.rollout for s in self.services if s.name in self._updated and s.rollout and s.rollout.state in states
+        }
+
+    @property
+    def failed(self) -> dict[str, Rollout]:
+        return self.in_state(RolloutState.REVERTED, RolloutState.FAILED)
+
+
+def wait_for_services(
+    fleet: Fleet,
+    services: Services,
+    names: set[str] | None = None,
+    new: Sequence[Service] = (),
+    updated: Collection[str] = (),
+) -> None:
+    """Wait until the services are ready. After a revert, that is when the previous version serves again.
+
+    Args:
+        names: The services to wait for. None means all.
+        new: The services that are new to the cluster.
+        updated: The services of which this command rolls out a version. Other reverted services count as ready.
+
+    Raises:
+        Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
+    """
+    desired, observer = {s.name for s in services}, _Observer(names, new, updated)
+    changed = [s for s in services if names is None or s.name in names]
+    seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
+    seconds += max((s.drain_timeout for s in changed if s.name in updated), default=0)  # stop-first drains before it starts
+
+    def converge() -> bool:
+        return health_wait.wait_until_converged(
+            fleet,
+            names,
+            seconds,
+            lambda text: print_message(f"services: {text}"),
+            lambda health: desired <= {s.name for s in health.services},
+            observer.observe,
+        )
+
+    is_ready = converge()
+    if is_ready and not observer.failed and (watched := observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)):
+        print_message(f"{', '.join(watched)}: the new version is serving; watching it for {WATCH_PERIOD:.0f} s")
+        is_ready = _stays_ready(fleet, observer) or converge()
+    if is_ready and not observer.failed and not observer.crashes.crashed:
+        print_message("All services are ready.")
+        return
+    for service in observer.services:
+        if record := observer.failed.get(service.name):
+            _report_failed_version(fleet, service, record, next((s for s in changed if s.name == service.name), None))
+        elif is_ready:
+            _report_crashes(fleet, service, observer.crashes)
+    if not is_ready:
+        show_failed_release_commands(fleet, changed)
+        _report_not_ready(fleet, observer, desired)
+    raise Exit(code=1)
+
+
+def _stays_ready(fleet: Fleet, observer: _Observer) -> bool:
+    deadline = time.monotonic() + WATCH_PERIOD
+    for health in health_wait.poll_services(fleet, quick=False):
+        observer.observe(health)
+        if observer.failed or time.monotonic() >= deadline:
+            break
+    return not observer.failed and all(service.is_converged for service in observer.services)
+
+
+def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout, configured: Service | None) -> None:
+    name, failure = service.name, record.failure
+    _print_wrapped(
+        f"error: {name}: version {record.revision} failed and was {'' if service.is_reverted else 'not '}reverted"
+    )
+    if failure:
+        _print_wrapped(failure.describe(), indent="  ")
+        if failure.cause is not FailureCause.CANNOT_START:
+            _print_log(fleet, failure.host, failure.instance, record.revision)
+    for line in _outcome_lines(service, record, configured):
+        _print_wrapped(line)
+    if failure and failure.cause is FailureCause.NEVER_HEALTHY:
+        print_message("hint: it must listen on 0.0.0.0; a slow start needs a longer start_period")
+    print_message(f"hint: full log: inv service.logs {name}")
+    print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")
+    if not service.is_reverted:
+        _print_rollback_hint(fleet, name)
+
+
+def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service | None) -> Iterator[str]:
+    """Describe what runs after a version has failed."""
+    if not service.is_reverted:
+        reason = "Its named volumes have changed" if configured and configured.auto_revert else "auto_revert is off"
+        old = sum(i.passing and not i.current for i in service.instances)
+        yield f"{reason}. Instances serving: {old} of the previous version, {service.passing - old} of this one."
+        return
+    if service.is_converged:
+        yield f"The previous version ({record.previous.revision}) is serving."
+    else:
+        yield f"The previous version ({record.previous.revision}) is NOT ready."
+        yield from service.reasons()
+    yield "Code and configuration were restored, but not data or the effects of `release`."
+
+
+def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetector) -> None:
+    crashed = {place: restarts for (name, place), restarts in detector.crashed.items() if name == service.name}
+    for place, restarts in crashed.items():
+        print_message(f"error: {service.name} on {place} crashed after it was ready: {restarts.text}")
+    if instance := next((i for i in service.instances if i.place in crashed), None):
+        _print_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
+    if crashed:
+        print_message(f"hint: the change is applied; inv service.logs {service.name} shows the cause")
+
+
+def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> None:
+    """Print the services that are not ready although no rollout of theirs has failed, such as new ones."""
+    from ..health.routing import find_loopback_listeners, probe_routers
+
+    health = observer.health
+    pending = [s for s in observer.services if not s.is_converged and s.name not in observer.failed]
+    not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))
+    if observer.failed and not not_ready:
+        return
+    print_message("error: not all services are ready" + (f": {', '.join(not_ready)}" if not_ready else ""))
+    for service in pending:
+        for line in (f"{service.name}: {service.rollout_note}", *service.reasons()) if service.rollout_note else ():
+            _print_wrapped(line, indent="  ")
+        broken = [(i.host, i.slot) for i in service.instances if i.current and not (i.passing or i.host_down)]
+        for host, slot in (*broken, *((host, 1) for host, _ in service.backoff_hosts))[:1]:
+            _print_log(fleet, host, keys.instance_name(service.name, slot), service.revision)
+    print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
+    failing = {i.host for service in pending for i in service.instances if i.check_output}
+    probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
+    for problem in find_loopback_listeners(health.network, probes):
+        print_message(f"hint: {problem.text}")
+    if "all" in health.paused:
+        return
+    for service in pending:
+        # If all instances pass, the service only lacks hosts, and its version is not the cause.
+        if not (service.instances and all(i.current and i.passing for i in service.instances)):
+            _print_rollback_hint(fleet, service.name)
+
+
+def _print_rollback_hint(fleet: Fleet, name: str) -> None:
+    if can_roll_back(manager_remotes(fleet), name):
+        print_message(f"hint: to return to the previous version: inv service.rollback {name}")
+
+
+def _print_log(fleet: Fleet, host: str, instance: str, revision: str) -> None:
+    """Print the lines of the revision's log that explain its failure. The worker selects them and masks secrets."""
+    if host not in fleet.remotes:
+        return
+    try:
+        result = fleet.remotes[host].run(
+            ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "failure-log", instance, revision], repeat=True
+        )
+    except HostError as error:
+        print_message(f"  cannot read its log: {error.first_line}")
+        return
+    if lines := result.stdout.decode("utf-8", "replace").splitlines()[:_MAX_LOG_LINES]:
+        print_message(sanitize_line(f"  log of {instance} on {host}:"))
+    for line in lines:
+        print_message(f"  | {sanitize_line(line.expandtabs(4)[:_MAX_LOG_WIDTH])}")
+
+
+def _print_wrapped(text: str, indent: str = "") -> None:
+    """Print untrusted text. It is wrapped only in a terminal, so that a log can be searched."""
+    text = indent + sanitize_line(text)
+    if sys.stderr.isatty():
+        width = shutil.get_terminal_size().columns
+        text = textwrap.fill(text, width, subsequent_indent=f"{indent}  ", break_long_words=False, break_on_hyphens=False)
+    print_message(text)
