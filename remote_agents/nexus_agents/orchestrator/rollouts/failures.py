@@ -49,6 +49,7 @@ class _History:
     ignored: tuple[int, ...] = (0, 0, 0)  # the `_exit_counts` from before this attempt
     process: tuple[int, int] = (0, 0)  # changes with each restart
     has_passed: bool = False  # in the current process
+    was_stuck: bool = False  # its check failed for long, and that process did not recover
     phase: _Phase = _Phase.UNTIMED
     since: float = 0.0
 
@@ -67,6 +68,11 @@ class FailureDetector:
     def __init__(self, leftovers: Iterable[AssignedInstance] = ()) -> None:
         """`leftovers` are the instances of an earlier attempt. Their exits so far do not count."""
         self._histories = {(i.host, i.spec.instance): _History(_exit_counts(i.own_report)) for i in leftovers}
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether a started instance was not passing its check at the last update."""
+        return any(history.phase not in (_Phase.UNTIMED, _Phase.BLOCKED) for history in self._histories.values())
 
     def update(self, instances: Iterable[AssignedInstance], now: float) -> list[InstanceFailure]:
         """Return the current failures of the revision's instances. `now` is monotonic, in seconds."""
@@ -92,6 +98,10 @@ def _advance(history: _History, instance: AssignedInstance, now: float) -> None:
         history.ignored = tuple(map(min, history.ignored, _exit_counts(report)))
         process = report.restarts, (report.recent_restarts or RecentRestarts()).count
         is_same_process = process == history.process and report.state is not InstanceState.STOPPING
+        if instance.is_up and is_same_process:
+            history.was_stuck = False
+        elif history.phase in (_Phase.ERRORS, _Phase.TIMEOUTS) and now - history.since >= instance.spec.restart_after / 2:
+            history.was_stuck = True
         history.process, history.has_passed = process, instance.is_up or (history.has_passed and is_same_process)
     else:
         history.has_passed = False  # its host may be rebooting
@@ -126,6 +136,9 @@ def _find_failure(history: _History, instance: AssignedInstance, now: float) -> 
     causes = (report.recent_restarts or RecentRestarts()).causes
     if crashes > 0 or unplanned >= MAX_UNPLANNED_RESTARTS:
         return failed(FailureCause.CRASHED, causes, at_start=False)
+    # The worker's timer for `restart_after` usually ends before the one below.
+    if history.was_stuck and unplanned > 0 and history.phase not in (_Phase.ERRORS, _Phase.TIMEOUTS):
+        return failed(FailureCause.BECAME_UNHEALTHY, causes, at_start=False)
     if starts >= MAX_FAILED_STARTS:
         return failed(FailureCause.CRASHED, report.note or causes, at_start=True)
     phase, elapsed, output = history.phase, now - history.since, report.check_output or report.note

@@ -179,13 +179,18 @@ class RolloutTracker:
         ):
             record, step.events[spec.name] = _fail(spec, record, failure, inputs)
             return record
-        if not is_complete:
+        if record.state is RolloutState.UPDATING and not is_complete:
             return record
         if attempt.complete_since is None:
             attempt.complete_since = now
         if record.state is RolloutState.UPDATING:
             return replace(record, state=RolloutState.MONITORING)
-        return None if now - attempt.complete_since >= MONITOR_PERIOD else record
+        # A failing check extends the period until it has a result. A dead host does not.
+        return (
+            record
+            if now - attempt.complete_since < MONITOR_PERIOD or (attempt.detector.has_suspects and not failures)
+            else None
+        )
 
 
 def _is_complete(revision: str, instances: Instances) -> bool:
@@ -197,6 +202,7 @@ def _lacks_dependency(spec: ServiceSpec, inputs: RolloutInputs) -> bool:
     return any(
         not (other.is_job or other.is_static_site or any(i.is_up for i in inputs.instances.get(other.name, ())))
         for other in dependencies
+        if other.replicas.all or other.replicas.max > 0
     )
 
 
@@ -219,8 +225,8 @@ def _version_failure(
         failure = found.failure
         if not found.at_start:
             return failure
-        if healthy_hosts and record.state is RolloutState.MONITORING:
-            continue  # an added or moved replica, which placement repairs as at any other time
+        if record.state is RolloutState.MONITORING and (healthy_hosts or failure.cause is FailureCause.CANNOT_START):
+            continue  # the version has shown that it can start, so placement repairs this as at any other time
         avoided.add(failure.host)
         if healthy_hosts:
             may_move = failure.host not in healthy_hosts and len(avoided) <= MAX_PER_SERVICE
@@ -234,8 +240,7 @@ def _version_failure(
 
 
 def _has_other_host(spec: ServiceSpec, avoided: Collection[str], observed: ObservedState) -> bool:
-    publishes_on_worker = any(port.public and not port.on_balancers for port in spec.ports)
-    return not (spec.replicas.all or spec.pinned_volumes or publishes_on_worker) and any(
+    return not (spec.replicas.all or spec.pinned_volumes or spec.is_host_bound) and any(
         worker.reachable
         and not (worker.drained or worker.paused or host in avoided)
         and spec.labels.items() <= worker.labels.items()

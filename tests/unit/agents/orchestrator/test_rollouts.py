@@ -170,6 +170,29 @@ def test_drill_does_not_count_but_a_crash_during_a_failover_does(cluster: Cluste
     assert cluster.state() == (REVERTED, ["a"])
 
 
+def test_version_that_the_worker_restarts_as_hung_is_reverted(cluster: Cluster) -> None:
+    cluster.roll(web("a"), web("b"))
+    cluster.settle(b=replace(FAILING, check_timed_out=True))
+    cluster.settle(59, b=replace(UP, restarts=1, recent_restarts=RecentRestarts(count=1, unplanned=1)))
+    assert cluster.state() == (REVERTED, ["a"])
+
+
+def test_lost_disk_after_the_switch_does_not_count(cluster: Cluster) -> None:
+    cluster.roll(web("a"), web("b"))
+    cluster.settle(b=InstanceReport(state=InstanceState.WAITING, wait_reason=WaitReason.MISSING_INPUT))
+    cluster.settle(MONITOR_PERIOD)
+    assert cluster.state() == (None, ["b"])
+
+
+def test_dead_host_does_not_count(cluster: Cluster) -> None:
+    cluster.add_worker()
+    cluster.roll(*(web(revision, labels={"host": "w2"}) for revision in "ab"))
+    cluster.settle(b=FAILING)
+    cluster.consul.put("/v1/catalog/deregister", {"Node": "w2"})
+    cluster.settle(MONITOR_PERIOD)
+    assert cluster.state() == (None, ["b"])
+
+
 def test_outage_of_a_dependency_does_not_count(cluster: Cluster) -> None:
     for revision in ("a", "b"):
         cluster.deploy(web(revision, depends_on=("db",)), replace(service("db"), revision="db"))
