@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from nexus_agents.protocol import keys
-from tests.e2e.support.lab import HOSTS, Lab
+from tests.e2e.support.lab import HOSTS, Lab, eventually
 
 MANAGERS = [name for name in HOSTS if name.startswith("m")]
 
@@ -17,6 +17,8 @@ def test_scheduled_drill_runs_on_exactly_one_manager(services_lab: Lab, tmp_path
     lab = services_lab.variant(tmp_path, "\nhosts:", '\ndrills: {schedule: "Sun 04:00", only: [kill-primary]}\nhosts:')
     try:
         lab.deploy()
+        # A version that an earlier test deployed blocks the drill while it is monitored.
+        eventually(lambda: not lab.consul("m1", f"kv get -recurse {keys.ROLLOUTS}").strip(), 120)
         before = lab.status()
         for entry in before["hosts"]:
             if (entry.get("check") or {}).get("differs"):  # a stale drift report from an earlier test would block the drill

@@ -56,23 +56,21 @@ def set_boxed_image(lab: Lab, image: str) -> str:
 
 
 def test_failed_pull_leaves_old_version_serving(services_lab: Lab) -> None:
-    """The deploy fails early, and service.list shows Docker's error."""
+    """The version is reverted, and the deploy and the event log show Docker's error."""
     [host] = service_hosts(services_lab, "boxed")
     file = services_lab.inventory.parent / "services.yml"
     others = [h for h in WORKERS if h != host]
-
-    def error_is_listed() -> bool:
-        listing = services_lab.inv("service.list").stderr
-        has_error = any(f"boxed on {h}: cannot pull 127.0.0.1:5999/none:1" in listing for h in others)
-        return has_error and "connection refused" in listing
 
     with LoadGenerator(LoadTarget("127.0.7.6", "boxed.lab.test"), rate=10) as load:
         before = set_boxed_image(services_lab, "127.0.0.1:5999/none:1")
         try:
             result = services_lab.inv("service.deploy", "--yes")
             assert result.returncode == 1
-            eventually(error_is_listed, describe=lambda: services_lab.inv("service.list").stderr)
-            assert host in service_hosts(services_lab, "boxed")
+            assert "cannot pull 127.0.0.1:5999/none:1" in " ".join(result.stderr.split())
+            events = " ".join(services_lab.inv_ok("events").split())
+            assert "of boxed was reverted" in events
+            assert "connection refused" in events
+            assert service_hosts(services_lab, "boxed") == [host]
         finally:
             file.write_text(before)
             services_lab.inv_ok("service.deploy", "--yes")
