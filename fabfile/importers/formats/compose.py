@@ -27,6 +27,7 @@ from ..values import (
     unique_names,
 )
 from .caddyfile import read_proxy_caddyfile
+from .compose_dependencies import apply_dependencies
 from .compose_jobs import convert_one_off_services
 from .compose_keys import (
     EQUIVALENT_KEYS,
@@ -85,7 +86,8 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     apply_traefik_middlewares(by_alias, services)
     _block_routes_of_private_proxies(project, [as_mapping(services[name]) for name in skipped], lookup)
     _mark_locally_built_images(project)
-    convert_one_off_services(project, {name: draft for name, draft in drafts.items() if not draft.is_disabled}, services)
+    enabled = {name: draft for name, draft in drafts.items() if not draft.is_disabled}
+    apply_dependencies(drafts, services, convert_one_off_services(project, enabled, services))
     _ignore_unused_definitions(tracked, project)
     report_unread_keys(tracked, project.add_note)
     return project
@@ -143,6 +145,7 @@ def _service_name(compose_name: str) -> str:
 
 
 def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: ComposeContext) -> None:
+    consume(service.get("depends_on"))  # converted once all services are known
     # `volumes` adds to `tmpfs`, the build context determines which mounts are redundant, and `profiles` overrides `scale`.
     for key in sorted(service, key=lambda key: (key not in ("build", "tmpfs"), key == "profiles")):
         if not any(key in table for table in (EQUIVALENT_KEYS, IGNORED_KEYS, KEY_HANDLERS, UNSUPPORTED_KEYS)):

@@ -7,21 +7,27 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..model import ProjectDraft, ServiceDraft, as_mapping
+from .compose_dependencies import reachable, required_dependencies
 from .processes import MIGRATION_COMMAND
 
 _MOUNT_KEYS = ("files", "volumes")  # the job's lists that can be appended to the service's
-_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas", "init", "aliases")
+_JOB_ONLY_KEYS = ("image", "build", "local", "pull", "args", "check", "replicas", "init", "aliases", "update", "auto_revert")
 
 
 def convert_one_off_services(
     project: ProjectDraft, by_name: Mapping[str, ServiceDraft], services: Mapping[str, Any]
-) -> None:
+) -> dict[str, str]:
     """Turn each service that runs to completion into another service's release command, or else into a job.
 
     Args:
         by_name: The drafts, by Compose service name.
         services: The Compose service definitions.
+
+    Returns:
+        One-off service -> the service whose release command it became, by their Compose names.
     """
+    owners: dict[str, str] = {}
+    graph = {name: required_dependencies(service) for name, service in services.items()}
     awaited = [
         job for name, job in by_name.items() if any(_waits_for_completion(service, name) for service in services.values())
     ]
@@ -45,13 +51,17 @@ def convert_one_off_services(
             if app not in awaited and not app.is_disabled and _can_be_release_command(app, job)
         ]
         if apps := [app for app in waiting if app in candidates] or [app for app in same_image if app in candidates][:1]:
-            _convert_to_release_command(project, apps, job)
+            # The command must run once, and before all of them, so its service must not depend on another one.
+            names = [other for other, draft in by_name.items() if draft in apps]
+            owners[name] = min(names, key=lambda other: len({*reachable(graph[other], graph)} & {*names}))
+            _convert_to_release_command(project, by_name[owners[name]], job)
         elif waiting:
             _convert_to_job(job, f"{waiting[0].name} waits for it to complete")
         elif same_image:
             _convert_to_job(job, "it only runs migrations")
         elif may_exit and re.search(r"\bexit 0\W*$", " ".join([*job.keys.get("entrypoint", ()), *job.keys.get("args", ())])):
             _convert_to_job(job, "its script exits")
+    return owners
 
 
 def _waits_for_completion(service: Any, name: str) -> bool:
@@ -96,13 +106,12 @@ def _release_image_keys(app: ServiceDraft, job: ServiceDraft) -> dict[str, Any]:
     return {"release_target": job_build["target"]} if same_file and same_args and "target" in job_build else {}
 
 
-def _convert_to_release_command(project: ProjectDraft, apps: list[ServiceDraft], job: ServiceDraft) -> None:
-    for app in apps:
-        app.keys["release"] = job.keys["args"]
-        if not _has_same_image(app, job):
-            app.keys |= _release_image_keys(app, job)
-        _merge_job_settings(job, app)
-        project.add_note("decide", job.name, f"is now the release command of {app.name}, and runs before each new version")
+def _convert_to_release_command(project: ProjectDraft, app: ServiceDraft, job: ServiceDraft) -> None:
+    app.keys["release"] = job.keys["args"]
+    if not _has_same_image(app, job):
+        app.keys |= _release_image_keys(app, job)
+    _merge_job_settings(job, app)
+    project.add_note("decide", job.name, f"is now the release command of {app.name}, and runs before each new version")
     project.notes += [note for note in job.notes if note.kind == "lost"]
     project.services = [draft for draft in project.services if draft is not job]
 
@@ -146,7 +155,7 @@ def _convert_to_job(job: ServiceDraft, reason: str) -> None:
     if "schedule" in job.keys:
         return
     job.keys["schedule"] = "@yearly"
-    for key in ("check", "replicas"):
+    for key in ("check", "replicas", "update", "auto_revert"):
         job.keys.pop(key, None)
     job.notes = [note for note in job.notes if note.key != "restart"]
     job.note_decision(

@@ -59,7 +59,7 @@ EQUIVALENT_KEYS: Mapping[str, str] = {
 }
 
 # Keys that do not apply to a cluster, or whose effect is built in.
-IGNORED_KEYS = frozenset({"depends_on", "log_opt", "develop", "attach", "annotations", "mem_reservation", "isolation"})
+IGNORED_KEYS = frozenset({"log_opt", "develop", "attach", "annotations", "mem_reservation", "isolation"})
 
 _RESOLVER_REASON = "the cluster's resolver settings apply; only dns can be set"
 _DOCKER_DEFAULT_REASON = "Docker's default applies"
@@ -302,17 +302,20 @@ def _read_deploy(draft: ServiceDraft, value: Any, context: ComposeContext) -> No
     _read_labels_key(draft, settings.get("labels"), context)
     if placement := consume(settings.get("placement")):
         draft.note_decision("deploy.placement", f"{_format_inline(placement)}: use labels, here and in hosts.yml")
-    if as_mapping(settings.get("update_config")).get("order") == "stop-first":
-        draft.note_decision(
-            "deploy.update_config",
-            "stop-first: a new version now starts before the old one stops; with a named volume "
-            "or labels: {host: NAME}, the two never overlap",
-        )
+    _read_update_config(draft, as_mapping(settings.get("update_config")))
     if (condition := as_mapping(settings.get("restart_policy")).get("condition")) in ("none", "on-failure"):
         _read_restart(draft, "no" if condition == "none" else condition, context)
-    draft.note_ignored(
-        *ignore_keys(settings, "deploy", "restart_policy", "update_config", "rollback_config", "endpoint_mode")
-    )
+    draft.note_ignored(*ignore_keys(settings, "deploy", "restart_policy", "rollback_config", "endpoint_mode"))
+
+
+def _read_update_config(draft: ServiceDraft, config: Mapping[str, Any]) -> None:
+    if order := config.get("order"):
+        draft.keys["update"] = order
+    if config.get("failure_action") in ("pause", "continue"):
+        draft.keys["auto_revert"] = False
+    if str(config.get("parallelism", 1)) != "1":
+        draft.note_unsupported("deploy.update_config.parallelism", "instances are replaced one at a time")
+    draft.note_ignored(*ignore_keys(config, "deploy.update_config", "delay", "monitor", "max_failure_ratio"))
 
 
 def _read_resources(draft: ServiceDraft, resources: Mapping[str, Any]) -> None:

@@ -155,6 +155,7 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
         _read_accessory(f"{name}-{key}", as_mapping(settings), hosts, project_files, lookup)
         for key, settings in as_mapping(top.get("accessories")).items()
     ]
+    _set_boot_order(project.services, name, [draft for draft, _ in accessories])
     project.services += [draft for draft, _ in accessories]
     networks = [as_mapping(settings).get("network") for settings in as_mapping(top.get("accessories")).values()]
     for draft, network in zip(project.services, [None] * len(roles) + networks, strict=True):
@@ -168,6 +169,15 @@ def read_kamal(trees: Sequence[YamlDocument], project_files: ProjectFiles, looku
     _note_global_settings(project, top)
     _note_hooks(project, str(top.get("hooks_path") or ".kamal/hooks"), project_files)
     return project
+
+
+def _set_boot_order(roles: Sequence[ServiceDraft], primary: str, accessories: Sequence[ServiceDraft]) -> None:
+    """Start the databases, then the primary role, whose entrypoint often runs the migrations, then the other roles."""
+    databases = [draft.name for draft in accessories if database_data_directory(str(draft.keys["image"]))]
+    has_primary = any(draft.name == primary for draft in roles)
+    for draft in roles:
+        if dependencies := [primary] if has_primary and draft.name != primary else [*databases]:
+            draft.keys["depends_on"] = dependencies
 
 
 def _join_kamal_network(draft: ServiceDraft, network: str, top: Mapping[str, Any]) -> None:
@@ -243,6 +253,8 @@ def _read_role(
     labels = {**as_key_values(top.get("labels") if is_primary else None), **as_key_values(settings.get("labels"))}
     proxy = settings.get("proxy", "true" if is_primary else None)
     if proxy not in (None, "false"):
+        if drain_timeout := top.get("drain_timeout"):
+            draft.keys["drain_timeout"] = drain_timeout
         _read_proxy(
             draft,
             _deep_merge(_default_proxy_settings(top, project_files), as_mapping(proxy)),

@@ -72,8 +72,8 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
             routes += [(name.strip().lower(), "/") for name in text.removeprefix("Host:").split(",")]
         elif _PORT_LABEL.fullmatch(label):
             draft.listen_port = int(text) if text.isdecimal() else None
-        elif _SCHEME_LABEL.fullmatch(label) and text == "https":
-            draft.set_key("scheme", "https", "labels (scheme)")
+        elif _SCHEME_LABEL.fullmatch(label) and text in ("https", "h2c"):
+            draft.set_key("scheme", text, "labels (scheme)")
         elif re.fullmatch(r"caddy(_[0-9]+)?", label):
             names = [
                 "*" if name in _CATCH_ALL_ADDRESSES else re.sub(r"https?://", "", name) for name in re.split(r"[\s,]+", text)
@@ -111,7 +111,7 @@ class _Router:
 
     pairs: list[tuple[str, str]]
     port: int | None
-    uses_https: bool
+    scheme: str
     middlewares: frozenset[str]
 
 
@@ -134,7 +134,7 @@ def _read_routers(draft: ServiceDraft, labels: Labels) -> list[_Router]:
             _Router(
                 pairs=parse_traefik_rule(labels[label], draft),
                 port=int(port) if port.isdecimal() else None,
-                uses_https=labels.get(f"{server}.scheme") == "https",
+                scheme=labels.get(f"{server}.scheme", "http"),
                 middlewares=frozenset(_expand_chain(labels.get(f"{prefix}middlewares", ""), defined, set())),
             )
         )
@@ -147,14 +147,14 @@ def _add_router_routes(draft: ServiceDraft, routers: list[_Router]) -> None:
     for router in routers:
         for pair in router.pairs:
             by_pair.setdefault(pair, []).append(router)
-    groups: dict[tuple[int | None, bool, frozenset[str]], list[tuple[str, str]]] = {}
+    groups: dict[tuple[int | None, str, frozenset[str]], list[tuple[str, str]]] = {}
     for pair, (first, *others) in by_pair.items():
         if any(other.port != first.port for other in others):
             draft.note_unsupported("labels", f"{''.join(pair)} had routers for several ports; only the first is imported")
         middlewares = first.middlewares.union(*(other.middlewares for other in others))
-        groups.setdefault((first.port, first.uses_https, middlewares), []).append(pair)
-    for (port, uses_https, _), pairs in groups.items():
-        settings: dict[str, Any] = {"scheme": "https"} if uses_https else {}
+        groups.setdefault((first.port, first.scheme, middlewares), []).append(pair)
+    for (port, scheme, _), pairs in groups.items():
+        settings: dict[str, Any] = {"scheme": scheme} if scheme in ("https", "h2c") else {}
         if "domain" not in draft.keys:
             draft.listen_port = port or draft.listen_port
             draft.keys.pop("scheme", None)  # it may be that of another port

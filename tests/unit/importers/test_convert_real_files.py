@@ -62,7 +62,6 @@ def test_supported_construct_is_imported(definition: dict[str, Any], expected: s
     ("definition", "expected"),
     [
         ({"networks": {"lan": {"ipv4_address": "192.0.2.9"}}}, "static addresses"),
-        ({"deploy": {"update_config": {"order": "stop-first"}}}, "starts before the old one stops"),
         ({"environment": {"API_KEY": "${API_KEY:-}"}}, "API_KEY was optional"),
         ({"x-caddy": "a.org {\nreverse_proxy web:8000 {\nlb_policy first\nheader_up Host b\n}\n}"}, "lb_policy, header_up"),
     ],

@@ -9,8 +9,8 @@
 # proxy: skipped: the load balancers replace it. Set domain and path on each service to match its configuration
 # variables: PUBLIC_NAME: not set, so empty as in Compose; set values in .env next to this file
 #
-# Ignored (not needed or built in): depends_on, deploy.resources.reservations.memory, labels (traefik), logging, name,
-#   restart, security_opt, x-logging.
+# Ignored (not needed or built in): deploy.resources.reservations.memory, labels (traefik), logging, name, restart,
+#   security_opt, x-logging.
 
 services:
   web:
@@ -36,6 +36,7 @@ services:
     files: [settings.toml:/app/settings.toml]
     memory: 512M
     cpu: 0.50
+    depends_on: [db, cache]
     domain: [notes.example.org, www.notes.example.org]
     init: false
 

@@ -28,6 +28,7 @@ services:
     volumes: [shop_storage:/rails/storage]
     secrets: {RAILS_MASTER_KEY: RAILS_MASTER_KEY, DB_PASSWORD: SHOP_DB_PASSWORD}
     assets: /rails/public/assets
+    depends_on: [shop-db]
     stop_timeout: 30
     domain: shop.example.org
     timeout: 30
@@ -41,6 +42,7 @@ services:
     env: *shop-env
     volumes: [shop_storage:/rails/storage]
     secrets: {RAILS_MASTER_KEY: RAILS_MASTER_KEY, DB_PASSWORD: SHOP_DB_PASSWORD}
+    depends_on: [shop]
     stop_timeout: 30
     init: false
 
