@@ -115,38 +115,7 @@ class ReleaseCommandRetry:
         return bool(self._failures)
 
 
-def retry_premature_release_commands(fleet: Fleet, new: Sequence[Service]) -> bool:
-    """Retry the release commands of new services that may have failed because another new service was not ready yet.
-
-    Services start in no particular order, so a migration can fail while its database is still being pulled and initialized.
-
-    Args:
-        new: The services that this deploy added.
-
-    Returns:
-        Whether any command was retried.
-    """
-    from ..health.queries import fetch_services_health
-
-    servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
-    failures = _failures_for_services(servers, new)
-    dependencies = {service.name for service in new if service.port} - {failure.service for failure in failures}
-    if not (
-        failures
-        and dependencies
-        and all(s.is_converged for s in fetch_services_health(servers).services if s.name in dependencies)
-    ):
-        return False
-    for failure in failures:
-        print_message(
-            f"{failure.service}: retrying its release command, "
-            f"which may have run before {', '.join(sorted(dependencies))} started"
-        )
-    retry_release_commands(servers, failures)
-    return True
-
-
-def show_failed_release_commands(fleet: Fleet, services: Iterable[Service]) -> None:
+def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> None:
     """Print an error and the last log lines for each failed release command of these services."""
     for failure in _failures_for_services(fleet.select(fleet.cluster.hosts_with_role("manager")), services):
         print_message(
@@ -155,6 +124,8 @@ def show_failed_release_commands(fleet: Fleet, services: Iterable[Service]) -> N
         )
         for line in fetch_log_tail(fleet, failure):
             print_message(f"  | {line}")
+        if len(services) > 1 and not any(s.depends_on for s in services if s.name == failure.service):
+            print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 
 
 def _failures_for_services(servers: Sequence[Remote], services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -152,30 +151,3 @@ def test_release_command_runs_in_release_image(services_lab: Lab, base_services:
         assert lab.run(host, f"cat {VOLUMES_DIR}/pages/tool") == "its-own 7\n"
     finally:
         lab.run(host, f"docker rmi {image}")
-
-
-def test_first_release_command_is_retried_after_dependency_starts(services_lab: Lab, base_services: str) -> None:
-    """One deploy adds both services, and succeeds although the release command first runs too early."""
-    lab, gate = services_lab, "/etc/lab-slow-may-start"
-    serve = f"until [ -e {gate} ]; do sleep 0.2; done; exec python3 -m http.server 8098"
-    definitions = {
-        "slow": {"command": ["sh", "-c", serve], "port": 8098},
-        "early": {"command": ["sleep", "infinity"], "release": ["curl", "-fsS", "-m", "2", "http://slow:8098/"]},
-    }
-    file = lab.inventory.parent / "services.yml"
-    file.write_text(base_services + with_releases(8) + service_lines(definitions))
-    try:
-        with ThreadPoolExecutor(1) as pool:
-            deploy = pool.submit(lab.inv_ok, "service.deploy", "--yes", timeout=400)
-            try:
-                eventually(lambda: "its release command failed" in (services(lab)["early"]["waits"] or ""), 120)
-            finally:
-                for host in WORKERS:
-                    lab.run(host, f"touch {gate}")
-            assert "early: retrying its release command, which may have run before slow" in deploy.result()
-        assert services(lab)["early"]["passing"] == 1
-    finally:
-        file.write_text(base_services + with_releases(8))
-        lab.inv_ok("service.deploy", "--yes")
-        for host in WORKERS:
-            lab.run(host, f"rm -f {gate}")
