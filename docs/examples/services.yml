@@ -34,6 +34,7 @@ services:
       http: /health
       interval: 2s               # at least 1s
       timeout: 1s
+      restart_after: 2m          # how long the check may fail before a restart; default: 1m
 
     # The service level objective. Drills send requests, and fail if it is not met.
     slo: {p99: 500ms, errors: 0.1%}
@@ -69,6 +70,10 @@ services:
     memory: 256M                 # or 1G, or a number of MiB; a process that exceeds it is killed and restarted
     cpu: 0.5                     # cores
     pids_limit: 200              # the total of processes and threads
+    depends_on: [db]             # must be healthy before a new version or its release command starts
+    update: start-first          # or stop-first, the default with a writable volume or network: host
+    auto_revert: true            # return to the previous version if a new one fails
+    drain_timeout: 30s           # the time for open requests to finish before the stop signal
     stop_timeout: 10s            # the time between the stop signal and SIGKILL; default: 10s
 
     # The route: a DNS name that points to the load balancers, and a path prefix (default: `/`).
@@ -79,7 +84,7 @@ services:
     headers:
       Content-Security-Policy: "default-src 'self'"
       X-Frame-Options: null
-    timeout: 10s                 # how long the load balancer waits for the first byte; default: 10s
+    timeout: 10s                 # how long the load balancer waits for the first byte; default: 1m
     max_body: 20M                # the maximum request body size; default: unlimited
     # Respond with 503 and the default page (true) or an HTML file next to this one, while the instances keep running.
     # `inv service.maintenance web on` and `off` set this key.
@@ -104,13 +109,14 @@ services:
     port: 8082                   # as clients specify it
     target_port: 80              # in the container; default: the same as port
     networks: [partners, back]
-    scheme: http                 # https if the program serves TLS itself
+    scheme: http                 # https if the program serves TLS itself, h2c for gRPC
     check: /health
     replicas: {min: 2, max: 6, cpu: 60}
     domain: [api.example.org, www.api.example.org]
     redirect: true               # redirect the other domains to the first; default: all of them serve the service
     path: /v1
     strip: true                  # remove /v1 before forwarding a request
+    sticky: true                 # a cookie keeps each client on one instance
     compress: true               # compress text responses with zstd or gzip
     allow_from: [203.0.113.0/24] # the networks that can connect; default: any address
     basic_auth: {alice: ALICE_PASSWORD}  # each user, and the secret with the password

@@ -44,7 +44,13 @@ def service_rows() -> tuple[ReferenceRow, ...]:
         replaces = {True: "yes", False: "no"}.get(_replaces_instances(key.name), "no")
         rows.append(ReferenceRow(f"`{key.name}`", key.doc, key.default, key.display_range, replaces))
         rows += [
-            ReferenceRow(f"`{key.name}.{sub.name}`", sub.doc, sub.default, sub.display_range, replaces)
+            ReferenceRow(
+                f"`{key.name}.{sub.name}`",
+                sub.doc,
+                sub.default,
+                sub.display_range,
+                "no" if sub.name in UNVERSIONED_KEYS else replaces,
+            )
             for sub in key.keys
             if sub.default
         ]

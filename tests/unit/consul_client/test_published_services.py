@@ -26,7 +26,7 @@ from nexus_agents.protocol.volumes import VolumePlacement
 from tests.support.samples.cluster import as_published
 
 SOURCE = Path("/ops/services.yml")
-NEW_VERSION, PLACEMENT = "new version: its instances are replaced one by one", "placement"
+NEW_VERSION, PLACEMENT = "new version: start-first", "placement"
 
 
 def service(name: str, domain: str | None = None, **fields: Any) -> Service:
@@ -82,8 +82,8 @@ def test_empty_file_and_empty_cluster_have_no_diff(published: Published | None) 
         ({"replicas": Replicas(all=True, min=0, max=0)}, PLACEMENT),
         ({"replicas": Replicas(min=1, max=3, cpu=60)}, PLACEMENT),
         ({"labels": {"disk": "ssd"}}, PLACEMENT),
-        ({"volumes": (VolumeMount(source="data", target="/x"),)}, "new version: it is restarted in place"),
-        ({"volumes": (VolumeMount(source="/srv", target="/x"),)}, NEW_VERSION),
+        ({"volumes": (VolumeMount(source="data", target="/x"),)}, "new version: stop-first because of volume data"),
+        ({"volumes": (VolumeMount(source="/srv", target="/x"),)}, "new version: stop-first because of volume /srv"),
         ({"labels": {"disk": "ssd"}, "env": {"A": "1"}}, NEW_VERSION),
     ],
 )

@@ -8,6 +8,7 @@ from typing import Any
 
 from voluptuous import Invalid, Schema
 
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
 
 from ....common.errors import ValidationError
@@ -75,7 +76,7 @@ def _dependency_problem(name: str, dependency: str, services: Mapping[str, Any])
 
 def default_restart_after(values: Mapping[str, Any]) -> float:
     """Return the seconds for which a check may fail. `values` has the service's built `route` and `routes`."""
-    routes = (values.get("route"), *values["routes"])
+    routes: Sequence[Route | None] = (values.get("route"), *values["routes"])
     return max([DEFAULT_RESTART_AFTER, *(route.timeout for route in routes if route)])
 
 
@@ -103,6 +104,7 @@ def _fixed_hosts_key(service: Service) -> str:
         "replicas: all": service.replicas.all,
         "a named volume": bool(service.pinned_volumes),
         "publish": any(port.public and not port.on_balancers for port in service.ports),
+        "a writable host path or a device": service.is_host_bound,
         "the label host": "host" in service.labels,
     }
     return next((key for key, is_set in settings.items() if is_set), "")

@@ -71,7 +71,7 @@ def test_example_file_is_valid_and_uses_every_key() -> None:
     balancer = Host("lb1", "lb1", ("loadbalancer",))
     [warning] = find_service_warnings(services, replace(inventory, hosts=(*inventory.hosts, balancer)))
     assert "hello-world, discovery, node-exporter can connect" in warning  # they show the host's network
-    assert len(known_keys()) == 85
+    assert len(known_keys()) == 91
     assert [key for key in sorted(known_keys()) if f"{key}:" not in text] == []
     used = set().union(*(entry for entry in yaml.safe_load(text)["services"].values() if isinstance(entry, dict)))
     assert used == {key.name for key in SERVICE_KEYS}
@@ -101,6 +101,7 @@ def test_argv_shorthand_gets_documented_defaults() -> None:
         "replicas": {"all": False, "min": 1, "max": 1, "cpu": None},
         "labels": {},
         "network": "host",
+        "in_place": True,
     }
 
 
@@ -597,7 +598,7 @@ def test_placement_or_route_setting_changes_digest_but_not_revision(change: dict
         {"stop_timeout": "10s"},
         {"replicas": 1},
         {"path": "/"},
-        {"timeout": 10},
+        {"timeout": 60},
         {"args": []},
         {"domain": "A.B"},
     ],
@@ -639,7 +640,7 @@ def test_routes_are_published_only_for_services_with_domain() -> None:
                 "path": "/",
                 "check_path": "/health",
                 "headers": {"X-A": None},
-                "timeout": 10.0,
+                "timeout": 60.0,
             },
         ]
     }

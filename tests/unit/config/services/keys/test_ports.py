@@ -151,9 +151,8 @@ def test_main_port_may_be_published() -> None:
     ]
 
 
-def test_service_with_published_port_restarts_in_place() -> None:
-    """Other services omit `in_place`, so upgrading Nexus Ops does not replace their instances."""
-    assert service(IMAGE | {"publish": [25]}).spec().in_place is True
+def test_published_port_does_not_make_updates_stop_first() -> None:
+    assert service(IMAGE | {"publish": [25]}).spec().in_place is False
     assert service(IMAGE | {"publish": [{"port": 25, "via": "loadbalancers"}]}).spec().in_place is False
     assert {"in_place", "ports"} & to_data(service(IMAGE | {"port": 80 + 8000}).spec()).keys() == set()
     assert "in_place" not in to_data(service(IMAGE | {"ports": [25]}).spec())
@@ -168,7 +167,7 @@ def test_diff_lists_only_newly_published_ports() -> None:
         return tuple(line.partition("; changed: ")[0] for line in changes)
 
     public = IMAGE | {"ports": [9000], "publish": ["2222:22", "6000-6003/udp"]}
-    new_version = "~ git (new version: it is restarted in place)"
+    new_version = "~ git (new version: start-first)"
     assert diff_lines(None, public) == ("+ git: opens 2222/tcp, 6000-6003/udp to everyone",)
     assert diff_lines(IMAGE, public) == (f"{new_version}: opens 2222/tcp, 6000-6003/udp to everyone",)
     assert diff_lines(public, public | {"publish": ["2222:22", "6000-6004/udp"]}) == (

@@ -46,9 +46,7 @@ def test_changed_release_command_changes_revision() -> None:
         as_published(parse_services(yaml.safe_dump({"services": {"web": plain}}), Path("s"))),
         parse_services(yaml.safe_dump({"services": {"web": one}}), Path("s")),
     )
-    assert (
-        line == "~ web (new version: its release command runs, then its instances are replaced one by one); changed: release"
-    )
+    assert line == "~ web (new version: its release command runs, then start-first); changed: release"
 
 
 def test_release_image_registry_counts_as_used() -> None:

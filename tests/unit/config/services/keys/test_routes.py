@@ -33,7 +33,7 @@ def test_route_can_target_additional_port() -> None:
         {"domain": "www.example.org"},
         {"domain": "example.org", "path": "/own/", "port": 8080},
     ]
-    defaults = {"service": "web", "path": "/", "check_path": "/up", "headers": {}, "timeout": 10.0}
+    defaults = {"service": "web", "path": "/", "check_path": "/up", "headers": {}, "timeout": 60.0}
     assert to_data(desired_routes(parse(web=SITE | {"routes": routes})))["routes"] == [
         {**defaults, "domain": "example.org"},
         {**defaults, "domain": "example.org", "path": "/own"},
@@ -96,7 +96,10 @@ def test_scheme_applies_to_every_route_of_a_port() -> None:
     assert parse_errors(web=SITE | {"scheme": "https", "routes": [{"domain": "a.b", "scheme": "http"}]}) == [
         "web.routes[0].scheme: is http, but another route uses https for port 8080"
     ]
-    assert parse_errors(web={"command": "run", "scheme": "tls"})[0] == "web.scheme: tls is invalid; use http or https"
+    assert (
+        parse_errors(web={"command": "run", "scheme": "tls"})[0]
+        == "web.scheme: tls is invalid; use http, https, or h2c for gRPC"
+    )
 
 
 def test_duplicate_domain_and_path_is_refused() -> None:

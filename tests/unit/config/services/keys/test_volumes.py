@@ -131,7 +131,7 @@ def test_named_volume_limits_service_to_one_instance() -> None:
         assert "{source: data, target: /x, shared: true}" in error
     assert parse(db=IMAGE | data | {"replicas": "all"})[0].in_place
     shared = {"source": "data", "target": "/x", "shared": True}
-    assert not parse(db=IMAGE | {"replicas": 2, "volumes": [shared, "/srv/media:/media"]})[0].in_place
+    assert not parse(db=IMAGE | {"replicas": 2, "volumes": [shared, "/srv/media:/media"]})[0].pinned_volumes
 
 
 def test_services_sharing_volume_need_compatible_placement() -> None:
@@ -153,7 +153,7 @@ def test_volume_is_published_and_changes_revision() -> None:
     assert "volumes" not in to_data(plain.spec())
     assert "in_place" not in to_data(plain.spec())
     assert to_data(with_volume.spec())["volumes"] == [{"source": "data", "target": "/x", "read_only": True, "shared": False}]
-    assert with_volume.spec().in_place is True
+    assert with_volume.spec().in_place is False  # it is read-only
     assert with_volume.revision != plain.revision
 
 
