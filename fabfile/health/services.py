@@ -476,7 +476,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         checks: All health checks.
     """
     entries = list(entries)
-    values = {str(e["Key"]): _decode_value(e) for e in entries}
+    values = {str(e["Key"]): decode_value(e) for e in entries}
     assignments = _by_host(Assignment, keys.assignment_key, values)
     reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
     network = parse_network_health(values, live)
@@ -607,7 +607,7 @@ def _names(message: Assignment | DesiredServices) -> set[str]:
 def _parse_primary(entries: Sequence[Mapping[str, Any]]) -> str | None:
     """Return the primary's host. The lock's value names the last holder, so it counts only while a session holds it."""
     entry = next((e for e in entries if e["Key"] == keys.PRIMARY_LOCK and e.get("Session")), None)
-    lock = try_from_data(PrimaryLock, _decode_value(entry)) if entry else None
+    lock = try_from_data(PrimaryLock, decode_value(entry)) if entry else None
     return lock.host if lock else None
 
 
@@ -678,7 +678,7 @@ def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
     return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
 
 
-def _decode_value(entry: Mapping[str, Any]) -> Any:
+def decode_value(entry: Mapping[str, Any]) -> Any:
     """Return the entry's decoded value, or None if it is not valid JSON."""
     try:
         return parse_json(base64.b64decode(entry.get("Value") or ""))
