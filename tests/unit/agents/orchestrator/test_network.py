@@ -252,16 +252,39 @@ def test_a_full_table_blocks_and_is_written_before_the_assignment(primary: Prima
     assert "network table" in primary.get(keys.BLOCKED_SERVICES)["web"]
 
 
+def test_a_draining_instance_keeps_its_slot_and_address(primary: Primary) -> None:
+    for revision in ("r1", "r2"):
+        primary.deploy(service("web", revision=revision))
+        primary.report()
+    primary.confirm()
+    primary.deploy(service("web", revision="r3"))
+    assert primary.endpoints("web") == [("r1", FIRST, True), ("r2", SECOND, False), ("r3", "198.19.1.4", False)]
+    primary.report()
+    primary.deploy(service("web", revision="r4"))
+    assert primary.addresses() == {"web": FIRST, "web.3": "198.19.1.4"}
+
+
+def test_an_update_waits_if_the_extra_instance_does_not_fit(primary: Primary) -> None:
+    large = service("web", env={"A": "x" * 160_000})
+    primary.deploy(large)
+    primary.report()
+    primary.deploy(replace(large, revision="r2"))
+    assert primary.endpoints("web") == [("r1", FIRST, False)]
+    assert "update: stop-first" in primary.get(keys.BLOCKED_SERVICES)["web"]
+    primary.deploy(replace(large, revision="r2", in_place=True))
+    assert primary.assigned()["web"].revision == "r2"
+
+
 def test_the_old_revision_keeps_its_endpoint_until_the_new_one_is_reported(primary: Primary) -> None:
     primary.deploy(service("web", network=None, networks=(), target_port=8080))
     primary.report()
     assert primary.loop.catalog == {"web@m1": CatalogEntry("web", "198.19.1.1", 80, True)}
-    primary.deploy(service("web", revision="r2", target_port=8080))
+    primary.deploy(service("web", revision="r2", target_port=8080, in_place=True))
     assert primary.endpoints("web") == [("r2", FIRST, False), ("r1", "198.19.1.1", False)]
     primary.report()
     assert primary.loop.catalog == {"web@m1": CatalogEntry("web", FIRST, 8080, True)}
     for revision in ("r3", "r4", "r5"):  # none of them can be pulled
-        primary.deploy(service("web", revision=revision))
+        primary.deploy(service("web", revision=revision, in_place=True))
     assert primary.endpoints("web") == [("r5", FIRST, False), ("r4", FIRST, False), ("r2", FIRST, False)]
     primary.report()
     assert primary.endpoints("web") == [("r5", FIRST, False)]

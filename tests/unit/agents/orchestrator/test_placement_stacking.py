@@ -21,7 +21,7 @@ from tests.support.samples.placements import action_texts, desired_services, obs
 
 
 def stackable(notation: str) -> dict[str, DesiredService]:
-    return {name: replace(service, stackable=True) for name, service in desired_services(notation).items()}
+    return {name: replace(service, stackable=True, can_overlap=True) for name, service in desired_services(notation).items()}
 
 
 CASES = {
@@ -40,7 +40,7 @@ CASES = {
     "no move to a flapping host": ("w1 w2:flaps", "web@w1 web.2@w1", "web=2", ""),
     "no move to an unreachable host": ("w1 w2:unreachable", "web@w1 web.2@w1", "web=2", ""),
     "no move while one is down": ("w1 w2", "web@w1 web.2@w1?", "web=2", ""),
-    "update in place": ("w1", "web@w1:r2 web.2@w1", "web:r2=2", "replace web.2 w1"),
+    "update": ("w1", "web@w1:r2 web.2@w1", "web:r2=2", "place web.3 w1"),
     "removed service": ("w1", "web@w1 web.2@w1 web2@w1", "web2=1", "remove web w1, remove web.2 w1"),
 }
 
@@ -120,8 +120,8 @@ def test_a_failed_move_is_undone_and_not_repeated() -> None:
 @pytest.mark.parametrize("workers", ["w1", "w1 w2", "w1 w2 w3"])
 def test_a_broken_version_gets_one_replica(workers: str) -> None:
     state = converge(observed(workers), stackable("web=9")["web"])
-    state = converge(state, stackable("web:r2=9")["web"], min_up=8, failing_on=workers)
-    assert Counter(i.revision for i in state.instances.values()) == {"r1": 8, "r2": 1}
+    state = converge(state, stackable("web:r2=9")["web"], min_up=9, failing_on=workers)
+    assert Counter(i.revision for i in state.instances.values()) == {"r1": 9, "r2": 1}
 
 
 MARKS = st.sampled_from(["", "", ":dead", ":drained"])
@@ -136,9 +136,9 @@ def test_replicas_stay_available_and_end_evenly_spread(changes: list[tuple[str, 
         state = replace(state, workers=observed(f"w1 w2{second} w3{third}").workers)
         usable = [name for name, worker in state.workers.items() if worker.alive and not worker.drained]
         expected = min(count, len(usable)) if revision == "host" else count
-        is_update = any(i.revision != revision for i in state.instances.values())
-        service = DesiredService("web", revision, expected, stackable=revision != "host")
-        state = converge(state, service, min_up=min(count_up(state), expected) - is_update)
+        in_place = revision == "host" and any(i.revision != revision for i in state.instances.values())
+        service = DesiredService("web", revision, expected, stackable=revision != "host", can_overlap=revision != "host")
+        state = converge(state, service, min_up=min(count_up(state), expected) - in_place)
         counts = [len(state.assignments[host]) for host in usable]
         assert sum(counts) == count_up(state) == expected
         assert max(counts) - min(counts) <= 1
