@@ -68,6 +68,9 @@ def save_previous_versions(servers: Iterable[Remote], services: Services) -> Non
         desired = try_decode(DesiredServices, entry["Value"]) if entry else None  # this deploy overwrites a corrupt value
         published = desired.services if desired else {}
         replaced = {n: spec for n, spec in published.items() if n in specs and specs[n].revision != spec.revision}
+        # A service that was removed and is added again has lost the sources and images of its earlier versions.
+        for name in specs.keys() - published.keys() if desired and not desired.rejected else ():
+            consul.kv.delete(keys.previous_version_key(name))
         health = _read_health(consul) if replaced else {}
         for name in replaced.keys() & health.keys():
             record = health[name].rollout

@@ -21,11 +21,13 @@ from fabfile.deploy.previous_versions import (
     apply_service_rollback,
     can_roll_back,
     plan_service_rollback,
+    retry_rollouts,
     save_previous_versions,
 )
 from fabfile.deploy.uploads.model import with_rolled_back_versions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck
 from tests.support.messages import make_instance_report
 from tests.support.refusals import refused
@@ -55,6 +57,9 @@ class FakeConsul:
         index, value = self.values.get(key, (0, None))
         return self.index, None if value is None else {"Value": value, "ModifyIndex": index}
 
+    def delete(self, key: str) -> None:
+        self.values.pop(key, None)
+
     def put(self, key: str, value: bytes) -> None:
         self.index += 1
         self.values[key] = self.index, value
@@ -63,7 +68,7 @@ class FakeConsul:
         if path == "/v1/health/state/any":
             return [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": "passing"}]
         if not path.startswith("/v1/txn"):
-            return self.put(path.removeprefix("/v1/kv/"), json.dumps(body).encode())
+            return self.put(path.removeprefix("/v1/kv/").partition("?")[0], json.dumps(body).encode())
         writes = [entry["KV"] for entry in body]
         if writes[0]["Verb"] == "get-tree":
             matches = {k: v for k, (_, v) in self.values.items() if k.startswith(tuple(w["Key"] for w in writes))}
@@ -173,3 +178,52 @@ def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
     assert not can_roll_back([], "web")
     apply_service_rollback(store, plan_service_rollback(store, "web"))
     assert not can_roll_back([store], "web")
+
+
+def test_service_that_is_added_again_has_no_previous_version(store: Any) -> None:
+    for services in ([OLD], [NEW], [], [NEW]):
+        store.deploy(*services)
+    with refused(Refusal.NO_PREVIOUS_VERSION):
+        plan_service_rollback(store, "web")
+
+
+def deploy_reverted(store: Any, broken: Service) -> None:
+    """Publish a version that the primary reverts to OLD."""
+    running = {key: store.values[key] for key in (keys.assignment_key("w1"), keys.report_key("w1"))}
+    store.deploy(broken)
+    store.values.update(running)
+    record = Rollout(revision=broken.revision, state=RolloutState.REVERTED, previous=OLD.spec())
+    store.put(keys.rollout_key("web"), encode(record))
+
+
+def test_rollback_while_reverted_keeps_the_running_version(store: Any) -> None:
+    store.deploy(OLD)
+    deploy_reverted(store, NEW)
+    planned = plan_service_rollback(store, "web")
+    assert (planned.is_running, planned.spec.revision) == (True, OLD.revision)
+    apply_service_rollback(store, planned)
+    with refused(Refusal.NO_PREVIOUS_VERSION):
+        plan_service_rollback(store, "web")
+
+
+def test_reverted_version_is_not_saved_as_previous(store: Any) -> None:
+    store.deploy(OLD)
+    deploy_reverted(store, NEW)
+    store.deploy(replace(NEW, env={"A": "3"}))
+    assert plan_service_rollback(store, "web").spec.revision == OLD.revision
+
+
+def test_rollback_of_only_secret_values_is_refused(store: Any) -> None:
+    for digest in ("one", "two"):
+        store.deploy(replace(OLD, secrets={"DB": "DB"}, secrets_digest=digest))
+    with refused(Refusal.ROLLBACK_UNSUPPORTED):
+        plan_service_rollback(store, "web")
+
+
+@pytest.mark.parametrize(("revision", "state"), [(NEW.revision, "updating"), ("other", "reverted")])
+def test_retry_applies_only_to_the_failed_revision(store: Any, revision: str, state: str) -> None:
+    store.deploy(OLD)
+    deploy_reverted(store, NEW)
+    retry_rollouts([store], {"web": revision})
+    record = decode(Rollout, store.values[keys.rollout_key("web")][1])
+    assert (record.state, record.previous.revision) == (state, OLD.revision)
