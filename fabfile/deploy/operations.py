@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -129,11 +129,9 @@ class _PreparedDeploy:
 def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: DeployOptions) -> PendingWork:
     """Deploy the selected hosts. Returns the remaining work, which is empty unless `options.wait` is false."""
     require_secrets(cluster, services)
-    if options.rebuild_sources:
-        services = with_packed_sources(cluster, services)
-    progress = options.progress or ConsoleProgress()
-    with Fleet(cluster) as fleet:
-        prepared = _prepare(fleet, services, selected, options)
+    with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
+        progress = options.progress or ConsoleProgress()
+        prepared = _prepare(fleet, await_sources, selected, options)
         for error in prepared.plan.unreachable:
             print_message(f"warning: {error.message} (skipped)")
         if not prepared.plan.has_changes:
@@ -175,10 +173,28 @@ def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: Conso
     prune()
 
 
-def _prepare(fleet: Fleet, services: Services, selected: tuple[Host, ...], options: DeployOptions) -> _PreparedDeploy:
+def _rebuilding_sources(
+    cluster: Cluster, services: Services, options: DeployOptions
+) -> AbstractContextManager[Callable[[], Services]]:
+    """Build the sources if requested, and scan them during the logins and the probe, which take about as long."""
+    if not (options.rebuild_sources and any(service.source or service.static for service in services)):
+        return nullcontext(lambda: services)
+    from .uploads.build_sources import packing_sources  # lazy: most clusters have no sources
+
+    return packing_sources(cluster, services, print_message)
+
+
+def _prepare(
+    fleet: Fleet, await_sources: Callable[[], Services], selected: tuple[Host, ...], options: DeployOptions
+) -> _PreparedDeploy:
     """Observe the hosts and the cluster, and build the plan. Raises if a precondition fails."""
     cluster = fleet.cluster
-    facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
+    try:
+        facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
+    except MultipleErrors:
+        await_sources()  # invalid input takes precedence
+        raise
+    services = await_sources()
     from ..network.packages import require_available  # after the probe, which imports these while it waits for the hosts
     from .plan.planner import plan_deploy
     from .release_commands import ReleaseCommandRetry

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from ...artifacts.binaries import cache_dir
 from ...artifacts.project_paths import ProjectPaths
@@ -16,6 +17,7 @@ from ...artifacts.source_scan import SourceVersion, scan_source
 from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, sanitize_line
+from ...common.precompute import precomputed
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.source import SOURCE_MOUNT_PATH
@@ -37,29 +39,53 @@ def build_and_pack_sources(
         InputError: Some directories cannot be packed. The error lists all of them.
         NexusError: A build command failed.
     """
-    source_digests, static_digests = (
-        published_source_digests(services, published),
-        published_static_digests(services, published),
-    )
-    with_source = [service for service in services if service.source and service.name not in source_digests]
-    with_static = [service for service in services if service.static and service.name not in static_digests]
-    if not (with_source or with_static) or services.source is None:
-        return with_source_digests(services, source_digests, static_digests)
-    directory = services.source.parent
+    with packing_sources(cluster, services, report, published) as result:
+        return result()
+
+
+@contextmanager
+def packing_sources(
+    cluster: Cluster, services: Services, report: Reporter, published: Published | None = None
+) -> Iterator[Callable[[], Services]]:
+    """Like `build_and_pack_sources`, but pack in the background. Yields a function that waits for the result."""
+    sources, static = published_source_digests(services, published), published_static_digests(services, published)
+    with_source = [service for service in services if service.source and service.name not in sources]
+    with_static = [service for service in services if service.static and service.name not in static]
+    if not (with_source or with_static) or (file := services.source) is None:
+        yield lambda: with_source_digests(services, sources, static)
+        return
     for argv in dict.fromkeys(service.source_build for service in (*with_source, *with_static) if service.source_build):
-        _run_build(argv, directory, report)
-    packer = _Packer(cluster, services.source, report)
-    for service in with_source:
-        if version := packer.pack(service, "source", str(service.source)):
-            source_digests[service.name] = version.sha256
-    for service in with_static:
-        if version := packer.pack(service, "static", str(service.static)):
-            static_digests[service.name] = version.sha256
-    if packer.errors:
-        raise InputError(
-            packer.errors, "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
+        _run_build(argv, file.parent, report)
+
+    def pack() -> _Packed:
+        warnings: list[str] = []
+        packer = _Packer(cluster, file, warnings.append)
+        return _Packed(
+            sources={s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))},
+            static={s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))},
+            warnings=warnings,
+            errors=packer.errors,
         )
-    return with_source_digests(services, source_digests, static_digests)
+
+    def finish(packed: _Packed) -> Services:
+        for warning in packed.warnings:
+            report(warning)
+        if packed.errors:
+            hint = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
+            raise InputError(packed.errors, hint)
+        return with_source_digests(services, sources | packed.sources, static | packed.static)
+
+    with precomputed(pack) as result:
+        yield lambda: finish(result())
+
+
+class _Packed(NamedTuple):
+    """The checksums by service, and the messages for the operator."""
+
+    sources: dict[str, str]
+    static: dict[str, str]
+    warnings: list[str]
+    errors: list[str]
 
 
 class _Packer:

@@ -45,6 +45,7 @@ from nexus_agents.protocol.source_manifest import (
 )
 
 _CHUNK_SIZE = 1 << 17
+_MIN_BYTES_TO_SEARCH = 100_000  # receiving fewer is faster than searching large manifests
 
 
 class _Input:
@@ -186,6 +187,8 @@ def _has_content(path: str, entry: Entry) -> bool:
 def _find_local_copies(contents: dict[str, Entry], manifests: dict[Path, bytes]) -> dict[str, str]:
     """Return the path of a verified file in another version for each checksum that has one."""
     found: dict[str, str] = {}
+    if sum(entry.size for entry in contents.values()) < _MIN_BYTES_TO_SEARCH:
+        return found
     checksums = {sha256.encode() for sha256 in contents}
     for version, manifest in manifests.items():
         listed = (parse_record(r) for r in split_records(manifest) if not checksums.isdisjoint(r.split(b" ", 4)[3:4]))
@@ -253,7 +256,7 @@ def _install(version: Path, checksum: str, active: str) -> None:
     own = sorted(version.parent.glob("[!.]*"), key=lambda path: (path.name != active, -path.stat().st_mtime))
     shared = list(version.parent.parent.glob(f"*/{version.name}"))[:1]  # another service with the same source
     stdin, manifests = _Input(), {path: _read_manifest(path) for path in (*own, *shared)}
-    manifest = _receive_manifest(stdin, checksum, manifests.values())
+    manifest = _receive_manifest(stdin, checksum, [manifests[path] for path in shared or own[:1]])
     base, clone, incoming = None, None, version.with_name(".incoming")
     if own and manifests[own[0]]:
         clone = _clone_path(own[0]) if _clone_path(own[0]).is_dir() else None

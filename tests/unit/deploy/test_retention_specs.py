@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.deploy.retention import parse_needed_specs
+from fabfile.deploy.retention import parse_service_versions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import AssignedRelease, Assignment, ReleaseAssignment
 from nexus_agents.protocol.codec import encode
@@ -29,14 +29,15 @@ VALUES = {
 
 
 def test_all_versions_of_existing_services_are_needed() -> None:
-    needed = parse_needed_specs({**VALUES, keys.previous_version_key("removed"): encode(spec("7", "removed"))})
-    assert sorted(version.revision for version in needed or ()) == list("123456")
+    needed = parse_service_versions({**VALUES, keys.previous_version_key("removed"): encode(spec("7", "removed"))})
+    assert needed
+    assert sorted(version.revision for version in needed.specs) == list("123456")
 
 
 @pytest.mark.parametrize("key", VALUES)
 def test_unreadable_record_makes_the_list_unknown(key: str) -> None:
-    assert parse_needed_specs({**VALUES, key: VALUES[key].replace(b'"true"', b"{}")}) is None
+    assert parse_service_versions({**VALUES, key: VALUES[key].replace(b'"true"', b"{}")}) is None
 
 
 def test_consul_that_lost_its_state_makes_the_list_unknown() -> None:
-    assert parse_needed_specs({}) is None
+    assert parse_service_versions({}) is None

@@ -19,7 +19,7 @@ from fabfile.deploy.uploads.model import SourceUpload, with_source_digests
 from tests.support.caddy.binaries import caddy_binary
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes
 from tests.support.caddy.server import Balancer, Response, echo_instance, running_balancer
-from tests.support.hosts.script_host import SCRIPTS, make_root
+from tests.support.hosts.script_host import make_root
 from tests.support.source_host import SourceHost
 
 SITE = "domain: a.test"
@@ -42,8 +42,6 @@ class Host:
         store = SourceStore(self.root / "cache")
         version = scan_source(directory, store, served=True).sha256
         SourceHost(self.root).upload(store, SourceUpload("web", version, kind="static"))
-        prune = ["sh", str(SCRIPTS / "service/prune-sources.sh"), str(self.root), f"static/web/{version}"]
-        subprocess.run(prune, check=True, capture_output=True)
         return version
 
     def publish(self, keys: str, version: str) -> None:
@@ -64,7 +62,7 @@ def caddy_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 @pytest.fixture
 def host(caddy_path: str, tmp_path: Path) -> Iterator[Host]:
     root = make_root(tmp_path / "root")
-    paths = {"static": f"{root}/var/lib/nexus-balancer/static", "static_brought": f"{root}/var/lib/nexus-static"}
+    paths = {"static": f"{tmp_path}/links", "static_brought": f"{root}/var/lib/nexus-static"}
     settings = {**SETTINGS, "internal": True, **paths}
     with echo_instance() as instance, running_balancer(caddy_path, tmp_path / "lb", settings) as balancer:
         yield Host(balancer, root, instance)

@@ -11,6 +11,7 @@ import pytest
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Services, desired_services
+from fabfile.config.model.versions import ServiceVersions
 from fabfile.deploy.uploads.build_sources import build_and_pack_sources
 from fabfile.deploy.uploads.sources import plan_source_uploads
 from fabfile.workspace.services_file import load_services_file
@@ -117,7 +118,7 @@ def test_new_worker_gets_the_source_for_a_revert(project: Project) -> None:
     old = project.build().service("web").spec()
     project.write("broken")
     services, hosts = project.build(), [Host("w1", "a", ("worker",))]
-    published = replace(as_published(services), needed=(old, services.service("web").spec()))
+    published = replace(as_published(services), versions=ServiceVersions(active=(old, services.service("web").spec())))
     uploads = plan_source_uploads(services, hosts, {"w1": bare_facts()}, published, project.messages.append)
     assert [upload.sha256 for upload in uploads["w1"]] == [old.source_sha256, services.service("web").source_sha256]
 
