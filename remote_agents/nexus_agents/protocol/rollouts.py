@@ -47,7 +47,8 @@ class RolloutFailure:
             FailureCause.BECAME_UNHEALTHY: "became unhealthy",
             FailureCause.CANNOT_START: "could not start",
         }.get(self.cause, "failed")
-        return f"{self.instance} on {self.host} {verb}: {self.detail}".removesuffix(": ")
+        text = self.detail if self.detail.startswith(verb) else f"{verb}: {self.detail}".removesuffix(": ")
+        return f"{self.instance} on {self.host} {text}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,14 +15,18 @@ from fabfile.config.model.image import ImagePlan
 from fabfile.consul_client import secrets_version, snapshots
 from fabfile.deploy import operations as deploy_operations
 from fabfile.deploy import release_commands
+from fabfile.deploy.operations import _await_services
 from fabfile.deploy.plan import observe, planner
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.rollout import execute
 from fabfile.deploy.uploads import resolve_images
+from fabfile.deploy.views import plan_lines
 from fabfile.health import queries
 from fabfile.ssh import fleet
 from fabfile.workspace.state import StateDirectory
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from tests.support.cli_types import RunCli
+from tests.support.messages import make_spec
 from tests.support.samples.cluster import CONTEXT, SECRETS, artifact, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.unit.hosts.test_remove import HOSTS
 
@@ -38,6 +42,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     builds: Any = {"consul": {"amd64": artifact("consul", "1.21.0")}}
     cluster = replace(make_cluster(m1="manager", m2="manager"), state=tmp_path)
     deploy_plan = planner.DeployPlan(cluster, fake.facts, (), CONTEXT.addresses, plans, builds, SECRETS, {}, (3,), False)
+    fake.plan = deploy_plan
     fakes = {
         "Fleet": MagicMock(),
         "probe_hosts": lambda *_: (fake.facts, ()),
@@ -102,3 +107,23 @@ def test_service_deploy_reports_success_only_after_the_wait(
     monkeypatch.setattr("fabfile.deploy.wait.wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
+
+
+@pytest.mark.parametrize("has_changes", [True, False])
+@pytest.mark.parametrize("retry", [["web"], []])
+def test_failed_version_is_retried_only_on_request(
+    fake_cluster: Mock, monkeypatch: pytest.MonkeyPatch, retry: list[str], has_changes: bool
+) -> None:
+    fake_cluster.versions.return_value = {"m1": "1.21.0"}
+    plan = replace(
+        fake_cluster.plan, rollouts={"web": Rollout(revision="r2", state=RolloutState.REVERTED, previous=make_spec())}
+    )
+    assert "  > web (the deploy retries the reverted version r2)" in plan_lines(plan, diffs=False)
+    monkeypatch.setattr(planner, "plan_deploy", lambda *_, **__: plan if has_changes else replace(plan, host_plans={}))
+    monkeypatch.setattr(release_commands, "ReleaseCommandRetry", lambda *_: Mock(names=[], retry=lambda: False))
+    monkeypatch.setattr(deploy_operations, "_await_services", _await_services)
+    monkeypatch.setattr("fabfile.deploy.previous_versions.retry_rollouts", fake_cluster.retry)
+    options = deploy_operations.DeployOptions("deploy", yes=True, wait=False, retry=retry, on_applied=fake_cluster.applied)
+    deploy_operations.run_deploy(plan.cluster, plan.services, plan.cluster.hosts, options)
+    assert [call.args[1] for call in fake_cluster.retry.call_args_list] == [{"web": "r2"}] * len(retry)
+    assert fake_cluster.applied.call_args.args[1].updated_services == set(retry)

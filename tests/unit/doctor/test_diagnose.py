@@ -25,7 +25,9 @@ from nexus_agents.protocol.jobs import JobResult
 from nexus_agents.protocol.keys import drift_report_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
+from tests.support.messages import make_spec
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.support.samples.diagnostics import (
     CLUSTER,
@@ -157,6 +159,14 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "waiting service",
         "broken",
         "service db is waiting for w1, which has its data",
+    ),
+    (
+        services(
+            ServiceHealth("db", 0, (), rollout=Rollout(revision="r2", state=RolloutState.REVERTED, previous=make_spec()))
+        ),
+        "rollout",
+        "risk",
+        "service db: version r2 was reverted to r1",
     ),
     (
         services(ServiceHealth("db", 0, (), waiting_reason="waits", held_volume=HeldVolume("data", "volume.move data w1"))),

@@ -105,6 +105,9 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.PRIMARY_LOCK,
         keys.EPOCH,
         keys.RELEASES,
+        keys.restart_request_key("web"),
+        keys.rollout_key("web"),
+        keys.approved_version_key("web"),
         keys.job_key("backup"),
         keys.drain_key("w1"),
         keys.HOST_REQUEST_STATUS,
@@ -122,7 +125,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
 
 def test_passing_instance_of_desired_revision_is_converged() -> None:
     service = parse_service(WEB, ON_W1, RUNNING_ON_W1, ALL_PASSING)
-    assert service == ServiceHealth("web", 1, (InstanceHealth("w1", InstanceState.RUNNING, True, True),))
+    assert service == ServiceHealth("web", 1, (InstanceHealth("w1", InstanceState.RUNNING, True, True),), revision="r1")
     assert service.is_converged
     assert service.passing == 1
 

@@ -55,7 +55,8 @@ def select_excerpt(output: Sequence[str]) -> Excerpt:
         return Excerpt((*shown, *(line for line in later if line not in shown)), [rest[head], *later][-1], True)
     if traceback:
         # What follows may be the rest of the exception's message, or the real cause after an exception that was handled.
-        following = dict.fromkeys((*rest[:2], *fatal[-1:]))
+        continued = [line for line in rest[:2] if not line.startswith("[") and line not in traceback[-1]]
+        following = dict.fromkeys((*continued, *fatal[-1:]))
         return Excerpt((*traceback, *following), [traceback[-1], *fatal][-1], True)
     tail = rest[-_TAIL_LINES:]
     errors = fatal or [line for line in tail if _ERROR_WORD.search(line)]

@@ -25,6 +25,7 @@ from nexus_agents.protocol.spec import (
     ContainerOptions,
     FileMount,
     HealthCheck,
+    NetworkMode,
     PortMapping,
     Replicas,
     Schedule,
@@ -95,15 +96,16 @@ def test_second_rollback_restores_newer_version() -> None:
     assert again == published(NEW).services["web"]
 
 
-def test_rollback_restores_env_template_with_same_secrets() -> None:
-    """A version that uses different secrets is blocked, because hosts only have the current ones."""
+def test_rollback_restores_env_template_and_its_secrets() -> None:
     templates = {"old": ("pg://", "DB", "@a"), "new": ("pg://", "DB:url", "@b"), "other": ("pg://", "PW", "@a")}
     old, new, other = (
         published(replace(NEW, secret_env={"URL": template})).services["web"] for template in templates.values()
     )
     assert (find_rollback_blocker(new, old), changed_version_keys(new, old)) == ("", ("env",))
     assert build_rollback_spec(new, old).secret_env == {"URL": templates["old"]}
-    assert find_rollback_blocker(new, other) == find_rollback_blocker(new, PREVIOUS) == "it used different secrets"
+    assert find_rollback_blocker(new, other) == find_rollback_blocker(new, PREVIOUS) == ""
+    restored = build_rollback_spec(replace(new, secrets_digest="new"), replace(other, secrets_digest="own"))
+    assert (restored.secrets_digest, restored.revision) == ("own", other.revision)
 
 
 def test_rollback_keeps_current_secret_values() -> None:
@@ -131,22 +133,24 @@ def test_published_source_digest_is_that_of_reverted_version() -> None:
         ({"port": 81}, "it used a different port"),
         ({"ports": (PortMapping(host=90, container=90),)}, "it used different ports"),
         ({"https_ports": (80,)}, "it used a different scheme"),
-        ({"secret_files": ("X",)}, "it used different secrets"),
-        ({"check": HealthCheck(kind=CheckKind.HTTP, path="/up")}, "it used a different health check path"),
+        ({"secret_files": ("X",)}, ""),
+        ({"check": HealthCheck(kind=CheckKind.HTTP, path="/up")}, ""),
         ({"files": (FileMount(source="a", target="/a", sha256="1"),)}, ""),
     ],
 )
-def test_changed_ports_secrets_or_check_block_rollback(changes: dict[str, Any], reason: str) -> None:
-    """Hosts no longer have the old ports and secrets, so such a change must be reverted in services.yml."""
+def test_changed_host_ports_block_rollback(changes: dict[str, Any], reason: str) -> None:
+    """Hosts no longer have the old ports open, so such a change must be reverted in services.yml."""
     assert find_rollback_blocker(published(replace(OLD, **changes)).services["web"], PREVIOUS) == reason
 
 
-def test_changed_file_blocks_rollback() -> None:
+def test_changed_file_or_cluster_port_allows_rollback() -> None:
     old, new = (
         published(replace(OLD, files=(FileMount(source="a", target="/a", sha256=digest),))).services["web"]
         for digest in "12"
     )
-    assert find_rollback_blocker(new, old) == "it used different files"
+    assert find_rollback_blocker(new, old) == ""
+    old = replace(old, network=NetworkMode.CLUSTER)
+    assert find_rollback_blocker(replace(old, port=81), old) == ""
 
 
 def test_changed_keys_use_services_yml_names() -> None:

@@ -54,7 +54,8 @@ MISSING_IMAGE_LOG = [
         ),
         ([log_entry("listening")], "listening"),
         ([exit_entry("killed", "9/KILL")], "(killed, 9/KILL)"),
-        ([log_entry("\x1b[31mred\x1b[0m alert")], " [31mred [0m alert"),
+        ([log_entry("\x1b[31mred\x1b[0m alert\x1b[2J")], "red alert [2J"),
+        ([log_entry("panic: no config"), log_entry("main.main()")], "panic: no config"),
         ([log_entry([104, 105]), log_entry("  "), {}], ""),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,9 +13,14 @@ from fabfile.config.services.parser import parse_services
 from fabfile.deploy import wait as deploy_wait
 from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
-from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from fabfile.health.model import ClusterHealth, ConsulStatus
+from fabfile.health.problems import ProblemKind
+from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth, parse_services_health
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
 from tests.support.samples.dashboard import SIX_HOSTS
+from tests.unit.health.test_services import checks, entry, kv, report, spec
 
 SERVICES = parse_services('{"services": {"web": {"command": "a"}, "slow": {"command": "b"}}}', Path("services.yml"))
 
@@ -104,3 +110,72 @@ def test_timeout_names_the_service_and_a_useful_rollback(
     assert "error: not all services are ready: web\n" in output
     assert "inv service.logs web\n" in output
     assert ("inv service.rollback web\n" in output) is suggests_rollback
+
+
+def reading(state: str, revision: str, instance: str = "running") -> ServicesHealth:
+    """Return the health during an update from r1 to r2, whose only instance has this revision and state."""
+    failure = RolloutFailure(cause=FailureCause.CRASHED, host="w1", instance="web.2", detail="ImportError: x\x1b[2J")
+    record = Rollout(revision="r2", state=RolloutState(state), previous=spec("r1"), failure=failure)
+    desired = {"web": spec("r2"), "slow": replace(spec(low=0), name="slow")}
+    entries = kv(desired, {"w1": {"web": spec(revision)}}, {"w1": {"web": report(instance, revision)}})
+    return parse_services_health([*entries, entry(keys.rollout_key("web"), record)], checks("@w1 web@w1"))
+
+
+def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth], updated: str = "web") -> tuple[int, float]:
+    """Return the exit code and the end time on a fake clock. `readings` maps a time to the health from then on."""
+    pauses = list[float]()
+    for module in (health_wait, deploy_wait):
+        monkeypatch.setattr(module, "time", Mock(monotonic=lambda: sum(pauses), sleep=pauses.append))
+    monkeypatch.setattr(
+        health_wait, "fetch_services_health", lambda _: readings[max(t for t in readings if t <= sum(pauses))]
+    )
+    worker = Mock(run=lambda argv, **_: Mock(stdout=f"output of {argv[-2]} {argv[-1]}\x1b[2J\n".encode()))
+    try:
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={"w1": worker}, select=lambda _: []), SERVICES, updated={updated})
+    except Exit as error:
+        return error.code, sum(pauses)
+    return 0, sum(pauses)
+
+
+def test_update_is_watched_after_it_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert follow(monkeypatch, {0: reading("updating", "r1"), 2: reading("monitoring", "r2")}) == (0, 7)
+
+
+@pytest.mark.parametrize(
+    ("first", "verdict_at"), [(reading("updating", "r2", "looping"), 140), (reading("monitoring", "r2"), 3)]
+)
+def test_revert_fails_the_command_once_the_previous_version_serves(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], first: ServicesHealth, verdict_at: int
+) -> None:
+    readings = {0: first, verdict_at: reading("reverted", "r2", "looping"), verdict_at + 40: reading("reverted", "r1")}
+    assert follow(monkeypatch, readings) == (1, verdict_at + 40)
+    output = capsys.readouterr().err
+    assert output.count("error: ") == output.count("| output of web.2 r2") == 1
+    assert "(r1) is serving" in output
+    assert "\x1b" not in output
+
+
+@pytest.mark.parametrize("state", ["running", "looping"])
+def test_failure_without_revert_shows_the_log(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], state: str
+) -> None:
+    assert follow(monkeypatch, {0: reading("failed", "r2", state)})[0] == 1
+    output = capsys.readouterr().err
+    assert "| output of web.2 r2" in output
+    assert "restored" not in output
+
+
+def test_failed_first_version_shows_the_log(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    slow, crashing = reading("failed", "r2", "looping").services
+    assert follow(monkeypatch, {0: ServicesHealth((slow, replace(crashing, rollout=None)))}, updated="")[0] == 1
+    assert "| output of web r2" in capsys.readouterr().err
+
+
+def test_reverted_service_is_ready_for_other_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    health = reading("reverted", "r1")
+    assert follow(monkeypatch, {0: health}, updated="slow") == (0, 0)
+    status = ClusterHealth(SIX_HOSTS, ConsulStatus(services_health=health), ())
+    assert [note.kind for note in status.typed_notes] == [ProblemKind.ROLLOUT_FAILED]
+    assert not [problem for problem in status.typed_problems if "name" in problem.values]
+    rollout = health.services[1].json()["rollout"]
+    assert (rollout["state"], rollout["previous_revision"], rollout["failure"]["cause"]) == ("reverted", "r1", "crashed")
