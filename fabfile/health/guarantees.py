@@ -195,5 +195,14 @@ GUARANTEES: Mapping[str, Guarantee] = {
             mutants=("replicas are not spread again",),
             drills=("stop-host",),
         ),
+        Guarantee(
+            "P15",
+            "a start-first update, revert or restart never takes a service below its desired number of healthy instances; "
+            "the host network is not covered",
+            checked_by=(),
+            invariants=("check_rollout_keeps_healthy_count", "check_restart_ends"),
+            mutants=("start-first update replaces a healthy replica in place",),
+            drills=("bad-release",),
+        ),
     )
 }

@@ -126,6 +126,12 @@ def _probe(target: Any) -> Any:
     return loaded.probes.CheckResult(host.passes_check(host.instance_at(target.address)))
 
 
+def _open_requests(self: Any, name: str, unit: Any, elapsed: float) -> int:
+    """Replace `Drains.open_requests`."""
+    host: Any = runtime.current_process().machine
+    return int(host.scheduler.now < host.units[name].request_until)
+
+
 loaded = _load()
 _patch(loaded.probes, "probe", _probe)
 _patch(_import("worker.network"), "is_ready", dataplane.is_ready)
@@ -141,6 +147,6 @@ _patch(loaded.caddy_admin.CaddyAdmin, "validation_error", _validate)
 _patch(_import("orchestrator.election.term_log"), "MAX_LINES", 16)
 # Docker, /proc and the journal are not simulated.
 _patch(_import("worker.resource_usage").CpuMeter, "start", lambda self: None)
-_patch(_import("worker.drain"), "read_connections", lambda pid, ports: [])
+_patch(_import("worker.drain").Drains, "open_requests", _open_requests)
 _patch(_import("worker.health.failure_reason"), "read_log", lambda service: [])
 _patch(_import("worker.health.restarts"), "read_causes", lambda services: {})

@@ -16,9 +16,9 @@ from fabfile.health.history import ELECTED, check_history, from_first_election, 
 from nexus_agents.protocol import keys
 
 from .agents import loaded
-from .observed import network_state, started_instances
+from .observed import is_in_service, network_state, started_instances, stored_services
 from .scheduler import WALL_START
-from .services import BALANCER, JOB, PORT, ROUTED_SERVICES, TTL_SERVICE, WORKERS, domain
+from .services import BALANCER, JOB, PORT, ROUTED_SERVICES, START_FIRST_SERVICE, TTL_SERVICE, WORKERS, domain
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -32,6 +32,7 @@ CONFIGURED_WITHIN = 5.0  # seconds until a restarted Caddy is configured again, 
 MAX_STALENESS = 30.0  # seconds: maximum age of the state that a frozen balancer or Caddy applies when it resumes
 JOB_STARTS_WITHIN = 10.0  # seconds from a job's scheduled time to its start, in a healthy cluster
 MAINTENANCE_APPLIED_WITHIN = 15.0  # seconds until the primary, or its successor, honors a drain or a pause
+REPORT_SEEN_WITHIN = 10.0  # seconds after which the primary must know that an instance is healthy
 CLOCK_ERROR = 2.0  # maximum skew in seconds between the wall clocks of two hosts
 
 
@@ -53,6 +54,9 @@ class History:
         drained: By host, since when it has been drained.
         assigned: By worker, the services in its latest assignment.
         empty_since: Since when Caddy has had no configuration while it and the balancer agent are running.
+        replicas: The assigned (host, instance, revision) of the start-first service.
+        healthy_since: For those that have been healthy, since when without interruption. Infinite while one is not.
+        counts: When each replica count of that service was last desired.
     """
 
     cluster: Cluster
@@ -70,6 +74,9 @@ class History:
     drained: dict[str, float] = field(default_factory=dict)
     assigned: dict[str, frozenset[str]] = field(default_factory=dict)
     empty_since: float | None = None
+    replicas: set[tuple[str, str, str]] = field(default_factory=set)
+    healthy_since: dict[tuple[str, str, str], float] = field(default_factory=dict)
+    counts: dict[int, float] = field(default_factory=dict)
 
 
 Checker = Callable[[History, Any], "str | None"]
@@ -290,6 +297,40 @@ def check_no_changes_while_paused(history: History, commit: Any) -> str | None:
     return f"the assignments of {changed[0]} changed while placement is paused" if changed else None
 
 
+def check_rollout_keeps_healthy_count(history: History, commit: Any) -> str | None:
+    """Check that a healthy replica is unassigned or replaced only if enough others have become healthy.
+
+    This holds during faults too. A replica still counts if it fails later, because the primary may not know that yet.
+    """
+    store, now, name = commit[2], history.cluster.scheduler.now, START_FIRST_SERVICE
+    if (desired := stored_services(store, keys.DESIRED_SERVICES).get(name)) is None:
+        return None
+    history.counts[desired["replicas"]["min"]] = now
+    for host, specs in _new_assignments(commit).items():
+        assigned = {(host, instance, spec["revision"]) for instance, spec in specs.items() if spec["name"] == name}
+        history.replicas = {replica for replica in history.replicas if replica[0] != host} | assigned
+    removed = {replica: history.healthy_since.pop(replica) for replica in history.healthy_since.keys() - history.replicas}
+    for replica in history.replicas:
+        host, instance, revision = replica
+        report = stored_services(store, keys.report_key(host)).get(instance, {})
+        is_up = (report.get("revision"), report.get("state"), report.get("passing")) == (revision, "running", True)
+        # A new primary cannot know the replicas in an assignment that was deleted.
+        if is_up and is_in_service(store, host) and keys.assignment_key(host) in store.kv:
+            history.healthy_since[replica] = min(now, history.healthy_since.get(replica, now))
+        elif is_up or replica in history.healthy_since:
+            history.healthy_since[replica] = float("inf")
+    count = min(count for count, at in history.counts.items() if at > now - PROPAGATION_TIME)
+    for (host, instance, _), since in sorted(removed.items()):
+        if now - since > REPORT_SEEN_WITHIN and len(history.healthy_since) < count:
+            return f"healthy {instance} is taken from {host}, which leaves {len(history.healthy_since)} of {count} replicas"
+    return None
+
+
+def check_restart_ends(history: History, _: Any) -> str | None:
+    entry = history.cluster.raft.committed_state.kv.get(keys.restart_request_key(START_FIRST_SERVICE))
+    return "a restart request is still active" if entry and "failure" not in entry.decoded() else None
+
+
 def check_primary_recovers(history: History, _: Any) -> str | None:
     faults_end = history.faults_end_at
     if not any(faults_end <= at <= faults_end + PRIMARY_WITHIN for at in history.write_times):
@@ -469,4 +510,5 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
         ("route", check_service_addresses_agree),
     ),
     "P14": (("end", check_replicas_are_spread),),
+    "P15": (("commit", check_rollout_keeps_healthy_count), ("end", check_restart_ends)),
 }

@@ -89,6 +89,12 @@ VOLUME_HOST_DIES = tuple(Fault(20.0 + 50 * n, "power-off-worker", f"w{n + 1}", 2
 PAUSED = (Fault(20.0, "pause-placement", "w1", 45.0), Fault(37.0, "power-off-worker", "w1", 20.0))
 # Services are replaced and scaled down, so that new ones need addresses while a host has a stale table.
 SERVICES_REPLACED = tuple(Fault(at, "publish", "m1") for at in (22.0, 32.0, 42.0, 52.0))
+# A version that is reverted, its fix, a restart, and two deploys while instances drain.
+ROLLOUTS = (
+    Fault(30.0, "publish-broken", "w1", 20.0),
+    Fault(65.0, "restart-service", "w1"),
+    Fault(80.0, "slow-requests", "w1", 20.0),
+)
 MUTANTS = (
     Mutant(
         "no fence",
@@ -232,8 +238,8 @@ MUTANTS = (
         "revision starts before its release command",
         "orchestrator.release_commands",
         "is_ready",
-        "return any(",
-        "return True or any(",
+        "return is_assigned(spec, observed)",
+        "return True",
         ("P10",),
         workers=True,
     ),
@@ -327,6 +333,16 @@ MUTANTS = (
         ("P14",),
         workers=True,
         faults=(Fault(1.0, "power-off-worker", "w1", 13.0),),
+    ),
+    Mutant(
+        "start-first update replaces a healthy replica in place",
+        "orchestrator.placement.rollout",
+        "_rolling_step",
+        "if surge or desired.can_overlap or _has_only_failed(placement):",
+        "if _has_only_failed(placement):",
+        ("P15",),
+        workers=True,
+        faults=ROLLOUTS,
     ),
 )
 

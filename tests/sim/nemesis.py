@@ -164,6 +164,23 @@ def _publish(cluster: Cluster, host: Host, fault: Fault) -> None:
     cluster.operator.publish()
 
 
+def _publish_broken(cluster: Cluster, host: Host, fault: Fault) -> None:
+    cluster.operator.publish(broken=True)
+    cluster.scheduler.after(fault.duration, cluster.operator.publish)
+
+
+def _restart_service(cluster: Cluster, host: Host, fault: Fault) -> None:
+    cluster.operator.restart()
+
+
+def _slow_requests(cluster: Cluster, host: Host, fault: Fault) -> None:
+    """Deploy twice while each instance on the host has an open request."""
+    for unit in host.units.values():
+        unit.request_until = cluster.scheduler.now + fault.duration
+    for delay in (0.0, 0.5 * fault.duration):
+        cluster.scheduler.after(delay, cluster.operator.publish)
+
+
 def _drain(cluster: Cluster, host: Host, fault: Fault) -> None:
     cluster.operator.drain(host, fault.duration, downtime=fault.duration > DRAIN_DURATIONS[0])
 
@@ -326,6 +343,9 @@ FAULT_KINDS: Mapping[str, FaultKind] = {
     "reject-rules": FaultKind(_reject_rules, 1, "worker"),
     "forge-reports": FaultKind(_forge, 2, "worker"),
     "publish": FaultKind(_publish, 0),
+    "publish-broken": FaultKind(_publish_broken, 2, "worker", (3.0, 20.0)),
+    "restart-service": FaultKind(_restart_service, 2, "worker"),
+    "slow-requests": FaultKind(_slow_requests, 1, "worker", (20.0,)),
     "freeze-balancer": FaultKind(_freeze, 2, "balancer"),
     "kill-balancer": FaultKind(_kill, 2, "balancer"),
     "pause-balancer-host": FaultKind(_pause_host, 1, "balancer"),

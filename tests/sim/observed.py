@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 from functools import lru_cache
 from typing import Any
 
@@ -30,6 +31,21 @@ def network_state(store: Store) -> NetworkState | None:
         health={host: values[keys.health_key(host)] for host in WORKERS if keys.health_key(host) in values},
         live_hosts=tuple(host for host in WORKERS if store.checks[host, NODE_CHECK].status == "passing"),
     )
+
+
+@lru_cache(maxsize=16)
+def _services(value: str) -> Any:
+    return json.loads(base64.b64decode(value)).get("services", {})
+
+
+def stored_services(store: Store, key: str) -> Any:
+    """Return the JSON of `services` in a report or in the desired services. Callers must not modify it."""
+    return _services(store.kv[key].value) if key in store.kv else {}
+
+
+def is_in_service(store: Store, host: str) -> bool:
+    """Return whether a worker passes its gossip check and is not drained."""
+    return store.checks[host, NODE_CHECK].status == "passing" and keys.drain_key(host) not in store.kv
 
 
 def started_instances(store: Store, service: str) -> dict[str, bool]:

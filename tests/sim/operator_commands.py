@@ -10,15 +10,18 @@ from typing import TYPE_CHECKING, Any
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, from_data
 from nexus_agents.protocol.hosts import Drain, Pause
+from nexus_agents.protocol.rollouts import RestartRequest
 from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 
 from .hosts import Host
 from .scheduler import WALL_START
 from .services import (
+    BROKEN,
     JOB,
     MANAGERS,
     ROUTED_SERVICES,
+    START_FIRST_SERVICE,
     TTL_SERVICE,
     VOLUME,
     WORKERS,
@@ -78,17 +81,22 @@ class Operator:
     def delete(self, key: str) -> None:
         self._submit(lambda: ("transaction", [{"Verb": "delete", "Key": key}]))
 
-    def publish(self) -> None:
-        """Publish a new revision of services.yml. It also replaces one service with another, and may scale api."""
+    def publish(self, broken: bool = False) -> None:
+        """Publish a new revision of services.yml. It also replaces one service with another, and may scale or break api."""
         self.revision += 1
         specs = [on_host_network(service("web", self.revision, all=True))]
         if len(self._cluster.hosts) > len(MANAGERS):
             count = 4 if self.revision % 4 in (1, 2) else 2  # more than the workers, or few enough for a surge
             specs += [service(f"preview{self.revision}", 1, "ttl")]
-            specs += [with_release(service("api", self.revision, min=count, max=count)), service(TTL_SERVICE, 1, "ttl")]
+            api = with_release(service(START_FIRST_SERVICE, self.revision, min=count, max=count))
+            specs += [replace(api, revision=api.revision + BROKEN) if broken else api, service(TTL_SERVICE, 1, "ttl")]
             specs += [with_release(with_volume(service("db", self.revision))), with_volume(service("backup", 1, "ttl"))]
             specs += [as_job(service(JOB, self.revision, "ttl", min=0, max=0))]
         self.write(keys.DESIRED_SERVICES, DesiredServices(digest=str(self.revision), services={s.name: s for s in specs}))
+
+    def restart(self) -> None:
+        """Request a start-first restart, without waiting for it."""
+        self.write(keys.restart_request_key(START_FIRST_SERVICE), RestartRequest(id=f"{self._cluster.scheduler.now:.3f}"))
 
     def move_volume(self) -> None:
         """Do the last step of `inv volume.move`, provided that no instance or pending assignment uses the volume."""

@@ -17,6 +17,8 @@ ROUTED_SERVICES = ("web", "api")  # services with a domain
 VOLUME = "data"  # shared by the services db and backup
 JOB = "report"  # runs every minute
 TTL_SERVICE = "job"  # a service without its own health check
+START_FIRST_SERVICE = "api"
+BROKEN = "-broken"  # ends a revision that crashes before it passes its check
 RANGE = "10.77.0.0/16"
 PORT = 8080  # used by every service
 
@@ -49,7 +51,7 @@ def service(name: str, revision: int, kind: str = "http", **replicas: Any) -> Se
 
 
 def on_host_network(spec: ServiceSpec) -> ServiceSpec:
-    return replace(spec, network=NetworkMode.HOST, networks=())
+    return replace(spec, network=NetworkMode.HOST, networks=(), in_place=True)
 
 
 def with_volume(spec: ServiceSpec) -> ServiceSpec:

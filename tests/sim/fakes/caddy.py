@@ -101,8 +101,12 @@ class FakeCaddy:
         return 200, b""
 
     def write(self, group: str, instances: Sequence[Instance]) -> None:
-        """Replace `UpstreamFiles.write`."""
-        self.files[group] = frozenset(f"{address}:{port}" for address, port in instances if (address, port) != GAP)
+        """Replace `UpstreamFiles.write`. It fails while Caddy rejects everything, as on a full disk."""
+        addresses = frozenset(f"{address}:{port}" for address, port in instances if (address, port) != GAP)
+        if addresses != self.files.get(group) and self.scheduler.now < self.rejects_until:
+            self.rejected_at = self.scheduler.now
+            raise OSError("No space left on device")
+        self.files[group] = addresses
         self._follow_files()
 
     def retain(self, groups: Collection[str]) -> None:

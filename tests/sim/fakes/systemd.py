@@ -9,6 +9,7 @@ from typing import Any
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker.lifecycle import Unit
 
+from ..services import BROKEN
 from . import runtime
 
 __all__ = [
@@ -48,6 +49,7 @@ class Instance:
     since: float = 0.0  # when the worker started it, in scheduler time
     volumes: frozenset[str] = frozenset()  # volumes that are pinned to one host
     address: str | None = None  # None on the host network
+    request_until: float = 0.0  # when its last open request ends
 
 
 def _host() -> Any:
@@ -111,6 +113,18 @@ def _start(spec: ServiceSpec) -> None:
     ready_at = now + START_TIME + spec.is_job_run * JOB_DURATION
     machine.units[name] = Instance(spec.revision, ready_at=ready_at, since=now, volumes=volumes, address=spec.address)
     machine.cluster.on_start(machine, name)
+    if spec.revision.endswith(BROKEN):
+        _crash_repeatedly(machine, name, machine.units[name])
+
+
+def _crash_repeatedly(machine: Any, name: str, unit: Instance) -> None:
+    def crash() -> None:
+        if machine.units.get(name) is unit and unit.active == "active":
+            machine.crash_unit(name)
+            _crash_repeatedly(machine, name, unit)
+
+    unit.hangs_until = float("inf")
+    machine.scheduler.after(1.0, crash)
 
 
 def stop(names: Collection[str]) -> None:
