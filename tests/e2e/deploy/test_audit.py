@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.e2e.support.lab import Lab
+from nexus_agents.protocol import keys
+from tests.e2e.support.lab import Lab, eventually
 
 
 def records(lab: Lab, *options: str) -> list[dict[str, Any]]:
@@ -25,3 +26,5 @@ def test_audit_log_records_finished_and_killed_commands(services_lab: Lab) -> No
     lab.kill_at(": restarted, passing", "service.restart", "hello", "--yes")  # after the first of two instances
     assert [r.get("outcome") for r in records(lab) if r["id"] not in before] == [None]
     assert "unfinished" in lab.inv_ok("audit", "--since", "10m")
+    # The primary finishes the restart without the command.
+    eventually(lambda: keys.RESTART_REQUESTS not in lab.consul("m1", f"kv get -keys {keys.ROOT}"))
