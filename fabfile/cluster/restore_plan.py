@@ -151,11 +151,11 @@ def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostD
 
 
 def _is_published(assigned: ServiceSpec, published: Specs) -> bool:
-    return replace(assigned, slot=1, address=None, restart_id="") == published.get(assigned.name)
+    return assigned.unassigned() == published.get(assigned.name)
 
 
 def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:
-    """Ignore `check_path`, which a load balancer clears while the instances do not serve it."""
+    """Ignore `check_path`, which a load balancer of release 0.2.0 clears while the instances do not serve it."""
     return {encode(replace(route, check_path=None)) for route in routes}
 
 

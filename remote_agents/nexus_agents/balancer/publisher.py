@@ -19,7 +19,7 @@ from ..protocol.codec import Rejected, from_data, to_data
 from ..protocol.network import TableVersion
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError, ConfigRejectedError
-from .caddy.config import build_config, build_validation_config, validate_routes, with_id
+from .caddy.config import build_config, build_validation_config, encode, validate_routes, with_id
 from .caddy.file_server import STATIC_LINKS_DIR
 from .connection_drain import ConnectionDrain
 from .listener_handover import prefer_next_listener, with_shutdown_delay
@@ -233,7 +233,7 @@ class Publisher:
         if now - self._compared_at < COMPARE_INTERVAL:
             return self._caddy.is_running_config(self._config_id)
         self._compared_at = now
-        if self._caddy.get_config() == json.loads(self._config):
+        if encode(self._caddy.get_config()) == self._config:
             return True
         if self._caddy.is_running_config(self._config_id):
             log("Caddy's configuration was edited through its admin API; reverting the edit")

@@ -65,9 +65,13 @@ class UpstreamFiles:
                 shutil.rmtree(path)
 
 
+def instance_id(instance: Instance) -> str:
+    """Return the name of an instance's directory. It is also a sticky session's cookie, on every load balancer."""
+    return "i" + hashlib.sha256(f"{instance[0]}:{instance[1]}".encode()).hexdigest()[:12]
+
+
 def _populate(directory: Path, instances: Sequence[Instance]) -> None:
-    # An ID is also the cookie of a sticky session, so it must be the same on every load balancer.
-    ids = ["i" + hashlib.sha256(f"{address}:{port}".encode()).hexdigest()[:12] for address, port in instances]
+    ids = [instance_id(instance) for instance in instances]
     for index, (address, port) in enumerate(instances):
         (directory / ids[index]).mkdir()
         (directory / ids[index] / f"{_as_ipv6(address)},{port},{ids[index]}").touch()

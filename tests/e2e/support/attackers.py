@@ -192,7 +192,6 @@ PROBES = {
         _plain(
             https("shared.lab.test", "/x"),
             https("shared.lab.test", "/x", f"-H 'X-Forwarded-For: {ADDRESS['m1']}'"),
-            https("shared.lab.test", "/x", "-H 'X-Nexus-Again: restricted@shared.lab.test/'"),
             https("shared.lab.test", "/hanging/../x"),
             https("shared.lab.test", "/hanging/x"),  # times out, and the retry must not move to the restricted route
         ),

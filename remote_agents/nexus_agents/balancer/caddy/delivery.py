@@ -18,13 +18,12 @@ from dataclasses import dataclass
 
 from ...protocol.routes import Scheme
 from ..routes import Route, is_wildcard
-from ..upstream_files import ID_PATTERN, SLOTS
-from ..upstreams import upstream_group
+from ..upstream_files import ID_PATTERN, SLOTS, instance_id
+from ..upstreams import GAP, upstream_group
 from .proxy import RETRY_AFTER, Json, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
 LANES = 64  # concurrent requests per upstream group that use kept connections; see `_kept_proxy`
-_HOLD_INTERVAL = 0.25  # seconds between the attempts of a held request; Caddy allocates 1 MB for each
 
 _ADDRESS, _PORT, _ID = "{nexus.address}", "{nexus.port}", "{nexus.id}"  # of the instance that was last looked up
 _BUCKET = "{nexus.bucket}"
@@ -47,6 +46,12 @@ _LANES_BUSY: Json = {"vars": {_MESSAGE: ["no upstreams available"]}}
 _TIMED_OUT: Json = {"vars": {_STATUS: ["504"]}}
 _FAIL: Json = {"handler": "error", "status_code": _STATUS}
 _FAIL_IF_DELIVERED: Json = {"match": [{"not": [_UNDELIVERED]}], "handle": [_FAIL]}
+# A proxy that connects and then fails. It leaves the request's body unread.
+_SEND_NOTHING: Json = {
+    "handler": "reverse_proxy",
+    "rewrite": {"method": "GET", "uri": "/.nexus-unsent"},
+    "transport": {"protocol": "http", "dial_timeout": "500ms", "write_timeout": "1ns", "response_header_timeout": "1ns"},
+}
 _RETRY_DIALS_ONLY: Json = {"retry_match": [{"not": [{}]}]}
 
 
@@ -158,16 +163,31 @@ def _retries(route: Route, group: str, proxy: Json, settings: DeliverySettings, 
     in_time = rf"^(?:{numbers_below(round(route.timeout * 1000))})()(?:\.|$)"
     deadline = {"handle": [{**_map("{http.request.duration_ms}", {_EXPIRED: in_time}), "defaults": ["expired"]}]}
     following = [*_lookup(settings, group, f"after-{_ID}"), *_lookup(settings, group)]
-    steps = [deadline, *[{"match": following, "handle": attempt([_SELECTED], **proxy["load_balancing"])}] * 2]
+    try_next = {"match": following, "handle": attempt([_SELECTED], **proxy["load_balancing"])}
     if not settings.is_current:
-        return [*steps, *[{"match": following, "handle": attempt([_SELECTED], try_duration="1s")}] * 4]
+        return [deadline, try_next, try_next, *[{"match": following, "handle": attempt([_SELECTED], try_duration="1s")}] * 4]
     slots = [f"{{file.{settings.directory}/{group}/{slot}}}" for slot in SLOTS]
     return [
-        *steps,
-        {"handle": attempt(slots, try_duration=_duration(route.timeout), try_interval=_duration(_HOLD_INTERVAL))},
+        deadline,
+        try_next,
+        _wait_while(_lookup(settings, group, instance_id(GAP)), route.timeout),
+        try_next,
+        # Caddy allocates 1 MB for each read of a slot, so the attempts slow down.
+        {"handle": attempt(slots, retries=8, try_interval="250ms")},
+        {"handle": attempt(slots, try_duration=_duration(route.timeout), try_interval="1s")},
         # A reload cancels the timers of the old configuration. Its requests then wait in dials that time out.
         {"handle": attempt([*slots, *[settings.black_hole] * 4], retries=min(math.ceil(route.timeout) * 8 + 20, 2000))},
     ]
+
+
+def _wait_while(matchers: list[Json], seconds: float) -> Json:
+    """Return a route that waits while `matchers` match. Caddy has no such handler, so it retries a failing write."""
+    failing = {
+        **_SEND_NOTHING,
+        "upstreams": [{"dial": f"udp/127.0.0.1:9{_EXPIRED}"}],  # a failed TCP dial would skip `retry_match`
+        "load_balancing": {"retry_match": matchers, "try_duration": _duration(seconds), "try_interval": "250ms"},
+    }
+    return {"match": matchers, "handle": [_attempt(failing)]}
 
 
 def numbers_below(limit: int) -> str:
@@ -184,10 +204,8 @@ def _fail_if_listening() -> Json:
     Such an instance has dropped the request itself, and Go may already have sent it a second time (see `_kept_proxy`).
     """
     probe = {
-        "handler": "reverse_proxy",
+        **_SEND_NOTHING,
         "upstreams": [{"dial": _SELECTED}],
-        "rewrite": {"method": "GET"},
-        "transport": {"protocol": "http", "dial_timeout": "500ms", "write_timeout": "1ns", "response_header_timeout": "1ns"},
         "load_balancing": {"retries": 1, "try_interval": "50ms"},  # a dying instance may close its listener last
     }
     return _attempt(probe, [{"match": [{"not": [_UNDELIVERED]}], "handle": [{**_FAIL, "status_code": 502}]}])

@@ -19,13 +19,15 @@ DATA, HEADERS, SETTINGS = 0, 1, 4
 END_STREAM, END_HEADERS = 1, 4
 
 
-def send(peer: socket.socket, kind: int, payload: bytes = b"", flags: int = 0) -> None:
-    peer.sendall(len(payload).to_bytes(3, "big") + struct.pack("!BBI", kind, flags, kind != SETTINGS) + payload)
+def send(peer: socket.socket, kind: int, payload: bytes = b"", flags: int = 0, stream: int = 1) -> None:
+    peer.sendall(
+        len(payload).to_bytes(3, "big") + struct.pack("!BBI", kind, flags, 0 if kind == SETTINGS else stream) + payload
+    )
 
 
-def send_headers(peer: socket.socket, headers: dict[str, str], flags: int = 0) -> None:
+def send_headers(peer: socket.socket, headers: dict[str, str], flags: int = 0, stream: int = 1) -> None:
     literals = "".join(f"\0{chr(len(name))}{name}{chr(len(value))}{value}" for name, value in headers.items())
-    send(peer, HEADERS, literals.encode(), END_HEADERS | flags)
+    send(peer, HEADERS, literals.encode(), END_HEADERS | flags, stream)
 
 
 def read(peer: socket.socket, size: int) -> bytes:
@@ -34,13 +36,13 @@ def read(peer: socket.socket, size: int) -> bytes:
     return data
 
 
-def receive(peer: socket.socket, kind: int) -> tuple[bytes, int]:
-    """Return the payload and flags of the next frame of this kind."""
+def receive(peer: socket.socket, kind: int) -> tuple[bytes, int, int]:
+    """Return the payload, flags and stream of the next frame of this kind."""
     while True:
         head = read(peer, 9)
         payload = read(peer, int.from_bytes(head[:3], "big"))
         if head[3] == kind:
-            return payload, head[4]
+            return payload, head[4], head[8]
 
 
 @pytest.mark.parametrize("method", ["POST", "GET"])
@@ -61,15 +63,15 @@ def test_stream_is_relayed_and_its_connection_is_closed(balancer: Balancer, meth
                 instance.settimeout(TIMEOUT)
                 assert read(instance, len(PREFACE)) == PREFACE
                 send(instance, SETTINGS)
-                receive(instance, HEADERS)
-                send_headers(instance, {":status": "200", "content-type": "application/grpc"})
+                *_, stream = receive(instance, HEADERS)
+                send_headers(instance, {":status": "200", "content-type": "application/grpc"}, stream=stream)
                 for message in (b"one", b"two"):
                     for sender, receiver in [(instance, client), *([(client, instance)] if method == "POST" else [])]:
-                        send(sender, DATA, message)
+                        send(sender, DATA, message, stream=stream if sender is instance else 1)
                         assert receive(receiver, DATA)[0] == message
                 if method == "POST":
                     send(client, DATA, flags=END_STREAM)
-                send_headers(instance, {"grpc-status": "0"}, END_STREAM)
+                send_headers(instance, {"grpc-status": "0"}, END_STREAM, stream)
                 assert receive(client, HEADERS)[1] & END_STREAM
                 while balancer.publisher._settings["hold"] and instance.recv(4096):  # 2.6.2 leaves it open
                     pass

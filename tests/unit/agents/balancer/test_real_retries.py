@@ -230,8 +230,10 @@ def test_requests_are_held_between_two_instances(holding: Balancer, instance: In
         assert [(r.result().echoed["path"], r.result().echoed["size"]) for r in held] == [("/a/b", 0), ("/a/b", 3)]
 
 
-def test_a_held_request_gets_503_at_the_timeout(balancer: Balancer) -> None:
+@pytest.mark.parametrize("instances", [[DEAD], []], ids=["refusing", "gap"])
+def test_a_held_request_gets_503_at_the_timeout(balancer: Balancer, instances: list[Instance]) -> None:
     balancer.publish([route(timeout=0.3)], DEAD)
+    balancer.publish([route(timeout=0.3)], *instances, assigned={"web"})
     response = balancer.request("web.test")
     assert (response.status, response.headers["Retry-After"]) == (503, "5")
 
