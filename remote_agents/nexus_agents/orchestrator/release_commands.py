@@ -150,7 +150,7 @@ def _previous_spec(
         replicas = [key for key, spec in assigned.items() if spec.revision == revision]
         return sum(is_up(instances.get(key), revision) for key in replicas), len(replicas), revision
 
-    return replace(specs[max(specs, key=rank)], slot=1, address=None) if specs else None
+    return specs[max(specs, key=rank)].unassigned() if specs else None
 
 
 def next_release_step(

@@ -75,8 +75,7 @@ class Rollout:
     def reverted_spec(self, desired: ServiceSpec) -> ServiceSpec:
         """Return `previous` with the desired replicas, unless they would give it instances with empty volumes."""
         old, new = self.previous.replicas, desired.replicas
-        is_stopped = not new.all and new.max == 0
-        if self.previous.pinned_volumes and not is_stopped and (old.all or new.all or new.max > 1):
+        if self.previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
             return self.previous
         return replace(self.previous, replicas=new)
 

@@ -69,6 +69,10 @@ class Replicas(Extensible):
     max: int = 1
     cpu: int | None = None  # the autoscaler's target, in percent of one core
 
+    @property
+    def is_zero(self) -> bool:
+        return not self.all and self.max == 0
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortMapping(Extensible):
@@ -269,6 +273,10 @@ class ServiceSpec(Extensible):
     def is_one_per_host(self) -> bool:
         """Whether two instances on one host would use the same ports, or write to a host path that is not `shared`."""
         return self.uses_host_ports or any(not (v.is_named or v.read_only or v.shared) for v in self.volumes)
+
+    def unassigned(self) -> ServiceSpec:
+        """Return an assigned spec without the fields that distinguish its instance from the others."""
+        return replace(self, slot=1, address=None, restart_id="")
 
     @property
     def waits_for_others(self) -> bool:

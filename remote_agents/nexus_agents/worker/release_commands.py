@@ -112,7 +112,7 @@ class ReleaseRunner:
 
     def _start_run(self, release: AssignedRelease, pull: Pull | None) -> tuple[ReleaseState, str]:
         """Start the run if its image and inputs are ready. Return its state and, if it cannot start, the reason."""
-        spec = _with_release_image(replace(release.spec, slot=1, address=None))
+        spec = _with_release_image(release.spec.unassigned())
         image, name = spec.image, spec.name
         pull = pull or find_present([replace(spec, name=one_off_name(name))]).get(one_off_name(name))
         if image is not None and (pull is None or pull.image != pull_target(spec)):
