@@ -108,13 +108,13 @@ class RolloutTracker:
         return step
 
     def _remember_working(self, inputs: RolloutInputs) -> None:
-        """A version that is busy or restarting at the moment of a deploy is still one to return to."""
-        self._worked = {
-            (name, instance.spec.revision)
-            for name, instances in inputs.instances.items()
-            for instance in instances
-            if instance.is_up or (name, instance.spec.revision) in self._worked
+        """A version that is busy, restarting or on an unavailable host during a deploy is still one to return to."""
+        self._worked &= {
+            (keys.service_of(instance), revision)
+            for assigned in inputs.observed.assignments.values()
+            for instance, revision in assigned.items()
         }
+        self._worked |= {(name, i.spec.revision) for name, found in inputs.instances.items() for i in found if i.is_up}
 
     def _next_record(
         self, name: str, record: Rollout | None, inputs: RolloutInputs, step: RolloutStep, now: float
@@ -125,7 +125,7 @@ class RolloutTracker:
         is_waiting = spec.revision != inputs.published[name].revision
         if record and record.state is RolloutState.REVERTED and (is_waiting or record.revision == spec.revision):
             return record
-        if not spec.replicas.all and spec.replicas.max == 0:
+        if spec.replicas.is_zero:
             return None
         if record and record.revision == spec.revision:
             return self._follow(spec, record, inputs, step, now)
@@ -154,7 +154,7 @@ class RolloutTracker:
         up = Counter(i.spec.revision for i in instances if i.is_up)
         specs = [i.spec for i in instances if not i.spec.unverified and (i.spec.name, i.spec.revision) in self._worked]
         best = max(specs, key=lambda spec: up[spec.revision], default=None)
-        return replace(best, slot=1, address=None, restart_id="") if best else None
+        return best.unassigned() if best else None
 
     def _follow(
         self, spec: ServiceSpec, record: Rollout, inputs: RolloutInputs, step: RolloutStep, now: float
@@ -202,7 +202,7 @@ def _lacks_dependency(spec: ServiceSpec, inputs: RolloutInputs) -> bool:
     return any(
         not (other.is_job or other.is_static_site or any(i.is_up for i in inputs.instances.get(other.name, ())))
         for other in dependencies
-        if other.replicas.all or other.replicas.max > 0
+        if not other.replicas.is_zero
     )
 
 

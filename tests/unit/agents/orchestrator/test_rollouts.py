@@ -24,7 +24,7 @@ from nexus_agents.protocol.hosts import Pause
 from nexus_agents.protocol.leadership import EventKind
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason, WorkerReport
 from nexus_agents.protocol.rollouts import HEALTHY_DEADLINE, MONITOR_PERIOD, FailureCause, Rollout, RolloutState
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, PortMapping, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, PortMapping, ServiceSpec, VolumeMount
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import real_consul
 from tests.unit.agents.orchestrator.test_network import HOSTS, JOB, Primary, service
@@ -224,6 +224,28 @@ def test_version_that_is_busy_during_the_deploy_is_still_restored(cluster: Clust
     cluster.settle(a=FAILING)
     cluster.roll(web("bad"), a=UP)
     assert cluster.state() == (REVERTED, ["a"])
+
+
+def test_version_that_is_deployed_during_a_reboot_is_still_reverted(cluster: Cluster) -> None:
+    cluster.roll(web("a", in_place=True, volumes=(DATA,)))
+    cluster.put(keys.pause_key("m1"), Pause(until=wall_time() + 600))
+    cluster.roll(web("bad", in_place=True, volumes=(DATA,)), a=FAILING)
+    cluster.server.call("DELETE", f"/v1/kv/{keys.pause_key('m1')}")
+    cluster.settle()
+    assert cluster.state() == (REVERTED, ["a"])
+
+
+@pytest.mark.parametrize("ports", [(), (PortMapping(host=25, container=25, public=True),)])
+@pytest.mark.parametrize("network", [None, NetworkMode.HOST])
+def test_instance_on_host_ports_serves_until_a_working_version_replaces_it(
+    cluster: Cluster, network: NetworkMode | None, ports: tuple[PortMapping, ...]
+) -> None:
+    """Services of release 0.2.0 have no `network`."""
+    cluster.roll(web("a", network=network, networks=(), ports=ports, in_place=bool(ports)), web("bad", ports=ports))
+    cluster.settle(3600)
+    assert ("a", "198.19.1.1", False) in cluster.endpoints("web")
+    cluster.roll(web("b", ports=ports))
+    assert cluster.state()[1] == ["b"]
 
 
 def test_retry_during_the_revert_ignores_old_crashes_and_keeps_the_good_spec(cluster: Cluster) -> None:
