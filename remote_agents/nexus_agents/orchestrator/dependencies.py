@@ -81,7 +81,8 @@ class Dependencies:
 
     def approvals(self, holds: Holds) -> dict[str, ServiceSpec | None]:
         """Return the changes to the approved versions. None deletes a record."""
-        ordered = {name: spec for name, spec in self.specs.items() if spec.waits_for_others}
+        # A job has no instance from which to take its old version when it first has to wait.
+        ordered = {name: spec for name, spec in self.specs.items() if spec.waits_for_others or spec.is_job}
         changes: dict[str, ServiceSpec | None] = {
             name: spec
             for name, spec in ordered.items()
@@ -162,7 +163,7 @@ class Dependencies:
 
 
 def _is_enabled(spec: ServiceSpec) -> bool:
-    return spec.is_job or spec.replicas.all or spec.replicas.max > 0
+    return spec.is_job or not spec.replicas.is_zero
 
 
 def read_approved_versions(entries: Iterable[Mapping[str, Any]]) -> dict[str, ServiceSpec | None]:

@@ -114,7 +114,7 @@ def previous_version_key(service: str) -> str:
 
 
 def approved_version_key(service: str) -> str:
-    """Return the key of a service's approved `ServiceSpec`. It exists only if the service `waits_for_others`."""
+    """Return the key of a service's approved `ServiceSpec`. It exists only for jobs, and with `waits_for_others`."""
     return APPROVED_VERSIONS + service
 
 
