@@ -62,6 +62,8 @@ def wait_for_services(
     names: set[str] | None = None,
     new: Sequence[Service] = (),
     updated: Collection[str] = (),
+    *,
+    allow_postponed: bool = True,
 ) -> None:
     """Wait until the services are ready. After a revert, that is when the previous version serves again.
 
@@ -69,6 +71,7 @@ def wait_for_services(
         names: The services to wait for. None means all.
         new: The services that are new to the cluster.
         updated: The services of which this command rolls out a version. Other reverted services count as ready.
+        allow_postponed: Whether a service that is not in `updated` may keep its old version behind a reverted dependency.
 
     Raises:
         Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
@@ -92,7 +95,8 @@ def wait_for_services(
     if is_ready and not observer.failed and (watched := observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)):
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {WATCH_PERIOD:.0f} s")
         is_ready = _stays_ready(fleet, observer) or converge()
-    if is_ready and not observer.failed and not observer.crashes.crashed:
+    postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
+    if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
         print_message("All services are ready.")
         return
     for service in observer.services:
@@ -100,6 +104,10 @@ def wait_for_services(
             _report_failed_version(fleet, service, record, next((s for s in changed if s.name == service.name), None))
         elif is_ready:
             _report_crashes(fleet, service, observer.crashes)
+    for service in postponed:
+        _print_wrapped(f"error: {service.name} was not updated: it {service.postponed_reason}")
+    if postponed and not observer.failed:
+        print_message("hint: fix the reverted service, or keep its previous version: inv service.rollback NAME")
     if not is_ready:
         show_failed_release_commands(fleet, changed)
         _report_not_ready(fleet, observer, desired)

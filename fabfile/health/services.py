@@ -15,7 +15,7 @@ from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
-from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
@@ -23,6 +23,7 @@ from ..common.formatting import join_truncated, sanitize_line, with_count
 from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
+from .updates import Update, parse_updates
 
 T = TypeVar("T")
 # States in which an instance may be serving. While a worker pulls an image or waits for secrets, the previous version keeps
@@ -206,7 +207,7 @@ class InstanceHealth:
     Attributes:
         state: The state that its worker reports, or `unknown` if there is no recent report or its host is down.
         passing: Whether its worker reports it as serving and its check as passing.
-        current: Whether it runs the desired revision or, while that is reverted, the previous one.
+        current: Whether it runs the desired revision or, while that is reverted or postponed, the previous one.
         note: The worker's human-readable explanation. Often empty.
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
@@ -296,6 +297,7 @@ class ServiceHealth:
         revision: The revision that its instances should run.
         rollout: The update to the desired revision, if it is unfinished or has failed.
         awaits: The services whose health or release command its new version needs. Empty once that version may start.
+        postponed_reason: Set instead of `waiting_reason` while it keeps its old version because a dependency was reverted.
     """
 
     name: str
@@ -313,6 +315,7 @@ class ServiceHealth:
     revision: str = ""
     rollout: Rollout | None = None
     awaits: tuple[str, ...] = ()
+    postponed_reason: str = ""
 
     @property
     def is_reverted(self) -> bool:
@@ -321,7 +324,9 @@ class ServiceHealth:
 
     @property
     def rollout_note(self) -> str:
-        """What happened to the desired version if it has failed, and why. Otherwise empty."""
+        """What happened to the desired version if it has failed or is postponed, and why. Otherwise empty."""
+        if self.postponed_reason:
+            return f"its new version {self.postponed_reason}"
         record = self.rollout
         if record is None or not record.has_failed:
             return ""
@@ -400,7 +405,7 @@ class ServiceHealth:
                 for i in self.instances
             ],
             "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
-            "waits": self.waiting_reason or None,
+            "waits": self.waiting_reason or self.postponed_reason or None,
             **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
             **({"static": True} if self.is_static else {}),
@@ -483,10 +488,12 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     if network.table is None:
         reports = legacy.with_catalog_checks(reports, checks)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
-    rollouts = _desired_rollouts(desired, values)
-    desired = replace(desired, services={n: running_spec(spec, rollouts.get(n)) for n, spec in desired.services.items()})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
+    updates = parse_updates(
+        desired.services, [s for a in assignments.values() for s in a.services.values()], waiting, values
+    )
+    desired = replace(desired, services={name: update.spec for name, update in updates.items() if update.spec})
     anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
     requests = try_from_data(HostRequestStatus, values.get(keys.HOST_REQUEST_STATUS)) or HostRequestStatus()
     volumes = {
@@ -515,7 +522,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 _with_report(unobserved, desired.services.get(name), report, host in stale)
             )
     for name in sorted({*_names(desired), *instances}):
-        spec = desired.services.get(name)
+        update = updates.get(name, Update())
+        spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
         count = _desired_count(spec, replica_counts.get(name))
         services.append(
             ServiceHealth(
@@ -523,7 +531,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 count,
                 () if name in jobs else tuple(instances.get(name, ())),
                 backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
-                waiting_reason=sanitize_line(waiting.get(name, "")),
+                waiting_reason="" if update.is_postponed else reason,
+                postponed_reason=reason if update.is_postponed else "",
                 release_command_host=_release_command_host(
                     spec, try_from_data(ReleaseRecord, values.get(keys.release_key(name)))
                 ),
@@ -534,8 +543,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 held_volume=_held_volume(spec, volumes),
                 address=network.service_address(name),
                 revision=sanitize_line(spec.revision) if spec else "",
-                rollout=rollouts.get(name),
-                awaits=_awaited_services(spec, values) if spec and name not in rollouts else (),
+                rollout=update.rollout,
+                awaits=tuple(map(sanitize_line, update.awaits)),
             )
         )
     restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
@@ -575,22 +584,6 @@ def maintenance_lines(health: ServicesHealth) -> list[str]:
 def restart_notes(health: ServicesHealth) -> list[str]:
     """List the recent restarts that do not make a service unhealthy."""
     return [f"service {service.name} on {line}" for service in health.services for line in service.restart_lines()]
-
-
-def _awaited_services(spec: ServiceSpec, values: Mapping[str, Any]) -> tuple[str, ...]:
-    if not spec.waits_for_others or (_desired_count(spec, None) == 0 and not spec.is_job):
-        return ()
-    approved = try_from_data(ServiceSpec, values.get(keys.approved_version_key(spec.name)))
-    if approved and approved.revision == spec.revision:
-        return ()
-    return tuple(map(sanitize_line, dict.fromkeys((*spec.depends_on, *spec.awaited_releases))))
-
-
-def _desired_rollouts(desired: DesiredServices, values: Mapping[str, Any]) -> dict[str, Rollout]:
-    records = {name: try_from_data(Rollout, values.get(keys.rollout_key(name))) for name in desired.services}
-    return {
-        name: record for name, record in records.items() if record and record.revision == desired.services[name].revision
-    }
 
 
 def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:

@@ -142,6 +142,8 @@ def _describe_progress(service: ServiceHealth) -> str:
     counts = f"{service.name} {service.passing}/{'all' if service.desired is None else service.desired}"
     if service.is_reverted:
         return f"{service.name} {'reverted' if service.is_converged else 'reverting'}"
+    if service.postponed_reason:
+        return f"{counts} (not updated)"
     if service.rollout or any(i.passing and not i.current for i in service.instances):
         total = len({i.host for i in service.instances}) if service.desired is None else service.desired
         counts = f"{service.name} {min(total, sum(i.passing and i.current for i in service.instances))}/{total} updated"

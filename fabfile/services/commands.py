@@ -92,7 +92,7 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
         rebuild_sources=True,
         retry=[name] if name else [service.name for service in services],
         on_applied=lambda fleet, work: wait_for_services(
-            fleet, services, {name} if name else None, work.new_services, work.updated_services
+            fleet, services, {name} if name else None, work.new_services, work.updated_services, allow_postponed=False
         ),
     )
     if summary := run_deploy(cluster, services, cluster.hosts, options).summary:

@@ -122,7 +122,8 @@ def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:
         return "bad", ServiceState.DEGRADED
     if service.rollout and service.rollout.has_failed:
         return "warn", ServiceState.REVERTED if service.is_reverted else ServiceState.UPDATE_FAILED
-    return ("ok", ServiceState.HEALTHY) if service.is_converged else ("warn", ServiceState.UPDATING)
+    is_current = service.is_converged and not service.postponed_reason
+    return ("ok", ServiceState.HEALTHY) if is_current else ("warn", ServiceState.UPDATING)
 
 
 def _instance_status(instance: InstanceHealth) -> str:

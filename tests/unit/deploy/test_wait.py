@@ -179,3 +179,11 @@ def test_reverted_service_is_ready_for_other_commands(monkeypatch: pytest.Monkey
     assert not [problem for problem in status.typed_problems if "name" in problem.values]
     rollout = health.services[1].json()["rollout"]
     assert (rollout["state"], rollout["previous_revision"], rollout["failure"]["cause"]) == ("reverted", "r1", "crashed")
+
+
+def test_postponed_version_fails_only_the_commands_that_deploy_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    postponed = ServiceHealth("web", 1, (web(),), postponed_reason="is waiting: slow was reverted")
+    readings = {0: ServicesHealth((ServiceHealth("slow", 0, ()), postponed))}
+    assert (follow(monkeypatch, readings, updated=""), follow(monkeypatch, readings)) == ((0, 0), (1, 0))
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, allow_postponed=False)

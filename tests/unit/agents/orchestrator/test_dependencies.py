@@ -82,7 +82,27 @@ def test_reverted_dependency_blocks_the_update(primary: Primary) -> None:
     primary.deploy(*updated(DB, API))
     report(primary, crashing="db:r2")
     assert versions(primary) == {"db:r1", "api:r1"}
-    assert "db was reverted" in health(primary, "api").waiting_reason
+    assert "db was reverted" in health(primary, "api").json()["waits"]
+
+
+def test_services_behind_a_revert_are_ready_in_their_old_version(primary: Primary) -> None:
+    others = (
+        service("front", revision="r1", depends_on=("api",)),
+        service("job", 0, schedule=JOB.schedule, depends_on=("db",)),
+    )
+    start(primary, DB, API, *others)
+    primary.deploy(*updated(DB, API, *others), service("new", depends_on=("db",)))
+    report(primary, crashing="db:r2")
+    for name in ("api", "front", "job"):
+        found = health(primary, name)
+        assert (found.is_converged, found.waiting_reason, "db was reverted" in found.rollout_note) == (True, "", True)
+    assert not health(primary, "new").is_converged
+    primary.deploy(*updated(DB, replace(API, replicas=Replicas(min=2, max=2))))
+    assert not health(primary, "api").is_converged
+    report(primary)
+    assert (health(primary, "api").is_converged, versions(primary)) == (True, {"db:r1", "api:r1"})
+    primary.put(keys.rollout_key("db"), primary.get(keys.rollout_key("db")) | {"state": "updating"})
+    assert not health(primary, "api").is_converged
 
 
 def test_failure_reaches_indirect_dependents_and_clears(primary: Primary) -> None:
@@ -123,6 +143,15 @@ def test_failed_release_command_changes_no_service_or_job(primary: Primary) -> N
     assert primary.get(keys.BLOCKED_SERVICES).keys() == {"web", "worker", "job"}
     primary.deploy(build_rollback_spec(replace(web, env={"NEW": "1"}), WEB), *others)
     assert versions(primary) == {"web:r1", "worker:r1", "job:r1"}
+
+
+def test_job_keeps_running_during_its_first_wait(primary: Primary) -> None:
+    start(primary, replace(WEB, release=()), replace(JOB, revision="r1"))
+    primary.deploy(*updated(WEB, replace(JOB, awaited_releases=("web",))))
+    report(primary, web=ReleaseState.FAILED)
+    primary.put(keys.job_run_request_key("job"), {})
+    primary.run()
+    assert versions(primary) == {"web:r1", "job:r1"}
 
 
 def test_new_job_does_not_run_before_the_release_command(primary: Primary) -> None:
