@@ -13,6 +13,7 @@ from fabfile.config.services.parser import parse_services
 
 ROUTED = "image: app, port: 80, domain: example.org"
 MIGRATES = "image: app, release: migrate"
+SITE = f"{MIGRATES}, port: 80, domain: "
 
 
 def parse(**services: str) -> Services:
@@ -97,6 +98,13 @@ def test_invalid_settings_are_rejected(web: str, other: str, message: str) -> No
         pytest.param(MIGRATES + ", depends_on: [b]", MIGRATES, "b", "a", id="dependency-runs-it"),
         pytest.param(MIGRATES, MIGRATES + ", env: {DB: b}", "ab", "ab", id="tenants"),
         pytest.param(MIGRATES, MIGRATES + ", volumes: ['b:/data'], args: x", "ab", "ab", id="tenant-volumes"),
+        pytest.param(MIGRATES, MIGRATES + ", env: {C_FORCE_ROOT: 1}", "a", "b", id="extra-variable"),
+        pytest.param(SITE + "a.org, env: {ALLOWED_HOSTS: a}", MIGRATES + ", secrets: [SMTP]", "a", "b", id="extra-on-both"),
+        pytest.param(SITE + "a.org", SITE + "b.org, env: {SHOP: b}", "ab", "ab", id="two-sites"),
+        pytest.param(MIGRATES + ", env: {SHOP: a}", MIGRATES + ", env: {SHOP: b}", "ab", "ab", id="different-values"),
+        pytest.param(MIGRATES, MIGRATES + ", env: {X: 'postgres://b'}", "ab", "ab", id="extra-database-url"),
+        pytest.param(MIGRATES, MIGRATES + ", secrets: [DATABASE_URL]", "ab", "ab", id="extra-database-secret"),
+        pytest.param(MIGRATES + " SHOP", MIGRATES + " SHOP, env: {SHOP: b}", "ab", "ab", id="named-by-the-command"),
         pytest.param(MIGRATES + ", source: a", "image: app, source: b", "a", "", id="base-image"),
         pytest.param(MIGRATES + ", source: a", "command: x, source: ./a/", "a", "b", id="same-source"),
         pytest.param("build: ., release: migrate", "build: .", "a", "b", id="same-build"),
@@ -124,3 +132,7 @@ def test_shared_release_commands_never_form_a_cycle() -> None:
 
 def test_merged_release_command_keeps_the_dependencies_of_both() -> None:
     assert parse(a=MIGRATES, b=MIGRATES + ", depends_on: [db]", db="image: db").service("a").depends_on == ("db",)
+
+
+def test_tenants_do_not_merge_into_one_that_uses_the_default() -> None:
+    assert all(s.release for s in parse(a=MIGRATES, b=MIGRATES + ", env: {SHOP: b}", c=MIGRATES + ", env: {SHOP: c}"))
