@@ -119,6 +119,15 @@ def inspect_image(image: str) -> Any:
         raise NexusError(f"cannot parse the output of docker image inspect {image}") from error
 
 
+def inspect_all_images() -> list[Any]:
+    """Return the entries of all images, including those that lost their tag to a newer build. Raises NexusError."""
+    ids = sorted(set(_run_docker("image", "ls", "--all", "--quiet", "--no-trunc").decode().split()))
+    try:
+        return list(json.loads(_run_docker("image", "inspect", "--", *ids))) if ids else []
+    except ValueError as error:
+        raise NexusError("cannot parse the output of docker image inspect") from error
+
+
 def save_image(image: str, file: Path) -> None:
     """Write the output of `docker save` to `file`.
 

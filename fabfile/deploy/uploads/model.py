@@ -196,6 +196,13 @@ def services_with_local_images(services: Services) -> list[Service]:
     return [*filter(has_local_image, services), *release_stages]
 
 
+def with_earlier_images(services: Services, published: Published | None) -> list[ServiceSpec]:
+    """Return each container's spec once per local image that it runs now, or that a revert or a rollback returns to."""
+    needed = (published.needed if published else None) or ()
+    local = [spec for spec in needed if (spec.image or "").startswith(f"{LOCAL_IMAGE_REGISTRY}/")]
+    return [replace(s.spec(), image=old.image) for s in services for old in local if s.image and s.name == old.name]
+
+
 def _release_image_key(service: Service) -> str:
     return f"{service.name}.release"  # service names cannot contain a dot
 
@@ -206,10 +213,10 @@ def has_mutable_tag(service: Service) -> bool:
 
 
 def eligible_hosts(
-    service: Service, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published | None
+    spec: ServiceSpec, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published | None
 ) -> tuple[str, ...]:
     """Return the reachable hosts that can run the service. `published` provides the volume placements."""
-    spec, placements = service.spec(), (published or Published()).volume_hosts
+    placements = (published or Published()).volume_hosts
     return tuple(host.name for host in hosts if host.name in facts and can_run_on(spec, host, placements))
 
 

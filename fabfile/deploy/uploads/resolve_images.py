@@ -5,6 +5,11 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from itertools import product
+
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, NexusError, parsing_host_data
 from ...common.formatting import Reporter
@@ -39,11 +44,12 @@ def resolve_service_images(
     mutable = [service for service in services if model.has_mutable_tag(service)]
     images = _build_local_images(local, services, fleet.cluster, facts, published, report) if local else {}
     tags = _resolve_tags(fleet, mutable, facts, published, report) if mutable else {}
-    if not images and not tags:
+    specs = [replace(s.spec(), image=images[s.name].name) for s in local] + model.with_earlier_images(services, published)
+    if not specs and not tags:
         return services, ImagePlan()
     summary = [f"{s.name}: local image {images[s.name].local_name} is {images[s.name].name}" for s in local]
     summary += [f"{s.name}: {s.image} is {tags[s.name].partition('@')[2]}" for s in mutable if "@" in tags[s.name]]
-    uploads = _plan_uploads(fleet, local, images, selected, facts, published) if local else ()
+    uploads = _plan_uploads(fleet, specs, images.values(), selected, facts, published, report) if specs else ()
     for warning in find_anonymous_volume_warnings(services, {name: image.volumes for name, image in images.items()}):
         report(f"warning: {warning}")
     names = {name: image.name for name, image in images.items()}
@@ -64,7 +70,7 @@ def _build_local_images(
     images: dict[str, LocalImage] = {}
     built: dict[str, LocalImage] = {}
     for service in local:
-        names = model.eligible_hosts(service, cluster.hosts, facts, published)
+        names = model.eligible_hosts(service.spec(), cluster.hosts, facts, published)
         key = repr((service.image, service.image_build))
         if key not in built:
             reference = service.image or ""
@@ -83,25 +89,49 @@ def _build_local_images(
 
 def _plan_uploads(
     fleet: Fleet,
-    local: Collection[Service],
-    images: Mapping[str, LocalImage],
+    specs: Collection[ServiceSpec],
+    built: Collection[LocalImage],
     selected: Collection[Host],
     facts: Mapping[str, Facts],
     published: Published | None,
+    report: Reporter,
 ) -> tuple[tuple[LocalImage, tuple[str, ...]], ...]:
-    """Return each image with the eligible hosts that lack it. Hosts count if they have Docker or get it in this deploy."""
+    """Return each local image of `specs` with the eligible hosts that lack it and have Docker, or get it in this deploy."""
     from .images import find_missing_images
 
     selected_names = {host.name for host in selected}
     required: dict[str, list[str]] = {}
-    for service in local:
-        for name in model.eligible_hosts(service, fleet.cluster.hosts, facts, published):
-            if facts[name].docker == "ready" or name in selected_names:
-                required.setdefault(name, []).append(images[service.name].name)
+    for spec in specs:
+        for name in model.eligible_hosts(spec, fleet.cluster.hosts, facts, published):
+            if spec.image and (facts[name].docker == "ready" or name in selected_names):
+                required.setdefault(name, []).append(spec.image)
     missing = find_missing_images(fleet, required, facts)
-    by_name = {image.name: image for image in images.values()}
-    hosts = {name: tuple(host for host in required if name in missing[host]) for name in by_name}
-    return tuple((by_name[name], hosts[name]) for name in by_name if hosts[name])
+    lacking = {
+        spec.image: hosts
+        for spec in specs
+        if spec.image and (hosts := tuple(h for h in required if spec.image in missing[h]))
+    }
+    images = {image.name: image for image in built}
+    images |= _find_earlier_images(lacking.keys() - images.keys())
+    for name in sorted(lacking.keys() - images.keys()):
+        report(
+            f"warning: {', '.join(lacking[name])} cannot run an earlier version after a revert or rollback: this machine "
+            f"does not have {name}; deploy from the machine that built it, or deploy a new version"
+        )
+    return tuple((images[name], hosts) for name, hosts in lacking.items() if name in images)
+
+
+def _find_earlier_images(names: Collection[str]) -> dict[str, LocalImage]:
+    """Return the images that the operator's Docker still has, by their names on the workers, which identify the content."""
+    from ...artifacts import docker
+
+    found = {}
+    with suppress(NexusError):  # this machine may have no Docker
+        for name, entry in product(names, docker.inspect_all_images() if names else ()):
+            with suppress(LookupError, TypeError, AttributeError):  # such as an image without layers
+                if (image := model.parse_local_image(name, entry)).name == name:
+                    found[name] = image
+    return found
 
 
 def _resolve_tags(
@@ -113,7 +143,9 @@ def _resolve_tags(
     for service in mutable:
         image = service.image or ""
         workers = [
-            n for n in model.eligible_hosts(service, fleet.cluster.hosts, facts, published) if facts[n].docker == "ready"
+            n
+            for n in model.eligible_hosts(service.spec(), fleet.cluster.hosts, facts, published)
+            if facts[n].docker == "ready"
         ]
         if image not in lookups:
             lookups[image] = (

@@ -16,6 +16,7 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published, Services
+from fabfile.config.model.versions import ServiceVersions
 from fabfile.config.services import parser
 from fabfile.deploy.uploads import images, resolve_images
 from fabfile.deploy.uploads.images import upload_images
@@ -118,6 +119,18 @@ def test_release_target_is_built_and_uploaded_too(dockers: DockerPair) -> None:
     assert f"build --tag web-release --file {dockers.local}/Dockerfile --target migrate {dockers.local}" in log(
         dockers.local
     )
+
+
+def test_new_worker_gets_the_image_of_a_reverted_version(dockers: DockerPair) -> None:
+    old = dockers.resolve("build: .")[0].service("web").spec()
+    published = Published(versions=ServiceVersions(active=(old,)))
+    (dockers.local / "image.json").write_text(json.dumps([IMAGE[0] | {"Id": "sha256:2", "Config": {}}, *IMAGE]))
+    assert [image.id for image, _ in dockers.resolve("build: .", published)[1].uploads] == ["sha256:2"]
+    assert "m1 cannot run an earlier version" in dockers.messages[-1]
+    (dockers.local / "held").touch()
+    for fields in ("build: .", "image: nginx"):
+        image, hosts = dockers.resolve(fields, published)[1].uploads[-1]
+        assert (image.id, image.name, hosts) == ("sha256:1", old.image, ("m1",))
 
 
 def test_failed_build_reports_cause(dockers: DockerPair) -> None:
