@@ -36,6 +36,8 @@ def _ineligible_reason(service: Service | None, health: ServiceHealth, cluster: 
         return "has auto_revert: false"
     if service.check.kind == CheckKind.TTL:
         return "has a ttl check, which a bad version may pass"
+    if health.rollout_note:  # the drill would replace the record that keeps a failed version from starting
+        return "has a failed or postponed version; fix it or roll back first"
     if not health.passing:
         return "has no passing instance"
     occupied = {instance.host for instance in health.instances} if service.is_one_per_host else set()

@@ -29,7 +29,7 @@ class DrillError(Exception):
 
 def broken_spec(spec: ServiceSpec, revision: str) -> ServiceSpec:
     """Return the spec that a bad deploy would publish. It has no release command, because a drill must not migrate data."""
-    spec = replace(spec, revision=revision, release=(), awaited_releases=(), rolled_back_from=None)
+    spec = replace(spec, revision=revision, release=(), awaited_releases=(), depends_on=(), rolled_back_from=None)
     if spec.image is None:
         return replace(spec, command=FAILING_COMMAND)
     return replace(spec, command=None, options=replace(spec.options, entrypoint=FAILING_COMMAND))

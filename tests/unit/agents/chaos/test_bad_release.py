@@ -15,7 +15,9 @@ FAILING = bad_release.FAILING_COMMAND
 
 
 def test_broken_command_has_new_revision_and_no_release_command() -> None:
-    broken = bad_release.broken_spec(replace(SPEC, release=("migrate",), awaited_releases=("api",)), "f1")
+    broken = bad_release.broken_spec(
+        replace(SPEC, release=("migrate",), awaited_releases=("api",), depends_on=("db",)), "f1"
+    )
     assert broken == replace(SPEC, revision="f1", command=FAILING)
 
 

@@ -88,6 +88,14 @@ def test_bad_release_refuses_ineligible_service(entry: str, hosts: list[str], ca
             plan("bad-release", target, cluster_with(entry, *hosts))
 
 
+def test_bad_release_refuses_a_reverted_service() -> None:
+    """Withdrawing the drill's version would start the reverted one again."""
+    record = Rollout(revision="bad", state=RolloutState.REVERTED, previous=make_spec())
+    health = services_health(replace(service("web", 1, "w1"), rollout=record))
+    with refused(Refusal.SERVICE_INELIGIBLE, naming="roll back first"):
+        plan("bad-release", "service:web", replace(cluster_with("{command: [a], port: 8080}", "w1"), services_health=health))
+
+
 def test_bad_release_rejects_target_with_host() -> None:
     with pytest.raises(InputError, match="omit the host"):
         plan("bad-release", "service:api@w2")
