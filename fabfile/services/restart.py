@@ -70,7 +70,7 @@ def parse_restart_state(
 ) -> RestartState:
     """Decode the arguments of `parse_services_health`. Raises InputError if there is no such service."""
     health, values = parse_services_health(entries, checks), {entry["Key"]: decode_value(entry) for entry in entries}
-    service, specs, draining = find_service(health, name), {}, False
+    service, specs, draining = find_service(health, name), dict[str, ServiceSpec](), False
     for host in live_hosts(checks):
         assignment = try_from_data(Assignment, values.get(keys.assignment_key(host))) or Assignment(epoch=0, services={})
         report = try_from_data(WorkerReport, values.get(keys.report_key(host))) or WorkerReport()
