@@ -79,11 +79,14 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
         {"handle": [proxy]},
     ]
     retryable = [_UNDELIVERED, _REPEATABLE] if settings.is_current else [_REPEATABLE]
+    in_session = {"vars": {_ID: [_cookie(route)]}}
     recovery = [
+        # An error discards the deferred header that `_select` adds for a new session.
+        *([{"match": [{"not": [in_session]}], "handle": [_set_cookie(route)]}] if route.sticky else []),
         {"match": [_LANES_BUSY], "handle": [_attempt(proxy)]},
         {"match": [{"not": retryable}, {**_TIMED_OUT, "not": [_UNDELIVERED]}], "handle": [_FAIL]},
         {"match": [{"not": [_UNDELIVERED, _RESET]}], "handle": [_fail_if_listening()]},
-        *([{"match": [{"vars": {_ID: [_cookie(route)]}}], "handle": [_set_cookie(route)]}] if route.sticky else []),
+        *([{"match": [in_session], "handle": [_set_cookie(route)]}] if route.sticky else []),
         *_retries(route, group, proxy, settings),
         {"handle": [unavailable]},
     ]

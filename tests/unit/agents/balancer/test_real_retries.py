@@ -290,3 +290,28 @@ def test_a_body_never_enters_a_kept_connection(holding: Balancer, instance: Inst
     argv = ["curl", "-ksS", "--noproxy", "*", version, "-H", "Expect:", "-X", "GET", "-T", "-", *target]
     echoed = json.loads(subprocess.run(argv, input=b"abc", capture_output=True, check=True).stdout)
     assert (echoed["size"], echoed["headers"].get("Connection")) == (size, "close" if size else None)
+
+
+def test_a_new_session_gets_its_cookie_after_a_retry(balancer: Balancer, instance: Instance) -> None:
+    balancer.publish([route(sticky=True)], instance)
+    cookie = balancer.request("web.test").headers["Set-Cookie"]
+    balancer.publish([route(sticky=True)], instance, DEAD)
+    assert {balancer.request("web.test").headers.get("Set-Cookie") for _ in range(16)} == {cookie}
+
+
+def test_a_new_session_gets_its_cookie_while_all_lanes_are_busy(holding: Balancer) -> None:
+    """Long polling both needs sticky sessions and occupies the lanes."""
+    count = 2 * LANES
+    with echo_instance(handler=recording(count)[0]) as address, ThreadPoolExecutor(count) as pool:
+        holding.publish([route(sticky=True)], address)
+        cookie = holding.request("web.test").headers["Set-Cookie"]
+        responses = pool.map(lambda _: holding.request("web.test", "/together"), range(count))
+        assert {response.headers.get("Set-Cookie") for response in responses} == {cookie}
+
+
+def test_a_chunked_body_survives_retries_of_authentication_and_delivery(holding: Balancer, instance: Instance) -> None:
+    holding.publish(
+        [route(forward_auth=ForwardAuth(service="login", uri="/verify"))], DEAD, instance, login=[DEAD, instance]
+    )
+    responses = [holding.request("web.test", "/", method, body=iter([b"x" * 1000] * 30)) for method in ("GET", "POST") * 12]
+    assert {response.echoed["size"] for response in responses} == {30_000}
