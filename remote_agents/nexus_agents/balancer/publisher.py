@@ -93,6 +93,7 @@ class BalancerInput:
         rejected: The routes that could not be decoded.
         version: The version of the network table that the instances come from, if any.
         assigned: The services that have an endpoint in that table, even one that is starting or draining.
+        held: The groups whose requests Caddy was holding when this input was saved.
     """
 
     routes: Sequence[Route]
@@ -100,6 +101,7 @@ class BalancerInput:
     rejected: Sequence[Rejected] = ()
     version: TableVersion | None = None
     assigned: frozenset[str] = frozenset()
+    held: frozenset[str] = frozenset()
 
     @staticmethod
     def groups(routes: Iterable[Route]) -> dict[str, tuple[str, int | None]]:
@@ -107,9 +109,14 @@ class BalancerInput:
         return _groups(validate_routes(routes)[0])
 
     def to_json(self) -> dict[str, Any]:
-        """Return {"routes", "version", "upstreams": {group: [[IP address, port]]}}, with the passing instances only."""
+        """Return {"routes", "version", "held", "upstreams": {group: [[IP address, port]]}}, with passing instances only."""
         passing = {s: sorted([*i] for i, passes in health.items() if passes) for s, health in self.instances.items()}
-        return {"routes": to_data(self.routes), "version": to_data(self.version), "upstreams": passing}
+        return {
+            "routes": to_data(self.routes),
+            "version": to_data(self.version),
+            "held": sorted(self.held),
+            "upstreams": passing,
+        }
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> BalancerInput:
@@ -124,7 +131,7 @@ class BalancerInput:
                 at_port = {(host, route.port): True for host, _ in instances.get(route.service, ())}
                 instances.setdefault(upstream_group(route.service, route.port), at_port)
         version = from_data(TableVersion, value["version"]) if value.get("version") else None
-        return cls(table.routes, instances, table.rejected, version)
+        return cls(table.routes, instances, table.rejected, version, held=frozenset(map(str, value.get("held", ()))))
 
 
 class Publisher:
@@ -184,7 +191,8 @@ class Publisher:
         instances = {
             group: {i: i in upstreams.get(group, ()) for i in health} for group, health in desired.instances.items()
         }
-        return replace(desired, routes=routes, instances=instances, rejected=())
+        held = frozenset(group for group, chosen in upstreams.items() if GAP in chosen)
+        return replace(desired, routes=routes, instances=instances, rejected=(), held=held)
 
     def _write_upstreams(self, upstreams: Mapping[str, list[Instance]]) -> None:
         for group, instances in sorted(upstreams.items()):
@@ -272,9 +280,9 @@ class Publisher:
         for group, (service, _) in BalancerInput.groups(routes).items():
             published = self._upstreams.get(group, [])
             upstreams[group] = choose_upstreams(desired.instances.get(group, {}), published)
-            if not upstreams[group] and (published or group in self._gap_since):
+            if not upstreams[group] and (published or group in self._gap_since or group in desired.held):
                 gaps[group] = self._gap_since.get(group, now)
-                if service in desired.assigned and now < gaps[group] + MAX_GAP:
+                if (service in desired.assigned or group in desired.held) and now < gaps[group] + MAX_GAP:
                     upstreams[group] = [GAP]
         self._gap_since = gaps
         return upstreams

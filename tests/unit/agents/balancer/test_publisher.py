@@ -176,3 +176,16 @@ def test_edit_through_the_admin_api_is_reverted_once(balancer: Balancer, capsys:
     assert caddy._request("PATCH", "/config/apps/http/grace_period", b'"3s"')[0] == 200
     assert "was edited" in publish_at(2)
     assert (caddy.get_config(), publish_at(3)) == (published, "")
+
+
+def test_requests_are_still_held_after_a_restart_of_the_agent(harness: BalancerHarness) -> None:
+    harness.tick()
+    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False)]
+    harness.tick()
+    harness.restart()
+    harness.balancer.restore()
+    assert harness.resolve() == "127.0.0.1:0"
+    harness.tick()
+    assert harness.resolve() == "127.0.0.1:0"
+    harness.tick(after=upstreams.MAX_GAP)
+    assert harness.resolve() == "no healthy instances"
