@@ -306,6 +306,8 @@ def _tar_entries(tar: tarfile.TarFile) -> dict[Entry, tarfile.TarInfo]:
 
 
 def _normalize_member_path(name: str) -> str:
+    if "\0" in name:  # a PAX header allows it, and it would start another record in the manifest
+        raise ValueError(f"{name!r} has a NUL character in its name")
     path = posixpath.normpath(name)
     if path.startswith("/") or path == ".." or path.startswith("../"):
         raise ValueError(f"{name} is outside the source")

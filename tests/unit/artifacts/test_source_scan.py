@@ -235,3 +235,13 @@ def test_corrupt_tar_is_refused(content: bytes, tmp_path: Path) -> None:
     (tmp_path / "source.tar").write_bytes(content)
     with pytest.raises((ValueError, OSError)):
         scan(tmp_path / "source.tar", tmp_path / "cache")
+
+
+def test_name_in_a_tar_cannot_add_a_record_to_the_manifest(tmp_path: Path) -> None:
+    """This one would make the load balancers serve their root directory."""
+    info = tarfile.TarInfo("a")
+    info.pax_headers = {"path": f"a\0l 0 0 {b'/'.hex()} root"}
+    with tarfile.open(tmp_path / "site.tar", "w", format=tarfile.PAX_FORMAT) as tar:
+        tar.addfile(info)
+    with pytest.raises(ValueError, match="NUL"):
+        scan_source(tmp_path / "site.tar", SourceStore(tmp_path / "cache"), served=True)
