@@ -19,7 +19,7 @@ from ...protocol.reports import InstanceState
 from ..files.secret_masking import make_masker
 from ..lifecycle import Evaluation
 from ..volumes.mounts import volumes_unit
-from .log_excerpt import select_excerpt
+from .log_excerpt import COLOR, select_excerpt
 
 JOURNAL_LINES = 200  # a server may log its shutdown at length after the error
 MAX_REASON_LENGTH = 200  # characters
@@ -60,13 +60,13 @@ def read_journal(instance: str, matches: Iterable[str], lines: int) -> list[Mapp
     argv = ["journalctl", "--quiet", "--no-pager", "--output=json", fields, f"--lines={lines}", *matches]
     try:
         result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=JOURNAL_TIMEOUT, errors="replace")
-        entries = [json.loads(line) for line in result.stdout.splitlines()]
+        entries = [json.loads(line) for line in result.stdout.split("\n") if line]  # splitlines() also splits at U+2028
     except (subprocess.TimeoutExpired, OSError, ValueError):
         return []
     for entry in entries:
         if isinstance(entry.get("MESSAGE"), list):  # journald returns a line with color codes as a list of bytes
             with contextlib.suppress(TypeError, ValueError):
-                entry["MESSAGE"] = bytes(entry["MESSAGE"]).decode()
+                entry["MESSAGE"] = COLOR.sub("", bytes(entry["MESSAGE"]).decode())  # before masking: one can split a secret
     mask = make_masker(instance)
     return [{**e, "MESSAGE": mask(e["MESSAGE"])} if isinstance(e.get("MESSAGE"), str) else e for e in entries]
 

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 MAX_LINES = 20
 _MAX_FRAME_LINES = 10  # of a stack that follows its message, where the first frames matter most
 _TAIL_LINES = 10
+_MAX_LINE_LENGTH = 1000  # some patterns take quadratic time, and a service must not be able to stall the worker
 _TRACEBACK = "Traceback (most recent call last):"
 _CHAINED = ("The above exception was the direct cause", "During handling of the above exception")
-_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+COLOR = re.compile(r"\x1b\[[0-9;]*m")
 # Lines that report a consequence of the failure (gunicorn, npm, Docker), and frames inside Python and Node.js.
 _NOISE = re.compile(
     r"Handling signal: |Worker exiting|Shutting down: Master|Worker failed to boot|App failed to load"
@@ -42,7 +43,7 @@ class Excerpt:
 
 def select_excerpt(output: Sequence[str]) -> Excerpt:
     """Return the last stack trace in the output of one process, or else its last lines. About MAX_LINES at most."""
-    lines = [line for text in output if (line := _COLOR.sub("", text).rstrip())]
+    lines = [line for text in output if (line := COLOR.sub("", text)[:_MAX_LINE_LENGTH].rstrip())]
     traceback, rest = _last_traceback(lines)
     rest = [line for line in rest if not _NOISE.search(line) and line not in traceback[-1:]]
     fatal = [line for line in rest if _FATAL_WORD.search(line)]

@@ -62,3 +62,24 @@ def test_subcommand_prints_the_masked_error_of_the_revision(
     monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
     assert main(["failure-log", "web.2", "r2"]) == 0
     assert capsys.readouterr().out == "Error: bad password ***\n"
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [(list(b"Error: hunter\x1b[1;36m2\x1b[0m"), "Error: ***\n"), ("Error: a\u2028b", "Error: a\nb\n")],
+    ids=["color inside a secret", "line separator"],
+)
+def test_subcommand_handles_special_characters(
+    message: object, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "journalctl").write_text(f"#!/bin/sh\necho '{json.dumps({'MESSAGE': message}, ensure_ascii=False)}'")
+    (tmp_path / "journalctl").chmod(0o755)
+    (tmp_path / "secret-values.json").write_text('{"services": {"web": {"variables": {}, "files": {"DB": "hunter2"}}}}')
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
+    assert main(["failure-log", "web", "r2"]) == 0
+    assert capsys.readouterr().out == expected
+
+
+def test_only_the_start_of_a_long_line_is_searched() -> None:
+    assert not select_excerpt([".rb:1:in " * 400 + "(RuntimeError)"]).has_error
