@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import shlex
+import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -51,3 +53,33 @@ def test_every_process_gets_the_signal(program: str, lines: list[str]) -> None:
 def test_process_is_killed_after_the_timeout() -> None:
     _, errors = stop("await_signal('app'); signal.pause()", seconds=1)
     assert "SIGKILL" in errors
+
+
+# The service suspends the script and exits, and another process gets its PID. $1 is the script.
+_REUSE_PID = """
+mkfifo ready
+sh -c 'trap "read -r pid <script; kill -STOP \\$pid; exit" TERM; echo >ready; while :; do sleep 0.05; done' &
+service=$!
+read -r _ <ready
+MAINPID=$service sh -c 'echo $$ >script; exec sh "$0" command 2' "$1" &
+script=$!
+wait $service
+sleep 0.1
+echo $((service - 1)) >/proc/sys/kernel/ns_last_pid
+sleep 60 &
+[ $! = $service ] || exit 1
+kill -CONT $script
+wait $script
+kill $service
+wait $service
+echo $?
+"""
+
+
+def test_process_that_reuses_a_pid_is_not_killed(tmp_path: Path) -> None:
+    """For a container, the script runs as root."""
+    shell = ["unshare", "--pid", "--fork", "--mount-proc", "sh", "-c"]
+    if subprocess.run([*shell, "echo 1 >/proc/sys/kernel/ns_last_pid"], capture_output=True, check=False).returncode:
+        pytest.skip("needs a PID namespace")
+    argv = [*shell, _REUSE_PID, "test", str(SCRIPTS_DIR / "service/stop-instance.sh")]
+    assert int(subprocess.run(argv, cwd=tmp_path, capture_output=True, check=True).stdout) == 128 + signal.SIGTERM

@@ -16,18 +16,21 @@ export LC_ALL PATH
 
 signal=TERM
 init=      # a container's first process
+cutoff=    # in clock ticks since boot; a process that started later may have reused the PID of one of the instance
 targets=   # the processes to signal now, parents first
 pending=   # the processes to wait for: PID, or PID:PARENT for one that is left to its parent
 
-# Set `parent` and `flags` for the process $1. Fails if it has exited. The process chooses its name, which can contain
-# line breaks, so only the text after the last parenthesis is used.
+# Set `parent`, `flags` and `started` for the process $1. Fails if it has exited. The process chooses its name, which can
+# contain line breaks, so only the text after the last parenthesis is used.
 read_process() {
   fields=
   while read -r line; do fields=${line##*) }; done 2>/dev/null <"/proc/$1/stat" || return 1
   # shellcheck disable=SC2086  # a state letter and numbers
   set -- $fields
-  [ "${1:-Z}" != Z ] && parent=$2 && flags=$7
+  [ "${1:-Z}" != Z ] && parent=$2 && flags=$7 && started=${20} && [ "$started" -le "${cutoff:-$started}" ]
 }
+
+set_cutoff() { cutoff=$(read_process self && echo "$started"); }   # the start of the subshell
 
 children_of() { cat "/proc/$1"/task/*/children 2>/dev/null || :; }
 
@@ -59,7 +62,7 @@ collect() {
 
 send() {
   for target in "$@"; do
-    if kill "-$signal" "$target"; then kill -CONT "$target" || :; fi
+    if read_process "$target" && kill "-$signal" "$target"; then kill -CONT "$target" || :; fi
   done 2>/dev/null
 }
 
@@ -91,12 +94,14 @@ stop_collected() {
     read_clock
   done
   [ -z "$pending" ] || echo "still running $1 s after the stop signal; sending SIGKILL" >&2
-  for entry in $pending; do kill -KILL "${entry%:*}" 2>/dev/null || :; done
+  signal=KILL
+  for entry in $pending; do send "${entry%:*}"; done
 }
 
 stop_command() {
   # The main process has already exited, or belongs to the previous version's user. systemd then does the rest.
   kill -0 "${MAINPID:-none}" 2>/dev/null || return 0
+  set_cutoff
   collect "$MAINPID" shell
   # systemd has adopted the unit's daemons. The commands of `service.exec` have another parent and do not delay the stop.
   group=$(sed -n 's|^0::\(.*/nexus-svc-\)|\1|p; s|^[0-9]*:name=systemd:\(.*/nexus-svc-\)|/systemd\1|p' /proc/self/cgroup)
@@ -117,13 +122,15 @@ stop_container() {
   # The image chooses the signal.
   signal=$(printf %s "${state#* }" | tr '[:lower:]' '[:upper:]' | tr -cd 'A-Z0-9+-')
   case "$signal" in '' | 15) signal=TERM ;; *) signal=${signal#SIG} ;; esac
+  set_cutoff
   kind=$(kind_of "$init")
   if [ "$kind" = forwarder ] || { [ "$kind" = shell ] && ! traps_sigterm "$init"; }; then
     # The container ends with its first process, so that is suspended until the others have finished.
     kill -STOP "$init"
     for child in $(children_of "$init"); do collect "$child" shell; done
     stop_collected "$1"
-    if [ "$kind" = shell ]; then kill -KILL "$init"; else kill -CONT "$init"; fi
+    if [ "$kind" = shell ]; then signal=KILL; else signal=CONT; fi
+    send "$init"
   else
     collect "$init" shell
     stop_collected "$1"
