@@ -141,7 +141,7 @@ GUARANTEES: Mapping[str, Guarantee] = {
             checked_by=(),
             invariants=("record_instances", "check_last_upstream_retained", "check_caddy_is_configured"),
             mutants=(
-                "balancer uses stale reads",
+                "one failing instance withdraws the whole service",
                 "last good input is not saved",
                 "Caddy restart is not detected",
             ),

@@ -195,14 +195,15 @@ MUTANTS = (
         faults=VOLUME_MOVED_CONCURRENTLY,
     ),
     Mutant(
-        "balancer uses stale reads",
-        BALANCER,  # it imports the function by name
-        "fetch_network_state",
-        "{_CHECKS}?consistent",
-        "{_CHECKS}?stale",
+        "one failing instance withdraws the whole service",
+        PUBLISHER,  # it imports the function by name
+        "choose_upstreams",
+        "return sorted(",
+        "return [] if False in valid.values() else sorted(",
         ("P9",),
         workers=True,
         balancer=True,
+        faults=(Fault(45.0, "publish-broken", "w1", 9.0),),
     ),
     Mutant(
         "last good input is not saved",

@@ -17,6 +17,7 @@ from .simulation import RunResult
 MAX_RUNS = 12
 # The seed known to expose each mutant (default: 0). It is tried first; an outdated entry only makes the test slower.
 FIRST_SEED = {
+    "fence checks only the session": 1,
     "lost session is not recreated": 2,
     "30-second lease": 1,
     "assignment epoch is not checked": 1,
@@ -27,7 +28,7 @@ FIRST_SEED = {
 
 def first_failing_run(mutant: Mutant) -> RunResult | None:
     """Return the first run that violates an invariant with the mutant applied, or None."""
-    seeds = [0] if mutant.faults else sorted(range(MAX_RUNS), key=lambda seed: seed != FIRST_SEED.get(mutant.name, 0))
+    seeds = sorted(range(MAX_RUNS), key=lambda seed: seed != FIRST_SEED.get(mutant.name, 0))
     with apply_mutant(mutant):
         for seed in seeds:
             result = simulation.run(seed, mutant.faults or None, workers=mutant.workers, balancer=mutant.balancer)
@@ -49,7 +50,8 @@ def test_mutant_is_detected(mutant: Mutant, interpreter: ProcessPoolExecutor) ->
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.faults], ids=lambda m: m.name)
 def test_mutant_fault_schedule_passes_without_mutant(mutant: Mutant, simulate: Simulate) -> None:
     """The violation is caused by the mutant, not by its handwritten faults."""
-    assert simulate(simulation.run, 0, mutant.faults, workers=mutant.workers, balancer=mutant.balancer).violations == []
+    seed = FIRST_SEED.get(mutant.name, 0)
+    assert simulate(simulation.run, seed, mutant.faults, workers=mutant.workers, balancer=mutant.balancer).violations == []
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: m.name)

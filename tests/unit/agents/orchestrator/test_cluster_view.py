@@ -408,12 +408,12 @@ def spec(revision: str = "r1", low: int = 1, high: int | None = None, **override
     ],
 )
 def test_replica_count_is_fixed_autoscaled_or_all_workers(given_spec: Any, counts: Any, count: int | None) -> None:
-    assert desired_services({"web": given_spec}, counts) == {"web": DesiredService("web", "r1", count)}
+    assert desired_services({"web": given_spec}, counts) == {"web": DesiredService("web", "r1", count, host_network=True)}
 
 
 def test_desired_service_has_revision_and_labels() -> None:
     assert desired_services({"web": spec("r7", labels={"disk": "ssd"})}, {})["web"] == DesiredService(
-        "web", "r7", 1, {"disk": "ssd"}
+        "web", "r7", 1, {"disk": "ssd"}, host_network=True
     )
 
 
@@ -838,6 +838,7 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.VOLUMES,
             keys.RELEASES,
             keys.ROLLOUTS,
+            keys.RESTART_REQUESTS,
             keys.JOBS,
             keys.REPORTS,
             keys.HOST_REQUESTS,
