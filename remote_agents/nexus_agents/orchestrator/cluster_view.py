@@ -105,7 +105,11 @@ class ClusterView:
 
     def reported_epochs(self) -> list[int]:
         """Return the epochs in the workers' reports. A compromised worker can report any number."""
-        return [report.epoch for report in self._raw_reports().values() if report.epoch]
+        return list(self.report_epochs().values())
+
+    def report_epochs(self) -> dict[str, int]:
+        """Return the epoch of the assignment that each worker's report reflects, by host."""
+        return {host: report.epoch for host, report in self._raw_reports().items() if report.epoch}
 
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""

@@ -26,6 +26,7 @@ class NetworkInputs:
     reports: InstanceReports = field(default_factory=dict)
     confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.confirmation_key`
     unreadable: Unreadable = field(default_factory=dict)
+    report_epochs: Mapping[str, int] = field(default_factory=dict)  # by host, if its report has one
 
 
 class NetworkPlanner:
@@ -43,7 +44,7 @@ class NetworkPlanner:
             is_first = stored == TableVersion() and not inputs.confirmations
             owners = listed_addresses(self.previous)
             ledger = AddressLedger(version=stored, owners=owners, complete_from=None if is_first else self._version)
-        self.inputs, self.ledger = inputs, ledger
+        self.inputs, self.ledger, self._epoch = inputs, ledger, epoch
         self.pool = AddressPool(ledger, inputs.hosts, inputs.confirmations)
 
     def next_table(self, assignments: Assignments) -> tuple[NetworkTable, AddressLedger] | None:
@@ -116,8 +117,10 @@ class NetworkPlanner:
             if instance in self.inputs.unreadable.get(host, ()):
                 yield endpoint
             elif spec is None or endpoint.draining:
-                if is_reported(endpoint, report):
-                    yield replace(endpoint, draining=True)
+                # Reports can be delayed during a failover, so an older report can lack a running instance.
+                epoch = endpoint.unassigned_in or self._epoch
+                if is_reported(endpoint, report) or self.inputs.report_epochs.get(host, epoch) < epoch:
+                    yield replace(endpoint, draining=True, unassigned_in=epoch)
             else:
                 # Reports lag, so the latest predecessor also stays until the assigned revision is reported.
                 may_run = (host, instance) not in superseded and (report is None or report.revision != spec.revision)

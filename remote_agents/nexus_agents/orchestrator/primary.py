@@ -119,7 +119,9 @@ class PrimaryLoop:
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
         self._rollouts.refresh(self._view.rollout_indexes())
         running = published and network_specs(published, self._rollouts.records, self._assignments, reports)
-        inputs = NetworkInputs(hosts, running, reports, self._view.confirmations(), self._unreadable)
+        inputs = NetworkInputs(
+            hosts, running, reports, self._view.confirmations(), self._unreadable, self._view.report_epochs()
+        )
         if table := self._network.table:
             self.catalog = catalog_entries(table, reports, workers)
         if published is not None and keys.ALL_HOSTS not in pauses:

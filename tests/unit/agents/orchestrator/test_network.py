@@ -264,6 +264,18 @@ def test_a_draining_instance_keeps_its_slot_and_address(primary: Primary) -> Non
     assert primary.addresses() == {"web": FIRST, "web.3": "198.19.1.4"}
 
 
+def test_a_report_from_before_a_failover_does_not_free_an_address(primary: Primary) -> None:
+    primary.deploy(service("web"))
+    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch))
+    primary.fail_over()
+    primary.deploy(service("web", 0))
+    assert primary.endpoints("web") == [("r1", FIRST, True)]
+    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch))
+    primary.fail_over()
+    primary.run()
+    assert primary.endpoints("web") == []
+
+
 def test_an_update_waits_if_the_extra_instance_does_not_fit(primary: Primary) -> None:
     large = service("web", env={"A": "x" * 160_000})
     primary.deploy(large)
