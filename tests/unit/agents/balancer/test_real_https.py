@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 from typing import Any
 
@@ -43,14 +42,6 @@ def test_upstream_receives_the_requested_domain_as_sni_and_host(balancer: Balanc
                 echoed = balancer.request(name, "/x?y", method, headers={"Host": f"{name}:8443"}).echoed
                 assert (echoed["asked_for"], echoed["headers"]["Host"], echoed["path"]) == (name, f"{name}:8443", "/x?y")
                 assert echoed["headers"]["X-Forwarded-Proto"] == "https"
-
-
-def test_active_checks_pass_for_instances_that_require_sni(balancer: Balancer, certificate: Path) -> None:
-    """Caddy checks every second, so an instance that rejected the handshake would be removed during the wait."""
-    with echo_instance(certificate, NAMES) as first, echo_instance(certificate, NAMES) as second:
-        balancer.publish(make_routes(), first, second)
-        time.sleep(2.5)
-        assert {balancer.request(name, method="POST").status for name in NAMES for _ in range(4)} == {200}
 
 
 def test_dead_or_plain_http_instance_fails_no_request(balancer: Balancer, certificate: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import ssl
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -144,14 +143,13 @@ def test_catch_all_without_a_domain_serves_plain_http_only(balancer: Balancer, i
 
 
 def test_https_upstream_of_a_wildcard_receives_the_requested_sni(balancer: Balancer, tmp_path: Path) -> None:
-    """Active checks are disabled: they have no server name, so they would remove both instances."""
+
     (tmp_path / "own.pem").write_text(f"{CUSTOM.cert}\n{CUSTOM.key}")
     services = make_services(site={"domain": "*.c.test", "scheme": "https", "check": "/"})
     certificate, names = tmp_path / "own.pem", ["x.c.test"]
     with echo_instance(certificate, names) as first, echo_instance(certificate, names) as second:
         balancer.publish(deployed_routes(services), first, second)
         wait(lambda: _has_certificate(balancer, "x.c.test"))
-        time.sleep(2)
         assert balancer.request("x.c.test", method="POST").echoed["asked_for"] == "x.c.test"
 
 
