@@ -83,10 +83,11 @@ def nexus_inventory(cluster: Cluster, targets: Sequence[Target], firewall: bool 
     inventory: dict[str, Any] = {"cluster": cluster.name, "firewall": firewall, "defaults": defaults, "hosts": hosts}
     if cluster.network_range:
         inventory["network_range"] = cluster.network_range
-    if cluster.consul.file:
-        inventory["consul"] = {"binary": str(cluster.consul.file)}
-    elif cluster.consul.version:
-        inventory["consul"] = {"version": cluster.consul.version}
+    for program, build in (("consul", cluster.consul), ("caddy", cluster.caddy)):
+        if build.file:
+            inventory[program] = {"binary": str(build.file)}
+        elif build.version:
+            inventory[program] = {"version": build.version}
     return yaml.safe_dump(inventory, sort_keys=False)
 
 
