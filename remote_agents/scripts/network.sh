@@ -122,9 +122,10 @@ END
   done
 }
 
+# Not with `wg`: it deletes a socket that does not listen yet, and wireguard-go then exits. The flag means listening.
 wait_for_interface() {
   tries=500
-  until wg show "$device" listen-port >/dev/null 2>&1; do
+  until grep -q " 00010000 .*/wireguard/$device.sock$" /proc/net/unix; do
     tries=$((tries - 1))
     [ "$tries" -gt 0 ]
     sleep 0.02

@@ -59,7 +59,13 @@ class Machine:
     def start(self, *peers: Peer) -> None:
         self.write_peers(*peers)
         self.process = subprocess.Popen(self._argv("mesh"), start_new_session=True, stdout=subprocess.DEVNULL)
+        # The script adds the route once `wg` is safe to run.
+        wait_for(lambda: MESH_DEVICE in self.namespace.run("ip route") or not self.is_running())
+        assert self.is_running()
         wait_for(lambda: len(self.namespace.run(f"wg show {MESH_DEVICE} peers 2>/dev/null || :").split()) == len(peers))
+
+    def is_running(self) -> bool:
+        return self.process is not None and self.process.poll() is None
 
     def reload(self, *peers: Peer) -> None:
         self.write_peers(*peers)
@@ -208,3 +214,23 @@ def test_stopped_mesh_is_reported_and_its_range_is_unreachable(pair: tuple[Machi
     first.stop()
     assert first.link_to(second) == ("no-interface", "")
     assert "No route to host" in first.namespace.run(f"! ip route get {second.address} 2>&1")
+
+
+# Widens the gap between wireguard-go's bind and listen. Like wireguard-go, it fails if its socket is deleted meanwhile.
+SLOW_WIREGUARD = f"""
+import os, socket, sys, time
+os.makedirs("/run/wireguard", exist_ok=True)
+with socket.socket(socket.AF_UNIX) as control:
+    control.bind("/run/wireguard/{MESH_DEVICE}.sock")
+    time.sleep(1)
+    os.unlink(control.getsockname())
+os.execvp("wireguard-go", sys.argv)
+"""
+
+
+def test_control_socket_is_left_alone_until_it_listens(network: Network) -> None:
+    machine = network.add(1)
+    program, script = machine.directory / "slow-wireguard", machine.directory / "network.sh"
+    program.write_text(SLOW_WIREGUARD)
+    script.write_text(script.read_text().replace('exec "$program"', f"exec {sys.executable} {program}"))
+    machine.start(network.add(2).peer())
