@@ -74,13 +74,13 @@ def balancer(
 @command(
     help={
         **_HELP,
-        "runs": "number of one-line changes per tool (default: 3)",
+        "runs": "number of one-line changes per tool (default: 2)",
         "deploys": "number of deploys with a slow request in flight (default: 20)",
     }
 )
 def change(
     c: Context,
-    runs: int = 3,
+    runs: int = 2,
     deploys: int = 20,
     inventory_: str = "",
     report: str = "",

@@ -8,8 +8,9 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from contextlib import closing, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +19,13 @@ import pytest
 from fabfile.artifacts.binaries import load_pins
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
-from fabfile.config.model.cluster import Cluster
+from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.lab.compose import SPARE
 from tests.bench.change import django_site, peers, report
 from tests.bench.change.report import Run, SiteResult
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
+from tests.bench.harness.targets import Target
 from tests.bench.harness.wipe import wipe
 from tests.bench.lab.project import check_exit_code
 from tests.bench.network.density import NOMAD, SPARE_NODE, find_nomad, run_on_node, write_spare_inventory
@@ -66,8 +68,7 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
         NexusError: Nomad or the default Caddy is unavailable, a command failed, or a version was never served.
     """
     nomad, caddy_version = find_nomad(progress), load_pins("caddy").default
-    host = write_spare_inventory(cluster, _WORK, "change", ("manager", "worker", "loadbalancer"))
-    _prepare_project(caddy_version, progress)
+    host = _prepare_project(cluster, caddy_version, progress)
     results = {}
     wipe([host])
     try:
@@ -78,7 +79,7 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
             opened_at = time.monotonic()
             series = _measure_series(deploys, progress)
             for name, port, deployer in (
-                (tools.NEXUS, 443, _nexus(f"v{deploys}")),
+                (tools.NEXUS, 443, nullcontext(partial(_deploy, services(f"v{deploys}", with_site=True)))),
                 (COMPOSE, peers.COMPOSE_PORT, peers.compose(host, _SITE, _WORK)),
                 (NOMAD, peers.NOMAD_PORT, peers.nomad(host, _SITE, nomad)),
             ):
@@ -87,6 +88,7 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
                     results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
             open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
     finally:
+        progress("bench.change: wiping the spare node")
         wipe([host])
     nomad_version = subprocess.run([nomad, "version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
     head = f"{machine.size()}. Caddy {caddy_version}. {nomad_version}. Changes per tool: {runs}."
@@ -94,30 +96,25 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
     return [f"{head}\n{site}", report.site_table(results), report.goals(results, deploys, series, open_for), report.NOTES]
 
 
-def _prepare_project(caddy_version: str, progress: Progress) -> None:
+def _prepare_project(lab: Cluster, caddy_version: str, progress: Progress) -> Target:
+    _WORK.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         caddy = caddy_binary(caddy_version, _WORK)
     except pytest.skip.Exception as error:
         raise NexusError(f"Caddy {caddy_version} is not available: {error}") from error
-    with (_WORK / "hosts.yml").open("a") as inventory:
-        inventory.write(f"caddy: {json.dumps({'binary': caddy})}\n")
     shutil.rmtree(_WORK / "state", ignore_errors=True)
     (_WORK / "small").mkdir(exist_ok=True)
     shutil.copy(versioned_server.__file__, _WORK / "small")
     host_python = run_on_node(SPARE, "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
     django_site.build(_SITE, host_python, progress)
+    with_caddy = replace(lab, caddy=BinarySource(file=Path(caddy)))
+    return write_spare_inventory(with_caddy, _WORK, "change", ("manager", "worker", "loadbalancer"))
 
 
 def _deploy(text: str, check: tools.Check = check_exit_code, command: str = "service.deploy") -> float:
     """Deploy `text` as services.yml, and return the command's seconds."""
     (_WORK / "services.yml").write_text(text)
     return run(tools.inv(command, (command, "--yes"), _WORK / "hosts.yml", check, _WORK / "state"), _WORK).wall
-
-
-@contextmanager
-def _nexus(small_version: str) -> Iterator[peers.Deploy]:
-    yield lambda check: _deploy(services(small_version, with_site=True), check)
-    _deploy(services(small_version))
 
 
 @contextmanager

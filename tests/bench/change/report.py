@@ -23,7 +23,7 @@ NOTES = f"""\
 - Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
   the new version for 5 s.
 - Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
-  container first and does not wait for the new one. Without BuildKit, it uploads the whole build context every time.
+  container first and does not wait for the new one.
 - Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
   reloads. Nomad does not upload code, so it gets the best case: only the changed file is sent, without scanning the tree.
 """
