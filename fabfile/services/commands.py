@@ -184,7 +184,8 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
     from ..ssh.fleet import Fleet
     from .restart import fetch_restart_state, restart_service
 
-    with Fleet(load_inventory(inventory_)) as fleet:
+    cluster, _ = load_with_services(inventory_)
+    with Fleet(cluster) as fleet:
         state = fetch_restart_state(fleet, name)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
         if hosts and state.in_place_reason:
