@@ -16,12 +16,10 @@ from ..console.output import print_message
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from .failure_log import print_failure_log
 
 if TYPE_CHECKING:
     from ..consul_client.api import Consul
-
-LOG_LINES = 20  # lines shown from the log of a failed command
-CLOCK_TOLERANCE = 5  # seconds by which the clocks of two hosts may differ
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,14 +28,13 @@ class FailedReleaseCommand:
 
     Attributes:
         reason: A short description of the failure.
-        at: When the primary assigned the command, in Unix seconds.
         index: The ModifyIndex of its record in Consul.
     """
 
     service: str
     host: str
     reason: str
-    at: float
+    revision: str
     index: int
 
 
@@ -61,7 +58,7 @@ def _parse_failure(entry: Mapping[str, object], revisions: Mapping[str, object])
     record = try_decode(ReleaseRecord, raw) if isinstance(raw, (str, bytes)) else None
     if record is None or record.state is not ReleaseState.FAILED or record.revision != revisions.get(name):
         return None
-    return FailedReleaseCommand(name, record.host, record.reason, float(record.at), int(str(entry["ModifyIndex"])))
+    return FailedReleaseCommand(name, record.host, record.reason, record.revision, int(str(entry["ModifyIndex"])))
 
 
 def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedReleaseCommand]) -> None:
@@ -74,28 +71,6 @@ def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedR
         return True
 
     query_first_server(servers, delete_records)
-
-
-def fetch_log_tail(fleet: Fleet, failure: FailedReleaseCommand) -> list[str]:
-    """Return the command's last journal lines, or one line that explains why they are unavailable."""
-    unit = f"nexus-release-{failure.service}"
-    argv = [
-        "journalctl",
-        "--unit",
-        unit,
-        "--since",
-        f"@{failure.at - CLOCK_TOLERANCE:.0f}",
-        "--lines",
-        str(LOG_LINES),
-        "--output",
-        "cat",
-        "--no-pager",
-        "--quiet",
-    ]
-    try:
-        return fleet[failure.host].run(argv, repeat=True).stdout.decode("utf-8", "replace").splitlines()
-    except (HostError, KeyError) as error:
-        return [f"cannot read its log: {error}"]
 
 
 class ReleaseCommandRetry:
@@ -122,8 +97,8 @@ def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> N
             f"error: {failure.service}: release command failed on {failure.host}: {failure.reason}; "
             "the new version was not started"
         )
-        for line in fetch_log_tail(fleet, failure):
-            print_message(f"  | {line}")
+        print_failure_log(fleet, failure.host, f"{failure.service}.release", failure.revision)
+        print_message(f"hint: full log: inv service.logs {failure.service}")
         if len(services) > 1 and not any(s.depends_on for s in services if s.name == failure.service):
             print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 

@@ -13,20 +13,18 @@ from invoke.exceptions import Exit
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
 
-from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
 from ..console.output import print_message
-from ..facts.paths import AGENT_ZIPAPP
 from ..health import wait as health_wait
 from ..health.queries import manager_remotes
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
 from ..ssh.fleet import Fleet
+from .failure_log import print_failure_log
 from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
 
 WATCH_PERIOD = 5.0  # seconds for which the command watches a new version that serves; the primary watches longer
-_MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its output is not trusted
 
 
 class _Observer:
@@ -131,7 +129,7 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
     if failure:
         _print_wrapped(failure.describe(), indent="  ")
         if failure.cause is not FailureCause.CANNOT_START:
-            _print_log(fleet, failure.host, failure.instance, record.revision)
+            print_failure_log(fleet, failure.host, failure.instance, record.revision)
     for line in _outcome_lines(service, record, configured):
         _print_wrapped(line)
     if failure and failure.cause is FailureCause.NEVER_HEALTHY:
@@ -162,7 +160,7 @@ def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetecto
     for place, restarts in crashed.items():
         print_message(f"error: {service.name} on {place} crashed after it was ready: {restarts.text}")
     if instance := next((i for i in service.instances if i.place in crashed), None):
-        _print_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
+        print_failure_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
     if crashed:
         print_message(f"hint: the change is applied; inv service.logs {service.name} shows the cause")
 
@@ -182,7 +180,7 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
             _print_wrapped(line, indent="  ")
         broken = [(i.host, i.slot) for i in service.instances if i.current and not (i.passing or i.host_down)]
         for host, slot in (*broken, *((host, 1) for host, _ in service.backoff_hosts))[:1]:
-            _print_log(fleet, host, keys.instance_name(service.name, slot), service.revision)
+            print_failure_log(fleet, host, keys.instance_name(service.name, slot), service.revision)
     print_message(f"hint: inv service.list; inv events; inv service.logs {not_ready[0] if len(not_ready) == 1 else 'NAME'}")
     failing = {i.host for service in pending for i in service.instances if i.check_output}
     probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
@@ -199,23 +197,6 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
 def _print_rollback_hint(fleet: Fleet, name: str) -> None:
     if can_roll_back(manager_remotes(fleet), name):
         print_message(f"hint: to return to the previous version: inv service.rollback {name}")
-
-
-def _print_log(fleet: Fleet, host: str, instance: str, revision: str) -> None:
-    """Print the lines of the revision's log that explain its failure. The worker selects them and masks secrets."""
-    if host not in fleet.remotes:
-        return
-    try:
-        result = fleet.remotes[host].run(
-            ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "failure-log", instance, revision], repeat=True
-        )
-    except HostError as error:
-        print_message(f"  cannot read its log: {error.first_line}")
-        return
-    if lines := result.stdout.decode("utf-8", "replace").splitlines()[:_MAX_LOG_LINES]:
-        print_message(sanitize_line(f"  log of {instance} on {host}:"))
-    for line in lines:
-        print_message(f"  | {sanitize_line(line.expandtabs(4)[:_MAX_LOG_WIDTH])}")
 
 
 def _print_wrapped(text: str, indent: str = "") -> None:

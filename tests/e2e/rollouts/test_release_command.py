@@ -81,7 +81,7 @@ def test_failed_release_command_leaves_old_version_serving(services_lab: Lab, ba
     lab, ledger_host = services_lab, service_host(services_lab, "ledger")
     before = lab.run(ledger_host, f"cat {LOG}")
     pid = lab.run(ledger_host, "systemctl show -P MainPID nexus-svc-ledger")
-    failing_script = "{ echo once >>/srv/ledger/tries; echo no such table >&2; exit 3; }"
+    failing_script = "{ echo once >>/srv/ledger/tries; seq 50; echo no such table >&2; exit 3; }"
     try:
         for tries in (1, 2):
             result = deploy_version(lab, base_services, 3, failing_script)

@@ -1,7 +1,7 @@
 """The `failure-log` subcommand: print the log lines that explain why a version of an instance failed.
 
 Usage, as root: `nexus-agents.pyz failure-log INSTANCE REVISION`. It runs on the worker because only the worker has the
-secret values of every version, which it masks.
+secret values of every version, which it masks. INSTANCE is `NAME.release` for a release command.
 """
 
 from __future__ import annotations
@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...protocol.keys import unit_name
+from ...protocol.keys import service_of, unit_name
+from ..release_units import one_off_name, release_unit
 from .failure_reason import read_journal
 from .log_excerpt import Excerpt, select_excerpt
 
@@ -19,17 +20,20 @@ JOURNAL_LINES = 2000  # a Go program prints the stack of every goroutine
 def main(argv: Sequence[str]) -> int:
     """Print the lines, if there are any, and return 0."""
     instance, revision = argv
-    matches = [f"_SYSTEMD_UNIT={unit_name(instance)}", f"NEXUS_REVISION={revision}"]
-    for line in explain_last_runs(read_journal(instance, matches, JOURNAL_LINES)).lines:
+    service = service_of(instance)
+    # A revert often stops an instance's last run before it reaches the error. A release command runs to its end.
+    unit, count = (release_unit(service), 1) if instance == one_off_name(service) else (unit_name(instance), 2)
+    matches = [f"_SYSTEMD_UNIT={unit}", f"NEXUS_REVISION={revision}"]
+    for line in explain_last_runs(read_journal(instance, matches, JOURNAL_LINES), count).lines:
         print(line)
     return 0
 
 
-def explain_last_runs(entries: Iterable[Mapping[str, Any]]) -> Excerpt:
-    """Return the better excerpt of the last two runs: a revert often stops the last one before it reaches the error."""
+def explain_last_runs(entries: Iterable[Mapping[str, Any]], count: int) -> Excerpt:
+    """Return the best excerpt of the last `count` runs."""
     runs: dict[str, list[str]] = {}
     for entry in entries:
         if isinstance(message := entry.get("MESSAGE"), str):
             runs.setdefault(str(entry.get("_SYSTEMD_INVOCATION_ID")), []).extend(message.splitlines())
-    excerpts = [select_excerpt(lines) for lines in list(runs.values())[-2:]]
+    excerpts = [select_excerpt(lines) for lines in list(runs.values())[-count:]]
     return max(reversed(excerpts), key=lambda excerpt: (excerpt.has_error, len(excerpt.lines)), default=Excerpt())

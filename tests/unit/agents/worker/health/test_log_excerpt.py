@@ -83,3 +83,18 @@ def test_subcommand_handles_special_characters(
 
 def test_only_the_start_of_a_long_line_is_searched() -> None:
     assert not select_excerpt([".rb:1:in " * 400 + "(RuntimeError)"]).has_error
+
+
+def test_release_command_shows_the_masked_end_of_its_last_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    deep = (TRACEBACK[0], *[TRACEBACK[1]] * 60)
+    runs = [(*deep, "OSError: an earlier attempt", "with more lines"), (*deep, "ValueError: hunter2")]
+    entries = "\n".join(json.dumps({"MESSAGE": m, "_SYSTEMD_INVOCATION_ID": n}) for n, run in enumerate(runs) for m in run)
+    (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *=nexus-release-web.service*=r2) echo '{entries}' ;; esac")
+    (tmp_path / "journalctl").chmod(0o755)
+    (tmp_path / "secret-values.json").write_text('{"services": {"web": {"variables": {}, "files": {"DB": "hunter2"}}}}')
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
+    assert main(["failure-log", "web.release", "r2"]) == 0
+    assert capsys.readouterr().out.endswith("ValueError: ***\n")
