@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
@@ -127,9 +128,11 @@ def _pending_routing(health: ServicesHealth, services: list[ServiceHealth], vers
 
 def _summarize_progress(services: list[ServiceHealth]) -> str:
     """Describe each service's progress. In a long list, those that are ready are only counted."""
+    ready = {s.name for s in services if s.is_converged and not s.release_command_host}
+    services = [replace(s, awaits=tuple(name for name in s.awaits if name not in ready)) for s in services]
     if len(services) <= _MAX_LISTED_SERVICES:
         return ", ".join(map(_describe_progress, services))
-    pending = [_describe_progress(s) for s in services if not s.is_converged or s.release_command_host]
+    pending = [_describe_progress(s) for s in services if s.name not in ready]
     return ", ".join([f"{len(services) - len(pending)} of {len(services)} ready", *pending])
 
 

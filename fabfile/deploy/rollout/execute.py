@@ -134,7 +134,8 @@ def roll_out(
                 raise
             before_publishing(servers)
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
-            progress.step("services", ", ".join(plan.service_changes))
+            for change in plan.service_changes:
+                progress.step("services", change)
             save_previous_versions(servers, plan.services)
             publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
 

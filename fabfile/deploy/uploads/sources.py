@@ -212,7 +212,8 @@ class _Sender:
         if (request := self._requests.get()) is None or not request.keys() <= sizes.keys():
             return
         self.requested = total = sum(sizes[sha256] - offset for sha256, offset in request.items())
-        self._report(f"sending {pluralize(len(request), 'file')} ({format_bytes(total)})")
+        if request:
+            self._report(f"sending {pluralize(len(request), 'file')} ({format_bytes(total)})")
         yield from self._compress(self._contents(request, total))
 
     def _compress(self, chunks: Iterable[bytes]) -> Iterator[bytes]:

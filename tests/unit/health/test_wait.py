@@ -64,6 +64,11 @@ def test_long_progress_names_only_pending_services() -> None:
     assert wait._summarize_progress(services) == "8 of 9 ready, db 0/1"
 
 
+def test_progress_omits_dependencies_that_are_ready() -> None:
+    services = [*health("running").services, ServiceHealth("queue", 1, (), awaits=("web", "db"))]
+    assert wait._summarize_progress(services) == "web 1/1, queue 0/1 (waiting for db)"
+
+
 def test_progress_shows_pulled_layers() -> None:
     web = ServiceHealth(
         "web",
