@@ -247,8 +247,8 @@ def _finish_without_changes(
         return
     if options.adopt:
         record_secrets_version(prepared.running_managers, cluster)  # otherwise the next command would be refused again
-    hosts = len(prepared.selected)
-    print_message(f"nothing changed: {hosts} hosts match {cluster.source.name} ({progress.seconds:.1f} s)")
+    hosts = "1 host matches" if len(prepared.selected) == 1 else f"{len(prepared.selected)} hosts match"
+    print_message(f"nothing changed: {hosts} {cluster.source.name} ({progress.seconds:.1f} s)")
 
 
 def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:

@@ -77,15 +77,16 @@ class ReleaseCommandRetry:
     """The release commands that had already failed when this deploy began."""
 
     def __init__(self, servers: Sequence[Remote], services: Iterable[Service]) -> None:
-        self._servers = servers
-        self._failures = _failures_for_services(servers, services)
+        self._servers, self._services = servers, tuple(services)
+        self._failures = _failures_for_services(servers, self._services)
         self.names = [failure.service for failure in self._failures]
 
     def retry(self) -> bool:
         """Start the failed commands again, and return whether there were any."""
         if self._failures:
-            for failure in self._failures:
-                print_message(f"{failure.service}: retrying its failed release command")
+            for failure in _failures_for_services(self._servers, self._services):
+                if failure in self._failures:  # a new version runs its own command, which is not a retry
+                    print_message(f"{failure.service}: retrying its failed release command")
             retry_release_commands(self._servers, self._failures)
         return bool(self._failures)
 

@@ -53,6 +53,13 @@ class _Observer:
     def failed(self) -> dict[str, Rollout]:
         return self.in_state(RolloutState.REVERTED, RolloutState.FAILED)
 
+    def ahead_of_reverts(self, configured: Sequence[Service]) -> dict[str, str]:
+        """Map each service that this command updated to a reverted one with the same source or image."""
+        code = {s.name: s.source or s.image for s in configured}
+        reverted = {code[name]: name for name in self.in_state(RolloutState.REVERTED) if code.get(name)}
+        ready = (s.name for s in self.services if s.is_converged and not (s.is_reverted or s.postponed_reason))
+        return {name: reverted[code[name]] for name in ready if name in self._updated and code.get(name) in reverted}
+
 
 def wait_for_services(
     fleet: Fleet,
@@ -102,6 +109,9 @@ def wait_for_services(
             _report_failed_version(fleet, service, record, next((s for s in changed if s.name == service.name), None))
         elif is_ready:
             _report_crashes(fleet, service, observer.crashes)
+    for name, reverted in observer.ahead_of_reverts(changed).items():
+        _print_wrapped(f"warning: {name} shares its code with {reverted}, but keeps the new version")
+        _print_rollback_hint(fleet, name)
     for service in postponed:
         _print_wrapped(f"error: {service.name} was not updated: it {service.postponed_reason}")
     if postponed and not observer.failed:
@@ -152,7 +162,8 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
     else:
         yield f"The previous version ({record.previous.revision}) is NOT ready."
         yield from service.reasons()
-    yield "Code and configuration were restored, but not data or the effects of `release`."
+    release = " or the effects of `release`" if configured and configured.release else ""
+    yield f"Code and configuration were restored, but not data{release}."
 
 
 def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetector) -> None:

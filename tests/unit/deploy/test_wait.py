@@ -10,6 +10,7 @@ import pytest
 from invoke.exceptions import Exit
 
 from fabfile.config.services.parser import parse_services
+from fabfile.deploy import release_commands
 from fabfile.deploy import wait as deploy_wait
 from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
@@ -187,3 +188,29 @@ def test_postponed_version_fails_only_the_commands_that_deploy_it(monkeypatch: p
     assert (follow(monkeypatch, readings, updated=""), follow(monkeypatch, readings)) == ((0, 0), (1, 0))
     with pytest.raises(Exit):
         wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, allow_postponed=False)
+
+
+@pytest.mark.parametrize(("image", "warns"), [("app:2", True), ("other:2", False)])
+def test_revert_names_the_services_that_keep_the_same_code(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], image: str, warns: bool
+) -> None:
+    services = parse_services(f"services:\n  web: {{image: 'app:2'}}\n  slow: {{image: '{image}'}}", Path("services.yml"))
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: reading("reverted", "r1"))
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: True)
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, updated={"web", "slow"})
+    output = capsys.readouterr().err
+    assert ("warning: slow" in output, "inv service.rollback slow" in output) == (warns, warns)
+    assert "`release`" not in output
+
+
+@pytest.mark.parametrize("same_version", [True, False])
+def test_only_the_same_release_command_is_reported_as_retried(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], same_version: bool
+) -> None:
+    failed = [release_commands.FailedReleaseCommand("web", "w1", "exited with code 1", "r1", 7)]
+    monkeypatch.setattr(release_commands, "fetch_failed_release_commands", Mock(side_effect=[failed, failed * same_version]))
+    monkeypatch.setattr(release_commands, "retry_release_commands", Mock())
+    services = parse_services("services: {web: {command: a, release: b}}", Path("services.yml"))
+    assert release_commands.ReleaseCommandRetry([], services).retry()
+    assert ("retrying" in capsys.readouterr().err) is same_version
