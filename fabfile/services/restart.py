@@ -141,20 +141,26 @@ def follow_restart(
             break
     if request:
         cancel()
-    _wait_for_removals(state, readings, clock)
+    _wait_for_removals(state, readings, report, clock)
     remaining = [instance for instance in state.service.instances if instance not in replacements]
     if request or remaining:
         raise _restart_error(state, remaining)
     report(f"{name}: {len(replacements)} of {len(replacements)} restarted")
 
 
-def _wait_for_removals(state: RestartState, readings: Iterator[RestartState], clock: Callable[[], float]) -> None:
+def _wait_for_removals(
+    state: RestartState, readings: Iterator[RestartState], report: Callable[[str], None], clock: Callable[[], float]
+) -> None:
     """Wait until no extra instance runs, or for as long as that should take."""
     deadline = clock() + _MARGIN + max((spec.drain_timeout + spec.stop_timeout for spec in state.specs.values()), default=0)
+    reported = False
     while clock() < deadline:
         instances, desired = state.service.instances, state.service.desired
         if not state.draining and len(instances) <= (len({i.host for i in instances}) if desired is None else desired):
             return
+        if state.draining and not reported:
+            report(f"{state.service.name}: waiting for the removed instances to finish their requests and stop")
+            reported = True
         state = next(readings)
 
 

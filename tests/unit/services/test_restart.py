@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -67,9 +68,16 @@ def test_each_instance_is_replaced_once_despite_failovers(primary: Primary) -> N
         primary.fail_over()
         primary.report()
 
-    assert len(restart(primary, 2, step)) == 3
+    assert sum("restarted" in line for line in restart(primary, 2, step)) == 3
     assert [spec.restart_id for spec in primary.assigned().values()] == ["a", "a"]
     assert (primary.get(KEY), primary.get(keys.rollout_key("web")), read(primary).draining) == (None, None, False)
+
+
+def test_a_long_drain_is_reported_once(primary: Primary) -> None:
+    restart(primary, 1, primary.report)
+    done, lines = read(primary), list[str]()
+    follow_restart("a", iter([*[replace(done, draining=True)] * 3, done]), lambda: None, lines.append)
+    assert ["waiting" in line for line in lines] == [False, True, False]
 
 
 def test_a_crashing_replacement_is_removed(primary: Primary) -> None:
