@@ -27,6 +27,8 @@ JOURNAL_TIMEOUT = 3.0  # seconds
 MAX_LOOKUPS_PER_TICK = 3  # journal queries per reconciliation; each one delays the other instances
 CRITICAL_LOOKUP_DELAY = 10.0  # seconds that a check must be critical before the journal is queried
 _EXIT_MESSAGE = re.compile(r"\.service: Main process exited, code=(\w+), status=(\S+)")
+# systemd names exit codes 2-7 by their meaning in init scripts, so gunicorn's 3 would read as NOTIMPLEMENTED.
+_MISLEADING_NAME = re.compile(r"(?<=^exited, [2-7])/.*|/n/a$")
 _SYSTEMD = "systemd"  # the syslog identifier of `Main process exited`
 # Docker prints these after the real error: a usage hint, and that there is no container to remove.
 _IGNORED_MESSAGES = ("--help", "No such container: ")
@@ -84,7 +86,7 @@ def explain(entries: Iterable[Mapping[str, Any]], running: bool = False) -> Reas
             continue
         if entry.get("SYSLOG_IDENTIFIER") == _SYSTEMD:
             match = _EXIT_MESSAGE.search(text)
-            exit_status = f"{match[1]}, {match[2]}" if match else exit_status
+            exit_status = _MISLEADING_NAME.sub("", f"{match[1]}, {match[2]}") if match else exit_status
             if match:
                 last_exited = output  # the same list, because the journal may store the last lines after this message
             elif text.startswith("Starting ") or (text.startswith("Started ") and (running or output is last_exited)):

@@ -50,9 +50,11 @@ MISSING_IMAGE_LOG = [
         (PORT_IN_USE_LOG, "OSError: [Errno 98] Address already in use (exited, 1/FAILURE)"),
         (
             MISSING_IMAGE_LOG,
-            "docker: Error response from daemon: manifest for registry.test/app:2 not found. (exited, 125/n/a)",
+            "docker: Error response from daemon: manifest for registry.test/app:2 not found. (exited, 125)",
         ),
         ([log_entry("listening")], "listening"),
+        ([exit_entry("exited", "3/NOTIMPLEMENTED")], "(exited, 3)"),
+        ([exit_entry("killed", "6/ABRT")], "(killed, 6/ABRT)"),
         ([exit_entry("killed", "9/KILL")], "(killed, 9/KILL)"),
         ([log_entry("\x1b[31mred\x1b[0m alert\x1b[2J")], "red alert [2J"),
         ([log_entry("panic: no config"), log_entry("main.main()")], "panic: no config"),
