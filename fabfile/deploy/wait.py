@@ -143,7 +143,9 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
     for line in _outcome_lines(service, record, configured):
         _print_wrapped(line)
     if failure and failure.cause is FailureCause.NEVER_HEALTHY:
-        print_message("hint: it must listen on 0.0.0.0; a slow start needs a longer start_period")
+        if configured and configured.port:
+            print_message(f"hint: it must listen on 0.0.0.0:{configured.target_port or configured.port}")
+        print_message("hint: a slow start needs a longer check.start_period")
     print_message(f"hint: full log: inv service.logs {name}")
     print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")
     if not service.is_reverted:

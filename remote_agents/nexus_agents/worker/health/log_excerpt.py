@@ -21,6 +21,7 @@ _NOISE = re.compile(
     r"Handling signal: |Worker exiting|Shutting down: Master|Worker failed to boot|App failed to load"
     r"|Worker \(pid:\d+\) (exited with code|was sent SIGTERM)|^npm (ERR!|error) (Lifecycle|A complete log|command|path)"
     r"|docker.* --help|No such container: |^Node\.js v\d|^\s+File \"<frozen |^\s+at .*\bnode:[^{]*$"
+    r"|^nexus-svc-[\w.-]+$"  # Docker prints the name of a container that it stops
 )
 # The first line of a report by Go, Rust, Node.js or Java, Ruby and PHP.
 _STACK_HEAD = re.compile(

@@ -33,8 +33,9 @@ GO = ("panic: no config", "goroutine 1 [running]:", *("main.load()", "\t/app/mai
         ((*TRACEBACK, *["[1] ok"] * 30, "FATAL: disk full"), (*TRACEBACK, "FATAL: disk full"), "FATAL: disk full"),
         (("cannot bind", "bye"), ("cannot bind", "bye"), "cannot bind"),
         ((), (), ""),
+        (("listening", "nexus-svc-web.2"), ("listening",), "listening"),
     ],
-    ids=["gunicorn", "node", "go", "handled exception", "no stack", "empty"],
+    ids=["gunicorn", "node", "go", "handled exception", "no stack", "empty", "stopped container"],
 )
 def test_excerpt_shows_the_cause_once(output: tuple[str, ...], lines: tuple[str, ...], headline: str) -> None:
     excerpt = select_excerpt(output)
