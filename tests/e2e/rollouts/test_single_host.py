@@ -29,11 +29,7 @@ from tests.support.websocket_service import EchoSocket
 
 HOST, ADDRESS = "lb1", "127.0.7.6"  # the only node whose port 443 is published
 _PATH = "/cgi-bin/version"  # busybox accepts a POST only for a CGI program
-# With a length, because Caddy occasionally aborts an immediate streamed response to a POST (docs/ROLLOUTS.md).
-_CGI = r"""#!/bin/busybox sh
-[ "$REQUEST_METHOD" = GET ] || read -r _
-printf 'Content-Type: text/plain\r\nContent-Length: %s\r\n\r\n%s' "${#VERSION}" "$VERSION"
-"""
+_CGI = '#!/bin/busybox sh\n[ "$REQUEST_METHOD" = GET ] || read -r _\nprintf "Content-Type: text/plain\\r\\n\\r\\n$VERSION"\n'
 _SERVER = {"source": "./server", "command": ["python3", "versioned_server.py"]}
 _SERVICES: dict[str, dict[str, Any]] = {
     "web": {**_SERVER, "secrets": ["SECRET"]},

@@ -39,6 +39,12 @@ _REPEATABLE: Json = {
 # An HTTP/2 request can have a body that no header declares. On a kept connection, an instance that does not read the body
 # would parse it as the next request.
 _DISCARD_BODY: Json = {"handler": "request_body", "set": "{nexus.nothing}"}
+# Go closes an HTTP/1 request's body when the response starts. If the proxy has not seen its end by then, it aborts the
+# response. Evaluating this placeholder moves the body into memory first, so it is limited to bodies under 10 kB.
+_BUFFER_SMALL_BODY: Json = {
+    "match": [{"vars_regexp": {"{http.request.header.Content-Length}": {"pattern": "^[1-9][0-9]{0,3}$"}}}],
+    "handle": [{"handler": "subroute", "routes": [{"match": [{"vars": {"{http.request.body}": [""]}}]}]}],
+}
 # Caddy exposes the cause of a failure only as text. test_real_retries.py checks these patterns against each release.
 _UNDELIVERED: Json = {"vars_regexp": {_MESSAGE: {"pattern": "^(dial |making dial info|tls: first record)"}}}
 _RESET: Json = {"vars_regexp": {_MESSAGE: {"pattern": "(reset by peer|connection abort|broken pipe)$"}}}
@@ -73,7 +79,10 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     unavailable = text_response(503, text, RETRY_AFTER)
     # Connections to a wildcard's instances differ in their TLS server name.
     can_keep = settings.is_current and not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain))
+    # After `forward_auth`, the route continues with a copy of the request, which would keep the emptied body.
+    can_buffer = settings.is_current and not route.forward_auth
     first = [
+        *([_BUFFER_SMALL_BODY] if can_buffer else []),  # before the selection, because a client can be slow
         *_select(route, group, unavailable, settings),
         *([{"match": [_REPEATABLE], "handle": [_DISCARD_BODY, _kept_proxy(proxy, group)]}] if can_keep else []),
         {"handle": [proxy]},

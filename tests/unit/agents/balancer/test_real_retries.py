@@ -9,6 +9,7 @@ import struct
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
@@ -208,9 +209,30 @@ def test_a_get_survives_the_death_of_its_instance(balancer: Balancer, instance: 
             dying.kill()
 
 
-def test_an_undelivered_post_goes_to_another_instance(holding: Balancer, instance: Instance) -> None:
+@pytest.mark.parametrize("size", [100, 100_000])
+def test_an_undelivered_post_goes_to_another_instance(holding: Balancer, instance: Instance, size: int) -> None:
     holding.publish([route()], DEAD, instance)
-    assert {holding.request("web.test", "/", "POST", body=b"x" * 100_000).echoed["size"] for _ in range(16)} == {100_000}
+    assert {holding.request("web.test", "/", "POST", body=b"x" * size).echoed["size"] for _ in range(16)} == {size}
+
+
+@pytest.mark.parametrize("options", [{}, {"path": "/app", "strip": True, "compress": True, "max_body": 10}])
+def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding: Balancer, options: dict[str, Any]) -> None:
+    class Streaming(Dropping):
+        def do_POST(self) -> None:
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b">")
+            self.wfile.write(self.rfile.read(10))
+
+    def slow_body() -> Iterator[bytes]:
+        for character in b"{env.HOME}":
+            time.sleep(0.03)
+            yield bytes([character])
+
+    with echo_instance(handler=Streaming) as address:
+        holding.publish([route(**options)], address)
+        response = holding.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "10"})
+        assert response.text == ">{env.HOME}"
 
 
 @pytest.mark.parametrize("reload", [False, pytest.param(True, marks=pytest.mark.slow)])
