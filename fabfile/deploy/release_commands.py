@@ -16,12 +16,10 @@ from ..console.output import print_message
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from .failure_log import print_failure_log
 
 if TYPE_CHECKING:
     from ..consul_client.api import Consul
-
-LOG_LINES = 20  # lines shown from the log of a failed command
-CLOCK_TOLERANCE = 5  # seconds by which the clocks of two hosts may differ
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,14 +28,13 @@ class FailedReleaseCommand:
 
     Attributes:
         reason: A short description of the failure.
-        at: When the primary assigned the command, in Unix seconds.
         index: The ModifyIndex of its record in Consul.
     """
 
     service: str
     host: str
     reason: str
-    at: float
+    revision: str
     index: int
 
 
@@ -61,7 +58,7 @@ def _parse_failure(entry: Mapping[str, object], revisions: Mapping[str, object])
     record = try_decode(ReleaseRecord, raw) if isinstance(raw, (str, bytes)) else None
     if record is None or record.state is not ReleaseState.FAILED or record.revision != revisions.get(name):
         return None
-    return FailedReleaseCommand(name, record.host, record.reason, float(record.at), int(str(entry["ModifyIndex"])))
+    return FailedReleaseCommand(name, record.host, record.reason, record.revision, int(str(entry["ModifyIndex"])))
 
 
 def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedReleaseCommand]) -> None:
@@ -76,85 +73,35 @@ def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedR
     query_first_server(servers, delete_records)
 
 
-def fetch_log_tail(fleet: Fleet, failure: FailedReleaseCommand) -> list[str]:
-    """Return the command's last journal lines, or one line that explains why they are unavailable."""
-    unit = f"nexus-release-{failure.service}"
-    argv = [
-        "journalctl",
-        "--unit",
-        unit,
-        "--since",
-        f"@{failure.at - CLOCK_TOLERANCE:.0f}",
-        "--lines",
-        str(LOG_LINES),
-        "--output",
-        "cat",
-        "--no-pager",
-        "--quiet",
-    ]
-    try:
-        return fleet[failure.host].run(argv, repeat=True).stdout.decode("utf-8", "replace").splitlines()
-    except (HostError, KeyError) as error:
-        return [f"cannot read its log: {error}"]
-
-
 class ReleaseCommandRetry:
     """The release commands that had already failed when this deploy began."""
 
     def __init__(self, servers: Sequence[Remote], services: Iterable[Service]) -> None:
-        self._servers = servers
-        self._failures = _failures_for_services(servers, services)
+        self._servers, self._services = servers, tuple(services)
+        self._failures = _failures_for_services(servers, self._services)
         self.names = [failure.service for failure in self._failures]
 
     def retry(self) -> bool:
         """Start the failed commands again, and return whether there were any."""
         if self._failures:
-            for failure in self._failures:
-                print_message(f"{failure.service}: retrying its failed release command")
+            for failure in _failures_for_services(self._servers, self._services):
+                if failure in self._failures:  # a new version runs its own command, which is not a retry
+                    print_message(f"{failure.service}: retrying its failed release command")
             retry_release_commands(self._servers, self._failures)
         return bool(self._failures)
 
 
-def retry_premature_release_commands(fleet: Fleet, new: Sequence[Service]) -> bool:
-    """Retry the release commands of new services that may have failed because another new service was not ready yet.
-
-    Services start in no particular order, so a migration can fail while its database is still being pulled and initialized.
-
-    Args:
-        new: The services that this deploy added.
-
-    Returns:
-        Whether any command was retried.
-    """
-    from ..health.queries import fetch_services_health
-
-    servers = fleet.select(fleet.cluster.hosts_with_role("manager"))
-    failures = _failures_for_services(servers, new)
-    dependencies = {service.name for service in new if service.port} - {failure.service for failure in failures}
-    if not (
-        failures
-        and dependencies
-        and all(s.is_converged for s in fetch_services_health(servers).services if s.name in dependencies)
-    ):
-        return False
-    for failure in failures:
-        print_message(
-            f"{failure.service}: retrying its release command, "
-            f"which may have run before {', '.join(sorted(dependencies))} started"
-        )
-    retry_release_commands(servers, failures)
-    return True
-
-
-def show_failed_release_commands(fleet: Fleet, services: Iterable[Service]) -> None:
+def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> None:
     """Print an error and the last log lines for each failed release command of these services."""
     for failure in _failures_for_services(fleet.select(fleet.cluster.hosts_with_role("manager")), services):
         print_message(
             f"error: {failure.service}: release command failed on {failure.host}: {failure.reason}; "
             "the new version was not started"
         )
-        for line in fetch_log_tail(fleet, failure):
-            print_message(f"  | {line}")
+        print_failure_log(fleet, failure.host, f"{failure.service}.release", failure.revision)
+        print_message(f"hint: full log: inv service.logs {failure.service}")
+        if len(services) > 1 and not any(s.depends_on for s in services if s.name == failure.service):
+            print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 
 
 def _failures_for_services(servers: Sequence[Remote], services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:

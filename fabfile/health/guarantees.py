@@ -141,7 +141,7 @@ GUARANTEES: Mapping[str, Guarantee] = {
             checked_by=(),
             invariants=("record_instances", "check_last_upstream_retained", "check_caddy_is_configured"),
             mutants=(
-                "balancer uses stale reads",
+                "one failing instance withdraws the whole service",
                 "last good input is not saved",
                 "Caddy restart is not detected",
             ),
@@ -194,6 +194,15 @@ GUARANTEES: Mapping[str, Guarantee] = {
             invariants=("check_replicas_are_spread",),
             mutants=("replicas are not spread again",),
             drills=("stop-host",),
+        ),
+        Guarantee(
+            "P15",
+            "a start-first update, revert or restart never takes a service below its desired number of healthy instances; "
+            "the host network is not covered",
+            checked_by=(),
+            invariants=("check_rollout_keeps_healthy_count", "check_restart_ends"),
+            mutants=("start-first update replaces a healthy replica in place",),
+            drills=("bad-release",),
         ),
     )
 }

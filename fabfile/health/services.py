@@ -10,11 +10,12 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys, legacy
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
-from nexus_agents.protocol.codec import parse_json, try_from_data, valid_entries
+from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
@@ -22,6 +23,7 @@ from ..common.formatting import join_truncated, sanitize_line, with_count
 from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
+from .updates import Update, parse_updates
 
 T = TypeVar("T")
 # States in which an instance may be serving. While a worker pulls an image or waits for secrets, the previous version keeps
@@ -38,6 +40,9 @@ KV_PREFIXES = (
     keys.PRIMARY_LOCK,
     keys.EPOCH,
     keys.RELEASES,
+    keys.RESTART_REQUESTS,
+    keys.ROLLOUTS,
+    keys.APPROVED_VERSIONS,
     keys.JOBS,
     keys.HOST_REQUESTS,
     keys.HOST_REQUEST_STATUS,
@@ -202,7 +207,7 @@ class InstanceHealth:
     Attributes:
         state: The state that its worker reports, or `unknown` if there is no recent report or its host is down.
         passing: Whether its worker reports it as serving and its check as passing.
-        current: Whether it runs the desired revision.
+        current: Whether it runs the desired revision or, while that is reverted or postponed, the previous one.
         note: The worker's human-readable explanation. Often empty.
         paused: Whether placement is paused on its host.
         layers: The pulled and the total layers of an image pull, if known.
@@ -289,6 +294,10 @@ class ServiceHealth:
         anonymous_volumes: The directories that its image declares as volumes and no configured volume covers.
         held_volume: The first of its volumes that has a hold, if the hold names its command.
         address: The service address, to which its name resolves. None if it has none.
+        revision: The revision that its instances should run.
+        rollout: The update to the desired revision, if it is unfinished or has failed.
+        awaits: The services whose health or release command its new version needs. Empty once that version may start.
+        postponed_reason: Set instead of `waiting_reason` while it keeps its old version because a dependency was reverted.
     """
 
     name: str
@@ -303,6 +312,27 @@ class ServiceHealth:
     anonymous_volumes: tuple[str, ...] = ()
     held_volume: HeldVolume | None = None
     address: str | None = None
+    revision: str = ""
+    rollout: Rollout | None = None
+    awaits: tuple[str, ...] = ()
+    postponed_reason: str = ""
+
+    @property
+    def is_reverted(self) -> bool:
+        """Whether the previous version runs in place of the desired one."""
+        return self.rollout is not None and self.rollout.state is RolloutState.REVERTED
+
+    @property
+    def rollout_note(self) -> str:
+        """What happened to the desired version if it has failed or is postponed, and why. Otherwise empty."""
+        if self.postponed_reason:
+            return f"its new version {self.postponed_reason}"
+        record = self.rollout
+        if record is None or not record.has_failed:
+            return ""
+        outcome = f"was reverted to {record.previous.revision}" if self.is_reverted else "failed and was not reverted"
+        cause = f": {record.failure.describe()}" if record.failure else ""
+        return sanitize_line(f"version {record.revision} {outcome}{cause}")
 
     @property
     def passing(self) -> int:
@@ -317,6 +347,8 @@ class ServiceHealth:
     @property
     def is_converged(self) -> bool:
         """Whether it has exactly the expected instances, all passing and current except those on paused hosts."""
+        if self.awaits:
+            return False
         return len(self.instances) == self.expected and all(i.paused or (i.passing and i.current) for i in self.instances)
 
     @property
@@ -351,6 +383,7 @@ class ServiceHealth:
         outdated_hosts = ", ".join(summarize_places(i.host for i in self.instances if i.passing and not i.current))
         return [
             *[f"{self.name} {self.waiting_reason}"] * bool(self.waiting_reason),
+            *[f"{self.name} is waiting for {', '.join(self.awaits)}"] * bool(self.awaits and not self.waiting_reason),
             *(f"{self.name} on {place}: {reason}" for place, reason in by_place.items()),
             *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
         ]
@@ -372,10 +405,21 @@ class ServiceHealth:
                 for i in self.instances
             ],
             "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
-            "waits": self.waiting_reason or None,
+            "waits": self.waiting_reason or self.postponed_reason or None,
+            **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
             **({"static": True} if self.is_static else {}),
         }
+
+
+def _rollout_json(record: Rollout) -> dict[str, Any]:
+    return {
+        "state": str(record.state),
+        "revision": record.revision,
+        "previous_revision": record.previous.revision,
+        "at": record.at,
+        "failure": to_data(record.failure) if record.failure else None,
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -437,7 +481,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         checks: All health checks.
     """
     entries = list(entries)
-    values = {str(e["Key"]): _decode_value(e) for e in entries}
+    values = {str(e["Key"]): decode_value(e) for e in entries}
     assignments = _by_host(Assignment, keys.assignment_key, values)
     reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
     network = parse_network_health(values, live)
@@ -446,6 +490,10 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
+    updates = parse_updates(
+        desired.services, [s for a in assignments.values() for s in a.services.values()], waiting, values
+    )
+    desired = replace(desired, services={name: update.spec for name, update in updates.items() if update.spec})
     anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
     requests = try_from_data(HostRequestStatus, values.get(keys.HOST_REQUEST_STATUS)) or HostRequestStatus()
     volumes = {
@@ -474,7 +522,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 _with_report(unobserved, desired.services.get(name), report, host in stale)
             )
     for name in sorted({*_names(desired), *instances}):
-        spec = desired.services.get(name)
+        update = updates.get(name, Update())
+        spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
         count = _desired_count(spec, replica_counts.get(name))
         services.append(
             ServiceHealth(
@@ -482,7 +531,8 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 count,
                 () if name in jobs else tuple(instances.get(name, ())),
                 backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
-                waiting_reason=sanitize_line(waiting.get(name, "")),
+                waiting_reason="" if update.is_postponed else reason,
+                postponed_reason=reason if update.is_postponed else "",
                 release_command_host=_release_command_host(
                     spec, try_from_data(ReleaseRecord, values.get(keys.release_key(name)))
                 ),
@@ -492,6 +542,9 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
                 held_volume=_held_volume(spec, volumes),
                 address=network.service_address(name),
+                revision=sanitize_line(spec.revision) if spec else "",
+                rollout=update.rollout,
+                awaits=tuple(map(sanitize_line, update.awaits)),
             )
         )
     restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
@@ -547,7 +600,7 @@ def _names(message: Assignment | DesiredServices) -> set[str]:
 def _parse_primary(entries: Sequence[Mapping[str, Any]]) -> str | None:
     """Return the primary's host. The lock's value names the last holder, so it counts only while a session holds it."""
     entry = next((e for e in entries if e["Key"] == keys.PRIMARY_LOCK and e.get("Session")), None)
-    lock = try_from_data(PrimaryLock, _decode_value(entry)) if entry else None
+    lock = try_from_data(PrimaryLock, decode_value(entry)) if entry else None
     return lock.host if lock else None
 
 
@@ -618,7 +671,7 @@ def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
     return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
 
 
-def _decode_value(entry: Mapping[str, Any]) -> Any:
+def decode_value(entry: Mapping[str, Any]) -> Any:
     """Return the entry's decoded value, or None if it is not valid JSON."""
     try:
         return parse_json(base64.b64decode(entry.get("Value") or ""))

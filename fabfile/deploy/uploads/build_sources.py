@@ -5,16 +5,19 @@ from __future__ import annotations
 import os
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from ...artifacts.binaries import cache_dir
 from ...artifacts.project_paths import ProjectPaths
-from ...artifacts.source_archive import SourceArchive, pack_source
 from ...artifacts.source_entries import check_executable, check_mount_point, check_static_directory
+from ...artifacts.source_scan import SourceVersion, scan_source
+from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, sanitize_line
+from ...common.precompute import precomputed
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.source import SOURCE_MOUNT_PATH
@@ -36,67 +39,91 @@ def build_and_pack_sources(
         InputError: Some directories cannot be packed. The error lists all of them.
         NexusError: A build command failed.
     """
-    source_digests, static_digests = (
-        published_source_digests(services, published),
-        published_static_digests(services, published),
-    )
-    with_source = [service for service in services if service.source and service.name not in source_digests]
-    with_static = [service for service in services if service.static and service.name not in static_digests]
-    if not (with_source or with_static) or services.source is None:
-        return with_source_digests(services, source_digests, static_digests)
-    directory = services.source.parent
+    with packing_sources(cluster, services, report, published) as result:
+        return result()
+
+
+@contextmanager
+def packing_sources(
+    cluster: Cluster, services: Services, report: Reporter, published: Published | None = None
+) -> Iterator[Callable[[], Services]]:
+    """Like `build_and_pack_sources`, but pack in the background. Yields a function that waits for the result."""
+    sources, static = published_source_digests(services, published), published_static_digests(services, published)
+    with_source = [service for service in services if service.source and service.name not in sources]
+    with_static = [service for service in services if service.static and service.name not in static]
+    if not (with_source or with_static) or (file := services.source) is None:
+        yield lambda: with_source_digests(services, sources, static)
+        return
     for argv in dict.fromkeys(service.source_build for service in (*with_source, *with_static) if service.source_build):
-        _run_build(argv, directory, report)
-    packer = _Packer(cluster, services.source, report)
-    for service in with_source:
-        if archive := packer.pack(service, "source", str(service.source)):
-            source_digests[service.name] = archive.sha256
-    for service in with_static:
-        if archive := packer.pack(service, "static", str(service.static)):
-            static_digests[service.name] = archive.sha256
-    if packer.errors:
-        raise InputError(
-            packer.errors, "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
+        _run_build(argv, file.parent, report)
+
+    def pack() -> _Packed:
+        warnings: list[str] = []
+        packer = _Packer(cluster, file, warnings.append)
+        return _Packed(
+            sources={s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))},
+            static={s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))},
+            warnings=warnings,
+            errors=packer.errors,
         )
-    return with_source_digests(services, source_digests, static_digests)
+
+    def finish(packed: _Packed) -> Services:
+        for warning in packed.warnings:
+            report(warning)
+        if packed.errors:
+            hint = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
+            raise InputError(packed.errors, hint)
+        return with_source_digests(services, sources | packed.sources, static | packed.static)
+
+    with precomputed(pack) as result:
+        yield lambda: finish(result())
+
+
+class _Packed(NamedTuple):
+    """The checksums by service, and the messages for the operator."""
+
+    sources: dict[str, str]
+    static: dict[str, str]
+    warnings: list[str]
+    errors: list[str]
 
 
 class _Packer:
-    """A packer that archives each directory once per use, and collects error messages in `errors`."""
+    """A packer that records each directory once per use, and collects error messages in `errors`."""
 
     def __init__(self, cluster: Cluster, file: Path, report: Reporter) -> None:
         self._paths, self._file, self._say = ProjectPaths(file.parent, cluster.state), file, report
-        self._archives: dict[tuple[str, str], SourceArchive] = {}
+        self._versions: dict[tuple[str, str], SourceVersion] = {}
         self.errors: list[str] = []
 
-    def pack(self, service: Service, key: Literal["source", "static"], path: str) -> SourceArchive | None:
-        """Return the archive, or record an error and return None."""
+    def pack(self, service: Service, key: Literal["source", "static"], path: str) -> SourceVersion | None:
+        """Return the version, or record an error and return None."""
         try:
-            if (key, path) not in self._archives:
-                self._archives[key, path] = self._pack(key, path)
+            if (key, path) not in self._versions:
+                self._versions[key, path] = self._pack(key, path)
             if key == "source":
-                _check_required_paths(service, self._archives[key, path])
+                _check_required_paths(service, self._versions[key, path])
         except (ValueError, OSError) as error:
             self.errors.append(self._with_location(service, key, _describe_error(path, error)))
             return None
-        for name in self._archives[key, path].likely_secrets:
+        for name in self._versions[key, path].likely_secrets:
             effect = "published" if key == "static" else "uploaded"
             text = (
                 f"{sanitize_line(name)} in {path} looks like a secret and will be {effect}; "
                 "remove it or add it to .nexusignore"
             )
             self._say(f"warning: {self._with_location(service, key, text)}")
-        return self._archives[key, path]
+        return self._versions[key, path]
 
     def _with_location(self, service: Service, key: str, message: str) -> str:
         return service.error_at((key,), message).render(self._file.name)
 
-    def _pack(self, key: str, path: str) -> SourceArchive:
+    def _pack(self, key: str, path: str) -> SourceVersion:
         # If services.yml is a link, both its directory and that of its target are private.
         for file in (self._file.resolve(), self._paths.directory / self._file.name) if key == "static" else ():
             if problem := check_static_directory(str(self._paths.resolve(path)), str(file)):
                 raise ValueError(problem)
-        return pack_source(Path(path), cache_dir(os.environ), self._paths, served=key == "static")
+        return scan_source(Path(path), SourceStore(cache_dir(os.environ)), self._paths, served=key == "static")
 
 
 def _describe_error(path: str, error: ValueError | OSError) -> str:
@@ -120,12 +147,12 @@ def _run_build(argv: Sequence[str], directory: Path, report: Reporter) -> None:
     report(f"build: done ({time.monotonic() - started_at:.1f} s)")
 
 
-def _check_required_paths(service: Service, archive: SourceArchive) -> None:
+def _check_required_paths(service: Service, version: SourceVersion) -> None:
     """Raise ValueError if the source lacks the service's executable or one of its mount points."""
     if service.image is None:
         root, paths, check_path = SOURCE_MOUNT_PATH, [(service.command or ("",))[0]], check_executable
     else:
         root, paths, check_path = service.source_target or SOURCE_MOUNT_PATH, service.mount_targets, check_mount_point
     for path in paths:
-        if path.startswith(f"{root}/") and (problem := check_path(archive.entries, path[len(root) + 1 :])):
+        if path.startswith(f"{root}/") and (problem := check_path(version.entries, path[len(root) + 1 :])):
             raise ValueError(problem)

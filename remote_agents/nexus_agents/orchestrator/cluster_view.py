@@ -29,6 +29,8 @@ from .jobs import JobState, read_jobs, read_stop_requests
 from .maintenance import active_pauses, read_drains, read_pauses
 from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
+from .restarts import StoredRequests, read_restart_requests
+from .rollouts.store import rollout_indexes
 from .volume_store import read_volume_placements
 
 T = TypeVar("T")
@@ -48,6 +50,8 @@ _WATCHES = {
     "desired": (f"/v1/kv/{keys.DESIRED_SERVICES}", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
+    "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
+    "rollouts": (f"/v1/kv/{keys.ROLLOUTS}?recurse", False),
     "jobs": (f"/v1/kv/{keys.JOBS}?recurse", False),
     "hosts": (f"/v1/kv/{keys.HOST_REQUESTS}?recurse", False),
     "reports": (f"/v1/kv/{keys.REPORTS}?recurse", False),
@@ -101,7 +105,11 @@ class ClusterView:
 
     def reported_epochs(self) -> list[int]:
         """Return the epochs in the workers' reports. A compromised worker can report any number."""
-        return [report.epoch for report in self._raw_reports().values() if report.epoch]
+        return list(self.report_epochs().values())
+
+    def report_epochs(self) -> dict[str, int]:
+        """Return the epoch of the assignment that each worker's report reflects, by host."""
+        return {host: report.epoch for host, report in self._raw_reports().items() if report.epoch}
 
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""
@@ -160,6 +168,14 @@ class ClusterView:
     def releases(self) -> dict[str, IndexedRelease]:
         """Return the record of each service's latest release command."""
         return self._decode(read_releases, self._values.get("releases"))
+
+    def restart_requests(self) -> StoredRequests:
+        """Return the operator's restart requests by service."""
+        return self._decode(read_restart_requests, self._values.get("restarts"))
+
+    def rollout_indexes(self) -> dict[str, int]:
+        """Return the ModifyIndex of each service's rollout record."""
+        return self._decode(rollout_indexes, self._values.get("rollouts"))
 
     def release_reports(self) -> ReleaseReports:
         """Return the reports on release commands by host and service."""
@@ -296,5 +312,7 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
         for name, report in reports.get(host, {}).items():
             # A worker of release 0.2.0 reports no check result.
             passing = report.state is InstanceState.RUNNING and report.passing is not False and worker.reachable
-            instances[name, host] = Instance(report.revision or "", passing, report.state, report.failures, report.note)
+            instances[name, host] = Instance(
+                report.revision or "", passing, report.state, report.failures, report.note, busy=report.check_timed_out
+            )
     return instances

@@ -8,11 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ..common.check_paths import check_path_digest
 from ..protocol import keys
-from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, NetworkTable, ServiceEntry, TableVersion
+from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
-from ..protocol.spec import CheckKind, DesiredServices, NetworkMode, PortMapping, ServiceSpec
+from ..protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from .addresses import AddressPool, listed_addresses
 from .assignments import Assignments, Unreadable
 from .placement.model import InstanceReports
@@ -27,6 +26,7 @@ class NetworkInputs:
     reports: InstanceReports = field(default_factory=dict)
     confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.confirmation_key`
     unreadable: Unreadable = field(default_factory=dict)
+    report_epochs: Mapping[str, int] = field(default_factory=dict)  # by host, if its report has one
 
 
 class NetworkPlanner:
@@ -44,7 +44,7 @@ class NetworkPlanner:
             is_first = stored == TableVersion() and not inputs.confirmations
             owners = listed_addresses(self.previous)
             ledger = AddressLedger(version=stored, owners=owners, complete_from=None if is_first else self._version)
-        self.inputs, self.ledger = inputs, ledger
+        self.inputs, self.ledger, self._epoch = inputs, ledger, epoch
         self.pool = AddressPool(ledger, inputs.hosts, inputs.confirmations)
 
     def next_table(self, assignments: Assignments) -> tuple[NetworkTable, AddressLedger] | None:
@@ -117,8 +117,10 @@ class NetworkPlanner:
             if instance in self.inputs.unreadable.get(host, ()):
                 yield endpoint
             elif spec is None or endpoint.draining:
-                if is_reported(endpoint, report):
-                    yield replace(endpoint, draining=True)
+                # Reports can be delayed during a failover, so an older report can lack a running instance.
+                epoch = endpoint.unassigned_in or self._epoch
+                if is_reported(endpoint, report) or self.inputs.report_epochs.get(host, epoch) < epoch:
+                    yield replace(endpoint, draining=True, unassigned_in=epoch)
             else:
                 # Reports lag, so the latest predecessor also stays until the assigned revision is reported.
                 may_run = (host, instance) not in superseded and (report is None or report.revision != spec.revision)
@@ -163,6 +165,7 @@ def is_reported(endpoint: Endpoint, report: InstanceReport | None) -> bool:
 def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> Endpoint:
     """Return the endpoint of an assigned instance."""
     main = [PortMapping(host=spec.port, container=spec.target_port or spec.port)] if spec.port else []
+    http = HttpSettings(https_ports=spec.https_ports, h2c_ports=spec.h2c_ports, static_sha256=spec.static_sha256)
     return Endpoint(
         host=host,
         instance=instance,
@@ -170,8 +173,11 @@ def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> 
         address=address,
         port=spec.port,
         ports=_listening(spec, [*main, *(port for port in spec.ports if not port.public)]),
+        published=_listening(
+            spec, [PortMapping(host=p.host, container=p.container, protocol=p.protocol) for p in spec.ports if p.public]
+        ),
         host_network=spec.uses_host_ports,
-        check_path=check_path_digest(spec.check.path) if spec.check.kind is CheckKind.HTTP else "",
+        http=http if spec.routed and not spec.unverified else None,
     )
 
 

@@ -85,6 +85,15 @@ class TableVersion:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HttpSettings:
+    """The fields of a version's `ServiceSpec` on which its routes depend."""
+
+    https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    static_sha256: str = field(default="", metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
     """The location of one instance or job run."""
 
@@ -96,9 +105,11 @@ class Endpoint:
     # The declared ports of its version, including `port`: `host` is the port that clients specify, and `container` is
     # the one that listens at `address`. Published ports are in `ServiceEntry.publish`.
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    published: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)  # where its version listens for those
     host_network: bool = field(default=False, metadata=OPTIONAL)
-    check_path: str = field(default="", metadata=OPTIONAL)  # `check_path_digest` of its HTTP check
+    http: HttpSettings | None = field(default=None, metadata=OPTIONAL)  # None if its version has no known route
     draining: bool = field(default=False, metadata=OPTIONAL)  # unassigned, but may still run and open connections
+    unassigned_in: int = field(default=0, metadata=OPTIONAL)  # the epoch in which it began `draining`
 
     def target_port(self, port: int, protocol: PortProtocol = PortProtocol.TCP) -> int:
         """Return the port at `address` to which a port of the service leads."""

@@ -20,6 +20,8 @@ from .keys import instance_name
 
 DEFAULT_JOB_TIMEOUT = 3600.0  # seconds
 DEFAULT_RELEASE_TIMEOUT = 300.0  # seconds
+DEFAULT_DRAIN_TIMEOUT = 30.0  # seconds
+DEFAULT_RESTART_AFTER = 60.0  # seconds; the default timeout of a route
 
 
 class CheckKind(StrEnum):
@@ -66,6 +68,10 @@ class Replicas(Extensible):
     min: int = 1
     max: int = 1
     cpu: int | None = None  # the autoscaler's target, in percent of one core
+
+    @property
+    def is_zero(self) -> bool:
+        return not self.all and self.max == 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +175,7 @@ UNVERSIONED_KEYS = frozenset(
         "schedule",
         "static_sha256",
         "check_host",
+        "routed",
         "in_place",
         "instead_of",
         "unverified",
@@ -176,6 +183,12 @@ UNVERSIONED_KEYS = frozenset(
         "slot",
         "address",
         "aliases",
+        "auto_revert",
+        "drain_timeout",
+        "restart_after",
+        "depends_on",
+        "awaited_releases",
+        "restart_id",
     )
 )
 
@@ -202,7 +215,13 @@ class ServiceSpec(Extensible):
     replicas: Replicas = field(default_factory=Replicas)
     labels: Mapping[str, str] = field(default_factory=dict)  # a worker must have all of them
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
-    in_place: bool = field(default=False, metadata=OPTIONAL)  # two versions must never run at the same time
+    routed: bool = field(default=False, metadata=OPTIONAL)  # load balancers send it requests, which a drain waits for
+    in_place: bool = field(default=False, metadata=OPTIONAL)  # stop-first: two versions never run on a host at once
+    auto_revert: bool = field(default=True, metadata=OPTIONAL)  # return to the previous version if this one fails
+    drain_timeout: float = field(default=DEFAULT_DRAIN_TIMEOUT, metadata=OPTIONAL)  # seconds for open requests to finish
+    restart_after: float = field(default=DEFAULT_RESTART_AFTER, metadata=OPTIONAL)  # seconds for which a check may fail
+    depends_on: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services that must be healthy before it is deployed
+    awaited_releases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services whose `release` must succeed first
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
     # None in specs of release 0.2.0, whose instances use ports of their host.
     network: NetworkMode | None = field(default=None, metadata=OPTIONAL)
@@ -211,6 +230,7 @@ class ServiceSpec(Extensible):
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names
     hostname: str | None = field(default=None, metadata=OPTIONAL)  # of its containers; also a DNS name
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
+    h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     working_dir: str | None = field(default=None, metadata=OPTIONAL)
     home_paths: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # readable paths below /home and /root
     options: ContainerOptions = field(default_factory=ContainerOptions, metadata=OPTIONAL)
@@ -237,6 +257,7 @@ class ServiceSpec(Extensible):
     run_id: str | None = field(default=None, metadata=wire("run", omit=True))  # only in assignments: one run of a job
     slot: int = field(default=1, metadata=OPTIONAL)  # only in assignments: distinguishes the instances on one host
     address: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments, in the mode CLUSTER
+    restart_id: str = field(default="", metadata=OPTIONAL)  # only in assignments: the `RestartRequest` that it satisfies
 
     @property
     def instance(self) -> str:
@@ -252,6 +273,26 @@ class ServiceSpec(Extensible):
     def is_one_per_host(self) -> bool:
         """Whether two instances on one host would use the same ports, or write to a host path that is not `shared`."""
         return self.uses_host_ports or any(not (v.is_named or v.read_only or v.shared) for v in self.volumes)
+
+    def unassigned(self) -> ServiceSpec:
+        """Return an assigned spec without the fields that distinguish its instance from the others."""
+        return replace(self, slot=1, address=None, restart_id="")
+
+    @property
+    def waits_for_others(self) -> bool:
+        """Whether other services determine when a new version may start."""
+        return bool(self.depends_on or self.awaited_releases)
+
+    @property
+    def can_overlap(self) -> bool:
+        """Whether an instance's replacement can start beside it, on the same host."""
+        return not (self.in_place or self.uses_host_ports or self.is_job)
+
+    @property
+    def is_host_bound(self) -> bool:
+        """Whether an update must not move an instance, because it has data, devices or published ports on its host."""
+        has_data = any(not (volume.read_only or volume.shared) for volume in self.volumes)
+        return has_data or bool(self.options.devices) or any(port.public and not port.on_balancers for port in self.ports)
 
     @property
     def is_job(self) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
+from ..common.router_files import BLACK_HOLE
 from ..protocol.network import INSTANCE_OCTETS, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
 from .model import DNS_PORT, INTERNAL_DNS_PORT, RouterSettings, Routing, protected_ports
@@ -110,6 +111,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
             _hook("filter", "output", -10),
             f"ip daddr {_virtual_ranges(settings)} goto refuse",
             f"oifname {_BRIDGE} icmp type redirect drop",
+            f"ip daddr {BLACK_HOLE} tcp dport 0 drop",
         ],
     }
     return f"add table inet {TABLE}\nflush table inet {TABLE}\ntable inet {TABLE} {{\n{_chains(chains)}}}\n"
@@ -132,10 +134,11 @@ def _services(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     yield f"ip daddr {settings.internal_resolver} {to_dns}:{INTERNAL_DNS_PORT}"
     yield from _skip_isolated(routing)
     for service in routing.services.values():
-        mapped = {(p.host, p.protocol) for target in service.targets for p in target.ports if p.host != p.container}
-        for port, protocol in sorted(mapped):
-            targets = [f"{target.address}:{target.target_port(port, protocol)}" for target in service.targets]
-            yield from _balance(f"ip daddr {service.address} {protocol.value} dport {port}", targets)
+        for port, protocol in sorted({(p.host, p.protocol) for endpoint in service.endpoints for p in endpoint.ports}):
+            destinations = service.destinations(port, protocol)
+            if destinations != [(target.address, port) for target in service.targets]:
+                targets = [f"{address}:{number}" for address, number in destinations]
+                yield from _balance(f"ip daddr {service.address} {protocol.value} dport {port}", targets)
         yield from _balance(f"ip daddr {service.address}", [target.address for target in service.targets])
 
 
@@ -152,7 +155,7 @@ def _published(routing: Routing) -> Iterator[str]:
     for published in routing.published:
         port = published.port
         match = f"meta nfproto ipv4 {_limits(port)}{port.protocol.value} dport {port.host}"
-        yield from _balance(match, [f"{target}:{port.container}" for target in published.targets])
+        yield from _balance(match, [f"{t}:{published.other_ports.get(t, port.container)}" for t in published.targets])
 
 
 def _balance(match: str, targets: Sequence[str]) -> Iterator[str]:

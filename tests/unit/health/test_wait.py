@@ -64,6 +64,11 @@ def test_long_progress_names_only_pending_services() -> None:
     assert wait._summarize_progress(services) == "8 of 9 ready, db 0/1"
 
 
+def test_progress_omits_dependencies_that_are_ready() -> None:
+    services = [*health("running").services, ServiceHealth("queue", 1, (), awaits=("web", "db"))]
+    assert wait._summarize_progress(services) == "web 1/1, queue 0/1 (waiting for db)"
+
+
 def test_progress_shows_pulled_layers() -> None:
     web = ServiceHealth(
         "web",
@@ -110,7 +115,11 @@ def test_abandoned_version_ends_wait_with_reason(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setitem(globals(), "health", lambda _: ServicesHealth((web,)))
     converged, elapsed, messages = run_wait(monkeypatch, {0: ""})
     assert (converged, elapsed < 10) == (False, True)
-    assert messages == ["web 1/1", "web on w2: No module named 'x'", "web: the previous version is still running on w1"]
+    assert messages == [
+        "web 0/1 updated",
+        "web on w2: No module named 'x'",
+        "web: the previous version is still running on w1",
+    ]
 
 
 def test_instance_waiting_for_volume_in_use_is_not_stuck() -> None:

@@ -1,0 +1,99 @@
+"""Define the state of a service's update from one version to the next, and the operator's restart requests."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+from .codec import LENIENT, LENIENT_TIMESTAMP, StrEnum, short_text, wire
+from .spec import ServiceSpec
+
+HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
+MONITOR_PERIOD = 60.0  # seconds after the last instance was replaced in which a failure still reverts the version
+
+
+class RolloutState(StrEnum):
+    """The progress of a rollout. A rollout that has succeeded has no record."""
+
+    UPDATING = "updating"
+    MONITORING = "monitoring"  # all instances run the new version, for less than MONITOR_PERIOD
+    REVERTED = "reverted"  # the previous version is the one to run, until the next deploy
+    FAILED = "failed"  # and not reverted, for example with `auto_revert: false`
+
+
+class FailureCause(StrEnum):
+    """Why a version counts as broken."""
+
+    CRASHED = "crashed"
+    NEVER_HEALTHY = "never-healthy"
+    BECAME_UNHEALTHY = "became-unhealthy"
+    CANNOT_START = "cannot-start"  # its image or another input is unavailable
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RolloutFailure:
+    """The failure of one instance of the new version."""
+
+    cause: FailureCause = field(default=FailureCause.UNKNOWN, metadata=LENIENT)
+    host: str
+    instance: str
+    detail: str = field(default="", metadata=wire(lenient=True, clean=short_text))  # for display only
+
+    def describe(self) -> str:
+        """Return a clause such as `web.2 on w1 crashed: exit code 1`."""
+        verb = {
+            FailureCause.CRASHED: "crashed",
+            FailureCause.NEVER_HEALTHY: "did not become healthy",
+            FailureCause.BECAME_UNHEALTHY: "became unhealthy",
+            FailureCause.CANNOT_START: "could not start",
+        }.get(self.cause, "failed")
+        text = self.detail if self.detail.startswith(verb) else f"{verb}: {self.detail}".removesuffix(": ")
+        return f"{self.instance} on {self.host} {text}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollout:
+    """An update to `revision`. The primary writes it to `keys.rollout_key`, no later than that revision's first assignment.
+
+    To try a failed revision again, a deploy replaces the record with `retried()`. Deleting it could lose `previous`.
+    """
+
+    revision: str
+    state: RolloutState
+    previous: ServiceSpec  # the last version that worked
+    at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # when it entered this state, in Unix seconds
+    failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))
+
+    @property
+    def has_failed(self) -> bool:
+        return self.state in (RolloutState.REVERTED, RolloutState.FAILED)
+
+    def retried(self) -> Rollout:
+        """Return the record that makes the primary try the revision again."""
+        return replace(self, state=RolloutState.UPDATING, failure=None)
+
+    def reverted_spec(self, desired: ServiceSpec) -> ServiceSpec:
+        """Return `previous` with the desired replicas, unless they would give it instances with empty volumes."""
+        old, new = self.previous.replicas, desired.replicas
+        if self.previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
+            return self.previous
+        return replace(self.previous, replicas=new)
+
+
+def running_spec(desired: ServiceSpec, record: Rollout | None) -> ServiceSpec:
+    """Return the desired spec or, if its revision was reverted, the one that runs in its place."""
+    if record and record.state is RolloutState.REVERTED and record.revision == desired.revision:
+        return record.reverted_spec(desired)
+    return desired
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestartRequest:
+    """Replace every instance whose `restart_id` differs. The operator writes it to `keys.restart_request_key`.
+
+    The primary deletes it when the restart is complete. If a replacement fails, the primary sets `failure`, which ends the
+    restart, and deletes the request a while later. The operator can delete it to cancel the restart.
+    """
+
+    id: str
+    failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))

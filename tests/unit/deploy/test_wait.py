@@ -1,0 +1,216 @@
+"""Tests for the wait at the end of a deploy, which fails if a ready instance crashes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from invoke.exceptions import Exit
+
+from fabfile.config.services.parser import parse_services
+from fabfile.deploy import release_commands
+from fabfile.deploy import wait as deploy_wait
+from fabfile.deploy.wait import wait_for_services
+from fabfile.health import wait as health_wait
+from fabfile.health.model import ClusterHealth, ConsulStatus
+from fabfile.health.problems import ProblemKind
+from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth, parse_services_health
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
+from tests.support.samples.dashboard import SIX_HOSTS
+from tests.unit.health.test_services import checks, entry, kv, report, spec
+
+SERVICES = parse_services('{"services": {"web": {"command": "a"}, "slow": {"command": "b"}}}', Path("services.yml"))
+
+
+def web(unplanned: int = 0, count: int = 0, current: bool = True) -> InstanceHealth:
+    total = count or unplanned
+    restarts = RecentRestarts(total, "exit code 3", False, unplanned) if total else None
+    return InstanceHealth("w1", InstanceState.RUNNING, True, current, restarts=restarts)
+
+
+def wait(
+    monkeypatch: pytest.MonkeyPatch, readings: list[InstanceHealth], names: set[str] | None = None, new: str = ""
+) -> None:
+    """Wait while `web` goes through these readings. The service `slow` is ready at the last one."""
+    remaining = list(readings)
+
+    def read(_: object) -> ServicesHealth:
+        instance = remaining.pop(0)
+        slow = InstanceHealth("w2", InstanceState.RUNNING, not remaining, True)
+        return ServicesHealth((ServiceHealth("slow", 1, (slow,)), ServiceHealth("web", 1, (instance,))))
+
+    monkeypatch.setattr(health_wait, "POLL_INTERVAL", 0)
+    monkeypatch.setattr(health_wait, "fetch_services_health", read)
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, names, [s for s in SERVICES if s.name == new])
+
+
+@pytest.mark.parametrize(
+    "readings",
+    [[web(), web(1), web(1)], [web(4, current=False), web(1)], [web(2), web(1), web(2)]],
+    ids=["ready again", "the previous revision crashed more often", "an older crash expired"],
+)
+def test_crash_during_wait_fails_deploy(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], readings: list[InstanceHealth]
+) -> None:
+    with pytest.raises(Exit) as raised:
+        wait(monkeypatch, readings)
+    assert raised.value.code == 1
+    [error] = (line for line in capsys.readouterr().err.splitlines() if line.startswith("error: "))
+    assert "web on w1" in error
+    assert "exit code 3" in error
+
+
+@pytest.mark.parametrize(
+    ("readings", "names"),
+    [
+        pytest.param([web(1), web(1)], None, id="before the deploy"),
+        pytest.param([web(), web(count=2)], None, id="before it was ready"),
+        pytest.param([web(current=False), web(1, current=False), web()], None, id="the previous revision"),
+        pytest.param([web(), web(1)], {"slow"}, id="another service"),
+    ],
+)
+def test_unrelated_restarts_do_not_fail_deploy(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    readings: list[InstanceHealth],
+    names: set[str] | None,
+) -> None:
+    wait(monkeypatch, readings, names)
+    assert "error" not in capsys.readouterr().err
+
+
+def test_new_service_crash_before_first_poll_fails_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Exit):
+        wait(monkeypatch, [web(1)], new="web")
+
+
+@pytest.mark.parametrize(
+    ("passing", "has_previous", "suggests_rollback"),
+    [(False, True, True), (False, False, False), (True, True, False)],
+    ids=["broken version", "first version", "too few hosts"],
+)
+def test_timeout_names_the_service_and_a_useful_rollback(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    passing: bool,
+    has_previous: bool,
+    suggests_rollback: bool,
+) -> None:
+    instance = InstanceHealth("w1", InstanceState.RUNNING, passing, True)
+    health = ServicesHealth((ServiceHealth("slow", 1, (web(),)), ServiceHealth("web", 2, (instance,))))
+    monkeypatch.setattr(health_wait, "SERVICE_READY_TIMEOUT", -1)
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: health)
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: has_previous)
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES)
+    output = capsys.readouterr().err
+    assert "error: not all services are ready: web\n" in output
+    assert "inv service.logs web\n" in output
+    assert ("inv service.rollback web\n" in output) is suggests_rollback
+
+
+def reading(state: str, revision: str, instance: str = "running") -> ServicesHealth:
+    """Return the health during an update from r1 to r2, whose only instance has this revision and state."""
+    failure = RolloutFailure(cause=FailureCause.CRASHED, host="w1", instance="web.2", detail="ImportError: x\x1b[2J")
+    record = Rollout(revision="r2", state=RolloutState(state), previous=spec("r1"), failure=failure)
+    desired = {"web": spec("r2"), "slow": replace(spec(low=0), name="slow")}
+    entries = kv(desired, {"w1": {"web": spec(revision)}}, {"w1": {"web": report(instance, revision)}})
+    return parse_services_health([*entries, entry(keys.rollout_key("web"), record)], checks("@w1 web@w1"))
+
+
+def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth], updated: str = "web") -> tuple[int, float]:
+    """Return the exit code and the end time on a fake clock. `readings` maps a time to the health from then on."""
+    pauses = list[float]()
+    for module in (health_wait, deploy_wait):
+        monkeypatch.setattr(module, "time", Mock(monotonic=lambda: sum(pauses), sleep=pauses.append))
+    monkeypatch.setattr(
+        health_wait, "fetch_services_health", lambda _: readings[max(t for t in readings if t <= sum(pauses))]
+    )
+    worker = Mock(run=lambda argv, **_: Mock(stdout=f"output of {argv[-2]} {argv[-1]}\x1b[2J\n".encode()))
+    try:
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={"w1": worker}, select=lambda _: []), SERVICES, updated={updated})
+    except Exit as error:
+        return error.code, sum(pauses)
+    return 0, sum(pauses)
+
+
+def test_update_is_watched_after_it_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert follow(monkeypatch, {0: reading("updating", "r1"), 2: reading("monitoring", "r2")}) == (0, 7)
+
+
+@pytest.mark.parametrize(
+    ("first", "verdict_at"), [(reading("updating", "r2", "looping"), 140), (reading("monitoring", "r2"), 3)]
+)
+def test_revert_fails_the_command_once_the_previous_version_serves(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], first: ServicesHealth, verdict_at: int
+) -> None:
+    readings = {0: first, verdict_at: reading("reverted", "r2", "looping"), verdict_at + 40: reading("reverted", "r1")}
+    assert follow(monkeypatch, readings) == (1, verdict_at + 40)
+    output = capsys.readouterr().err
+    assert output.count("error: ") == output.count("| output of web.2 r2") == 1
+    assert "(r1) is serving" in output
+    assert "\x1b" not in output
+
+
+@pytest.mark.parametrize("state", ["running", "looping"])
+def test_failure_without_revert_shows_the_log(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], state: str
+) -> None:
+    assert follow(monkeypatch, {0: reading("failed", "r2", state)})[0] == 1
+    output = capsys.readouterr().err
+    assert "| output of web.2 r2" in output
+    assert "restored" not in output
+
+
+def test_failed_first_version_shows_the_log(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    slow, crashing = reading("failed", "r2", "looping").services
+    assert follow(monkeypatch, {0: ServicesHealth((slow, replace(crashing, rollout=None)))}, updated="")[0] == 1
+    assert "| output of web r2" in capsys.readouterr().err
+
+
+def test_reverted_service_is_ready_for_other_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    health = reading("reverted", "r1")
+    assert follow(monkeypatch, {0: health}, updated="slow") == (0, 0)
+    status = ClusterHealth(SIX_HOSTS, ConsulStatus(services_health=health), ())
+    assert [note.kind for note in status.typed_notes] == [ProblemKind.ROLLOUT_FAILED]
+    assert not [problem for problem in status.typed_problems if "name" in problem.values]
+    rollout = health.services[1].json()["rollout"]
+    assert (rollout["state"], rollout["previous_revision"], rollout["failure"]["cause"]) == ("reverted", "r1", "crashed")
+
+
+def test_postponed_version_fails_only_the_commands_that_deploy_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    postponed = ServiceHealth("web", 1, (web(),), postponed_reason="is waiting: slow was reverted")
+    readings = {0: ServicesHealth((ServiceHealth("slow", 0, ()), postponed))}
+    assert (follow(monkeypatch, readings, updated=""), follow(monkeypatch, readings)) == ((0, 0), (1, 0))
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, allow_postponed=False)
+
+
+@pytest.mark.parametrize(("image", "warns"), [("app:2", True), ("other:2", False)])
+def test_revert_names_the_services_that_keep_the_same_code(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], image: str, warns: bool
+) -> None:
+    services = parse_services(f"services:\n  web: {{image: 'app:2'}}\n  slow: {{image: '{image}'}}", Path("services.yml"))
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: reading("reverted", "r1"))
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: True)
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, updated={"web", "slow"})
+    output = capsys.readouterr().err
+    assert ("warning: slow" in output, "inv service.rollback slow" in output) == (warns, warns)
+    assert "`release`" not in output
+
+
+@pytest.mark.parametrize("same_version", [True, False])
+def test_only_the_same_release_command_is_reported_as_retried(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], same_version: bool
+) -> None:
+    failed = [release_commands.FailedReleaseCommand("web", "w1", "exited with code 1", "r1", 7)]
+    monkeypatch.setattr(release_commands, "fetch_failed_release_commands", Mock(side_effect=[failed, failed * same_version]))
+    monkeypatch.setattr(release_commands, "retry_release_commands", Mock())
+    services = parse_services("services: {web: {command: a, release: b}}", Path("services.yml"))
+    assert release_commands.ReleaseCommandRetry([], services).retry()
+    assert ("retrying" in capsys.readouterr().err) is same_version
