@@ -6,21 +6,19 @@ open in pools. Such a connection counts only while the client waits for a respon
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ..common.atomic_files import write_atomically
 from ..common.notify import log
 from ..common.runtime import now
-from ..protocol.codec import ProtocolError, decode, to_data
 from ..protocol.keys import instance_id
 from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, NetworkMode, PortProtocol, ServiceSpec
 from . import docker_api
 from .connections import Activity, Connection, read_activity, read_connections
 from .health import probes
+from .instance_records import InstanceRecords
 from .lifecycle import DRAIN_TIME, InstanceHistory, Unit
 
 MAX_UNANSWERED = 60.0  # seconds, at least `drain_timeout`; older data probably needs no response, like an acknowledgement
@@ -96,7 +94,7 @@ class Drains:
 
     def __init__(self, file: Path, host_address: str) -> None:
         self._file, self._host_address = file, host_address
-        self._settings = _load(file)
+        self._settings = InstanceRecords(file, dict[str, DrainSettings], "drain settings")
         self._time_left = TIME_BUDGET
 
     def settings(self, name: str) -> DrainSettings:
@@ -115,12 +113,7 @@ class Drains:
                 settings = drain_settings(spec) if unit.matches(spec) else replace(settings, timeout=spec.drain_timeout)
             updated[name] = replace(settings, since=histories[name].draining_since)
         self._time_left = TIME_BUDGET
-        if updated != self._settings:
-            self._settings = updated
-            try:
-                write_atomically(self._file, json.dumps(to_data(updated)), 0o600)
-            except OSError as error:
-                log(f"cannot save the drain settings: {error}")
+        self._settings.save(updated)
 
     def open_requests(self, name: str, unit: Unit, elapsed: float) -> int | None:
         """Return how many requests are open at least, `elapsed` seconds into the drain, or None if that is unknown."""
@@ -147,13 +140,3 @@ class Drains:
             return balanced
         activity = read_activity(pid, self._file.with_suffix(".sockets"))
         return sum(awaits_response(c, activity.get(c.id), settings, elapsed) for c in connections)
-
-
-def _load(file: Path) -> dict[str, DrainSettings]:
-    try:
-        return decode(dict[str, DrainSettings], file.read_bytes())
-    except FileNotFoundError:
-        return {}
-    except (OSError, ProtocolError) as error:
-        log(f"ignoring the drain settings in {file}: {error!r}")
-        return {}

@@ -7,16 +7,13 @@ with them, even for a revision that is no longer in its assignments.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ...common.atomic_files import write_atomically
-from ...common.notify import log
 from ...common.runtime import Event, Thread, now
-from ...protocol.codec import ProtocolError, decode, to_data
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
+from ..instance_records import InstanceRecords
 from ..lifecycle import Unit
 from . import probes
 from .exec_checks import ProcessCheck, check_container
@@ -127,9 +124,9 @@ class HealthChecks:
     """
 
     def __init__(self, file: Path, host_address: str, on_change: Callable[[], None]) -> None:
-        self._file, self._host_address, self._on_change = file, host_address, on_change
+        self._host_address, self._on_change = host_address, on_change
         self._runners: Mapping[str, _Runner] = {}  # replaced, never modified, because other threads read it
-        self._saved = _load(file)
+        self._saved = InstanceRecords(file, dict[str, _SavedCheck], "check results")
         self._no_reply_since: float | None = None
 
     def sync(self, specs: Mapping[str, ServiceSpec], units: Mapping[str, Unit]) -> None:
@@ -156,8 +153,8 @@ class HealthChecks:
     def _check_of(self, name: str, spec: ServiceSpec | None, unit: Unit) -> Check:
         if spec is not None and unit.matches(spec):
             return build_check(spec, self._host_address)
-        if name in self._saved and self._saved[name].check.revision == unit.revision:
-            return self._saved[name].check
+        if (saved := self._saved.get(name)) and saved.check.revision == unit.revision:
+            return saved.check
         # Release 0.2.0 started it and did not store its check.
         return Check(revision=unit.revision or "", settings=HealthCheck(kind=CheckKind.TTL))
 
@@ -207,19 +204,4 @@ class HealthChecks:
 
     def _save(self) -> None:
         saved = {name: _SavedCheck(check=r.check, pid=r.pid, passed=r.passed) for name, r in self._runners.items()}
-        if saved != self._saved:
-            self._saved = saved
-            try:
-                write_atomically(self._file, json.dumps(to_data(saved)), 0o600)
-            except OSError as error:
-                log(f"cannot save the check results: {error}")
-
-
-def _load(file: Path) -> dict[str, _SavedCheck]:
-    try:
-        return decode(dict[str, _SavedCheck], file.read_bytes())
-    except FileNotFoundError:
-        return {}
-    except (OSError, ProtocolError) as error:
-        log(f"ignoring the check results in {file}: {error!r}")
-        return {}
+        self._saved.save(saved)
