@@ -208,6 +208,6 @@ def _read_key(consul: Consul, key: str, message_type: type[Message]) -> tuple[Me
     if not entry:
         return None, 0
     message = decode(message_type, entry["Value"])
-    if isinstance(message, TracksRejected) and message.rejected:
-        raise message.rejected[0].error
+    if isinstance(message, TracksRejected):
+        message.require_complete()
     return message, int(entry["ModifyIndex"])

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment
-from nexus_agents.protocol.codec import TracksRejected, decode
+from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
@@ -53,7 +53,8 @@ def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | Non
         return {name: decode(message_type, values[prefix + name]) for name in desired.services if prefix + name in values}
 
     try:
-        _require_complete(desired := decode(DesiredServices, values[keys.DESIRED_SERVICES]))
+        desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
+        desired.require_complete()
         rollouts = records(Rollout, keys.ROLLOUTS)
         active = (
             *records(ServiceSpec, keys.APPROVED_VERSIONS).values(),
@@ -70,13 +71,10 @@ def _assigned_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
     for key, value in values.items():
         host = key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]
         if key == keys.assignment_key(host):
-            _require_complete(assignment := decode(Assignment, value))
+            assignment = decode(Assignment, value)
+            assignment.require_complete()
             yield from assignment.services.values()
         elif key == keys.release_assignment_key(host):
-            _require_complete(commands := decode(ReleaseAssignment, value))
+            commands = decode(ReleaseAssignment, value)
+            commands.require_complete()
             yield from (release.spec for release in commands.releases.values())
-
-
-def _require_complete(message: TracksRejected) -> None:
-    if message.rejected:
-        raise message.rejected[0].error

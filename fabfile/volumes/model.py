@@ -303,8 +303,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
     for kind, _, rest in (line.partition(" ") for line in lines):
         if kind == "orders":
             assignment = decode(Assignment, rest)
-            if assignment.rejected:  # an unreadable spec may use the volume
-                raise assignment.rejected[0].error
+            assignment.require_complete()  # an unreadable spec may use the volume
             assigned = assignment.services.items()
             users += [f"{service} is still assigned" for service, spec in assigned if name in named_volumes(spec)]
         elif kind == "unit":

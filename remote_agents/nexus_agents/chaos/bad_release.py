@@ -53,8 +53,7 @@ class _PublishedServices:
         self._consul = consul
         self._index, data = consul.read(keys.DESIRED_SERVICES, consistent=True)
         desired = from_data(DesiredServices, data) if self._index else DesiredServices(services={})
-        if desired.rejected:  # writing the others back would remove these services
-            raise desired.rejected[0].error
+        desired.require_complete()  # writing the others back would remove the unreadable services
         self.specs = desired.services
 
     def publish(self, spec: ServiceSpec) -> None:

@@ -61,6 +61,11 @@ class TracksRejected:
 
     rejected: tuple[Rejected, ...] = field(default=(), repr=False, compare=False)
 
+    def require_complete(self) -> None:
+        """Raise the ProtocolError of the first skipped entry, if there is one."""
+        if self.rejected:
+            raise self.rejected[0].error
+
 
 class _Rules(NamedTuple):
     name: str = ""
