@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import http.client
-import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from fabfile.workspace.vault import pki
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.instances import instance, instances
+from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
 from tests.support.caddy.server import Response, basic_auth, send_request
 
 BALANCER, PORT = "127.0.7.6", 8096
@@ -51,6 +51,36 @@ SITE = {
     ],
 }
 
+# Accepts only HTTP/2 without TLS (RFC 9113), and responds with its own address.
+_H2C_PROGRAM = """
+import os, socketserver
+DATA, HEADERS, SETTINGS, ACK, END_STREAM, END_HEADERS, STATUS_200 = 0, 1, 4, 1, 1, 4, bytes([0x88])
+class Handler(socketserver.StreamRequestHandler):
+    def send(self, kind, flags, stream=bytes(4), payload=b""):
+        self.wfile.write(len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream + payload)
+    def handle(self):
+        if not self.rfile.read(24).startswith(b"PRI * HTTP/2.0"):
+            return
+        self.send(SETTINGS, 0)
+        while head := self.rfile.read(9):
+            self.rfile.read(int.from_bytes(head[:3], "big"))
+            if head[3] == SETTINGS and head[4] != ACK:
+                self.send(SETTINGS, ACK)
+            if head[3] == HEADERS:
+                self.send(HEADERS, END_HEADERS, head[5:], STATUS_200)
+                self.send(DATA, END_STREAM, head[5:], self.request.getsockname()[0].encode())
+socketserver.ThreadingTCPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+RPC = {
+    "command": ["python3", "-c", f"exec({_H2C_PROGRAM!r})"],
+    "port": PORT,
+    "check": "/",
+    "replicas": 2,
+    "domain": "rpc.lab.test",
+    "scheme": "h2c",
+    "sticky": True,
+}
+
 
 def request_site(path: str, domain: str = "site.lab.test", method: str = "GET", **options: object) -> Response | None:
     """Send an HTTPS request to the load balancer. Returns None if there is no response."""
@@ -70,7 +100,7 @@ def responds_with(text: str, status: int = 200, path: str = "/x") -> Callable[[]
 
 @pytest.fixture(scope="module")
 def site_lab(services_lab: Lab) -> Iterator[Lab]:
-    """The lab with the service `site`. The service and its secrets are removed afterwards."""
+    """The lab with the services `site` and `rpc`. The services and their secrets are removed afterwards."""
     directory = services_lab.inventory.parent
     file, before = directory / "services.yml", (directory / "services.yml").read_text()
     pair = pki.issue_certificate(pki.create_authority("lab"), ("site.lab.test", "www.site.lab.test"))
@@ -80,7 +110,7 @@ def site_lab(services_lab: Lab) -> Iterator[Lab]:
     try:
         services_lab.inv_ok("secrets.set", "SITE_KEY", "--file", str(directory / "site.key"))
         services_lab.inv_ok("secrets.set", "ALICE", "--file", str(directory / "alice"))
-        file.write_text(f"{before}  site: {json.dumps(SITE)}\n")
+        file.write_text(before + service_lines({"site": SITE, "rpc": RPC}))
         services_lab.inv_ok("service.deploy", "--yes")
         eventually(responds_with("/x"), describe=lambda: request_site("/x"))
         yield services_lab
@@ -126,6 +156,27 @@ def test_allow_from_compression_and_wildcard_domain_apply(site_lab: Lab) -> None
     eventually(lambda: (response := request_site("/x", "any.many.lab.test")) is not None and response.text == "/x")
 
 
+def test_sticky_sessions_stay_on_their_h2c_instance(site_lab: Lab) -> None:
+    """New sessions reach both instances. The health check also has to use h2c, or the deploy would have failed."""
+    addresses = {target.address for target in instances(site_lab, "rpc")}
+    assert len(addresses) == 2
+    cookies: dict[str, str] = {}
+
+    def visit(cookie: str = "") -> tuple[str, str]:
+        response = request_site("/", "rpc.lab.test", headers={"Cookie": cookie})
+        assert response is not None
+        assert response.status == 200
+        return response.text, response.headers.get("Set-Cookie", "").partition(";")[0]
+
+    def has_session_on_each_instance() -> bool:
+        cookies.update([visit()])
+        return cookies.keys() == addresses
+
+    eventually(has_session_on_each_instance, describe=lambda: (cookies, request_site("/", "rpc.lab.test")))
+    for address, cookie in cookies.items():
+        assert {visit(cookie) for _ in range(20)} == {(address, "")}
+
+
 def test_tls_key_and_password_are_not_exposed_on_hosts(site_lab: Lab) -> None:
     """Only Caddy can read the key, the password is stored only as a hash, and a second plan has no changes."""
     path = "/etc/caddy/certificates/secret-site.lab.test.pem"
@@ -141,8 +192,8 @@ def test_maintenance_page_is_served_without_restarting_instances(site_lab: Lab) 
     """The command also records the maintenance page in services.yml."""
     directory = site_lab.inventory.parent
     (directory / "soon.html").write_text("<p>{soon}</p>")
-    [host] = service_hosts(site_lab, "site")
-    pid = site_lab.run(host, "systemctl show -P MainPID nexus-svc-site")
+    site = instance(site_lab, "site")
+    pid = site_lab.run(site.host, f"systemctl show -P MainPID {site.unit}")
     site_lab.inv_ok("service.maintenance", "site", "on", "--page", "soon.html", "--yes")
     try:
         eventually(responds_with("<p>{soon}</p>", 503), describe=lambda: request_site("/x"))
@@ -150,7 +201,7 @@ def test_maintenance_page_is_served_without_restarting_instances(site_lab: Lab) 
     finally:
         site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
     eventually(responds_with("/x"), describe=lambda: request_site("/x"))
-    assert site_lab.run(host, "systemctl show -P MainPID nexus-svc-site") == pid
+    assert site_lab.run(site.host, f"systemctl show -P MainPID {site.unit}") == pid
 
 
 def test_x_forwarded_for_is_accepted_only_from_trusted_proxies(site_lab: Lab, tmp_path: Path) -> None:
