@@ -59,8 +59,15 @@ def index_pages(lab: Lab, service: str) -> set[str]:
     }
 
 
+def image_id(lab: Lab, service: str) -> str:
+    """Return the ID of the image that all instances of the service run."""
+    inspect = "docker container inspect -f '{{.Image}}' "
+    [found] = {lab.run(target.host, inspect + target.container).strip() for target in instances(lab, service)}
+    return found
+
+
 def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml: Path) -> None:
-    """Later uploads skip existing layers, no request fails, and each host retains two versions.
+    """Later uploads skip existing layers, no request fails, and each host retains only the last two versions.
 
     The release command exists only in another build stage. On some workers, Docker is installed but stopped.
     """
@@ -88,6 +95,7 @@ def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml:
     eventually(lambda: index_pages(services_lab, "mine") == {"one"})
     eventually(lambda: is_serving(MINE))
     assert services_lab.inv("plan").returncode == 0
+    images = {"one": image_id(services_lab, "mine")}
     with LoadGenerator(MINE, rate=10) as load:
         for text in ("two", "three"):
             (directory / "www/index.html").write_text(f"{text}\n")
@@ -95,9 +103,12 @@ def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml:
             assert (plan.returncode, "local image mine is nexus.invalid/mine:" in plan.stdout) == (2, True)
             assert ", reusing " in services_lab.deploy()
             eventually(lambda text=text: index_pages(services_lab, "mine") == {text})  # type: ignore[misc]
+            images[text] = image_id(services_lab, "mine")
     assert load.failed() == []
     for host in WORKERS:
         assert len(services_lab.run(host, "docker image ls -q nexus.invalid/mine").split()) == 2
+        stored = services_lab.run(host, "docker image ls --all --quiet --no-trunc").split()  # includes untagged images
+        assert [text for text, image in images.items() if image in stored] == ["two", "three"], host
         assert services_lab.run(host, f"docker image inspect -f ok {demo_services.DEMO_IMAGE}").strip() == "ok"
 
 
