@@ -17,14 +17,8 @@ from nexus_agents.protocol.spec import DEFAULT_RELEASE_TIMEOUT
 
 from ..model.service import Service
 
-# Variables that distinguish the processes of one application. Two values of any other may select two databases.
-_PROCESS_VARIABLE = re.compile(r"PORT|ROLE|PROCESS_TYPE|(\w+_)?(CONCURRENCY|WORKERS|THREADS|QUEUES?|LOG_LEVEL)")
-# Names and values that may select a different database even if only one of the services has the variable.
-_DATA_VARIABLE = re.compile(
-    r"DATA|SQL|POSTGRES|MONGO|JDBC|SCHEMA|TENANT|SHARD|MIGRAT|SETTINGS|CONFIG|PROFILE|CONNECTION_?STRING"
-    r"|(\b|_)(DB|PG|ENV)|DB(\b|_)|(?<!SENTRY_)DSN",
-    re.IGNORECASE,
-)
+# The worker sets these, with a different value for each service.
+_SERVICE_VARIABLE = re.compile(r"\b(NEXUS_SERVICE|NEXUS_INSTANCE|PORT)\b")
 
 _Step = tuple[Literal["release", "start"], str]  # with the name of a service
 
@@ -42,7 +36,7 @@ def link_releases(services: Sequence[Service]) -> tuple[Service, ...]:
         service = by_name[name]
         if not service.release:
             continue
-        owner = next((other for other in owners if _is_same_release(service, other, services)), None)
+        owner = next((other for other in owners if _is_same_release(service, other)), None)
         if owner and order.try_add(name, owner.name):
             by_name[name] = _without_release(service)
             inherited = order.inherit_dependencies(owner.name, service.depends_on)
@@ -101,34 +95,27 @@ def _shares_code(one: Service, other: Service) -> bool:
     return bool(one.release) and one.release == other.release  # a program that is installed on the hosts
 
 
-def _is_same_release(one: Service, other: Service, services: Sequence[Service]) -> bool:
-    """Return whether one run is enough for both. In doubt it is not: a skipped migration is worse than a repeated one."""
-    if not _shares_code(one, other) or _release_inputs(one) != _release_inputs(other):
+def _is_same_release(one: Service, other: Service) -> bool:
+    """Return whether one run is enough for both. Any variable may select a database, so all inputs must be equal."""
+    if _SERVICE_VARIABLE.search(" ".join(one.release)):
         return False
-    differences = _variables(one).items() ^ _variables(other).items()
-    if one.routed and other.routed and one.command == other.command:  # two sites, not two parts of one
-        return not differences
-    peers = [_variables(service) for service in services if service.release == one.release and _shares_code(service, one)]
-    return not any(
-        _DATA_VARIABLE.search(f"{name} {value}")
-        or name in " ".join(one.release)
-        or any(variables.get(name, value) != value for variables in peers)
-        for name, value in differences
-    )
-
-
-def _variables(service: Service) -> dict[str, str]:
-    """Return the variables that may affect a release command. A secret is represented by its name."""
-    secrets = {name: repr(source) for name, source in (*service.secrets.items(), *service.secret_env.items())}
-    return {name: value for name, value in {**service.env, **secrets}.items() if not _PROCESS_VARIABLE.fullmatch(name)}
+    return _shares_code(one, other) and _release_inputs(one) == _release_inputs(other)
 
 
 def _release_inputs(service: Service) -> object:
     return (
         (service.release, service.release_image, service.release_target, service.release_timeout),
         (service.options.entrypoint, service.working_dir, service.user, service.source_build),
-        (service.secret_files, service.secret_paths),
-        (service.files, service.volumes, service.networks, service.options.extra_hosts),
+        service.image_build or (service.image or "").removesuffix(":latest"),
+        (service.env, service.secrets, service.secret_env, service.secret_files, service.secret_paths),
+        (
+            service.files,
+            service.volumes,
+            service.networks,
+            service.options.extra_hosts,
+            service.options.dns,
+            service.hostname,
+        ),
         service.labels if service.volumes or service.uses_host_ports else None,  # each host may have its own data
     )
 
