@@ -1,9 +1,12 @@
 """Test that secrets in a program's output are masked before they are written to Consul."""
 
 import json
+import shlex
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
+from urllib.parse import quote
 
 import pytest
 
@@ -33,3 +36,24 @@ def test_logs_and_checks_are_masked(printed: str, expected: str, monkeypatch: py
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: SimpleNamespace(stdout=json.dumps({"MESSAGE": printed})))
     assert explain(read_log("web")).text == expected
     assert make_result("web", 1, printed).output == f"{expected} (exited with code 1)"
+
+
+ENCODERS: dict[str, Callable[[str], str]] = {
+    "repr": repr,
+    "ascii": ascii,
+    "bytes": lambda value: repr(value.encode())[1:],
+    "json": json.dumps,
+    "json-utf8": lambda value: json.dumps(value, ensure_ascii=False),
+    "json-go": lambda value: json.dumps(value).replace("&", r"\u0026"),
+    "json-php": lambda value: json.dumps(value).replace("/", r"\/"),
+    "repr-in-json": lambda value: json.dumps(repr(value)[1:-1]),
+    "url-partial": lambda value: quote(value, safe="!'&"),
+    "url-lowercase": lambda value: quote(value).lower(),
+    "shell": shlex.quote,
+}
+
+
+@pytest.mark.parametrize("encoder", ENCODERS)
+@pytest.mark.parametrize("secret", ["pa\\s's\"w/o&r!d\tx", "pä€ss😀 word", "\\\\start%end\\"])
+def test_escaped_secrets_are_masked(secret: str, encoder: str) -> None:
+    assert secret_masking.mask_secrets(f"bad: {ENCODERS[encoder](secret)}", [secret])[5:].strip("'\"") == "***"
