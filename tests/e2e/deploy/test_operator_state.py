@@ -17,13 +17,14 @@ def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(
 ) -> None:
     before = restored_lab.secrets()
     without = restored_lab.variant(tmp_path_factory.mktemp("without"), "  w2: {", "  # w2: {")
-    assert without.inv("plan").returncode == 2  # the other hosts' firewall rules change
+    assert without.inv("plan").returncode == 2  # the other hosts' peer lists change
     assert restored_lab.secrets()["tokens"] == before["tokens"]
     assert restored_lab.inv("plan").returncode == 0
     assert restored_lab.secrets() == before
     without.deploy()
     after = restored_lab.secrets()
-    assert sorted(before["tokens"].keys() - after["tokens"].keys()) == ["agent/w2", "check/w2", "metrics/w2", "worker/w2"]
+    revoked = before["tokens"].keys() - after["tokens"].keys()
+    assert revoked == {"agent/w2", "check/w2", "metrics/w2", "router/w2", "worker/w2"}
     accessors = restored_lab.consul("m1", "acl token list")
     assert before["tokens"]["agent/w2"]["accessor"] not in accessors
     assert before["tokens"]["agent/w1"]["accessor"] in accessors
