@@ -42,6 +42,7 @@ _SPEC_FIELDS = (
     "labels",
     "revision",
     "in_place",
+    "exclusive",
     "schedule",
     "memory_mb",
     "cpu",

@@ -165,8 +165,8 @@ GUARANTEES: Mapping[str, Guarantee] = {
         ),
         Guarantee(
             "P12",
-            "a drained host gets no new instances, and its instances stop only after their replacements are up; "
-            "nothing moves while placement is paused",
+            "a drained host gets no new instances, and its instances stop only after their replacements are up, "
+            "unless they set `update: stop-first`; nothing moves while placement is paused",
             checked_by=(),
             invariants=("check_drain_has_no_downtime", "check_no_changes_while_paused", "check_drained_host_stays_empty"),
             mutants=("drains are ignored", "pauses are ignored", "replica is removed before its replacement is up"),

@@ -80,6 +80,7 @@ class Service(ServiceSpec):
     routed: bool = field(default=False, init=False)
     check_host: str | None = field(default=None, init=False)
     in_place: bool = field(default=False, init=False)
+    exclusive: bool = field(default=False, init=False)
 
     update: UpdateOrder | None = None  # None selects the default; `in_place` has the result
     route: ServiceRoute | None = None  # from `domain` and the keys that go with it
@@ -104,6 +105,7 @@ class Service(ServiceSpec):
         hosts = (route.probe_host for route in self.all_routes if route.port is None and route.probe_host)
         object.__setattr__(self, "check_host", next(hosts, None) if self.check.kind == CheckKind.HTTP else None)
         object.__setattr__(self, "in_place", bool(self.stop_first_reason))
+        object.__setattr__(self, "exclusive", self.update is UpdateOrder.STOP_FIRST)
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
 
     def spec(self) -> ServiceSpec:

@@ -20,6 +20,7 @@ Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field i
 _INTERNAL_FIELDS = (
     "revision",
     "in_place",
+    "exclusive",
     "awaited_releases",
     "check_host",
     "routed",
@@ -29,7 +30,7 @@ _INTERNAL_FIELDS = (
     "run",
     "alone",
 )
-_ROLLOUT_FIELDS = ("auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
+_ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
 _ROUTE_KEYS = {

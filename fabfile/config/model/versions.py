@@ -17,7 +17,7 @@ from nexus_agents.protocol.spec import UNVERSIONED_KEYS, NetworkMode, RolledBack
 
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
 _UNVERSIONED_FIELDS = UNVERSIONED_KEYS | {"secrets_digest"}
-_ALWAYS_CURRENT_FIELDS = _UNVERSIONED_FIELDS - {"name", "revision", "check_host", "in_place", "instead_of"}
+_ALWAYS_CURRENT_FIELDS = _UNVERSIONED_FIELDS - {"name", "revision", "check_host", "in_place", "exclusive", "instead_of"}
 # JSON key of a spec -> its key in services.yml, where that differs
 YAML_KEYS = {
     "memory_mb": "memory",

@@ -34,6 +34,7 @@ SPEC_KEY_FORMATS: dict[str, int] = {  # of ServiceSpec and ContainerOptions
     **dict.fromkeys(
         ("drain_timeout", "restart_after", "depends_on", "awaited_releases", "auto_revert", "h2c_ports"), _ROLLOUTS_FORMAT
     ),
+    "exclusive": _ROLLOUTS_FORMAT,
 }
 _SCRIPTS_FORMAT = 6  # executable files, and arguments of several lines
 ROUTE_KEY_FORMATS: dict[str, int] = {"sticky": _ROLLOUTS_FORMAT}
@@ -63,6 +64,7 @@ _DISPLAY_NAMES = YAML_KEYS | {
     "secret_env": "secrets in env",
     "secret_paths": "file names in secret_files",
     "awaited_releases": "the shared release command",
+    "exclusive": "update: stop-first",
 }
 _LAST_1X_MINOR = 22  # Consul 2.0 follows 1.22
 _MAX_MINOR_STEP = 2  # minor versions per upgrade

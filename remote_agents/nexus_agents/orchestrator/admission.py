@@ -137,13 +137,14 @@ def plan_within_limits(
     reasons: dict[str, _NoCapacityError] = {}
     while True:  # ends because capacities only decrease
         plan = plan_placement(observed, desired)
-        actions, refusals = admission.admit(plan.actions)
+        actions, refusals = admission.admit((*plan.actions, *plan.deferred))
         reasons |= {service: reason for (service, _), reason in sorted(refusals.items())}
         placed = Counter((a.service, a.host) for a in actions if a.kind == "place")
         capacity = {key: min(placed[key], observed.capacity.get(key, placed[key])) for key in refusals}
         if capacity.items() <= observed.capacity.items():
             break
         observed = replace(observed, capacity={**observed.capacity, **capacity})
+    actions = [action for action in actions if replace(action, address=None) not in plan.deferred]
     blocked = plan.incomplete | {service for service, _ in refusals}
     waiting = {
         name: f"is waiting: {reason}{_update_hint(desired[name], observed)}"

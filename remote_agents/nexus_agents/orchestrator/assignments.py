@@ -44,6 +44,7 @@ def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, Desir
             count=count,
             labels=spec.labels,
             in_place=spec.in_place,
+            exclusive=spec.in_place and spec.exclusive,
             volumes=volumes,
             start_period=spec.check.start_period or 0.0,
             stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),

@@ -82,7 +82,9 @@ class Dependencies:
     def approvals(self, holds: Holds) -> dict[str, ServiceSpec | None]:
         """Return the changes to the approved versions. None deletes a record."""
         # A job has no instance from which to take its old version when it first has to wait.
-        ordered = {name: spec for name, spec in self.specs.items() if spec.waits_for_others or spec.is_job}
+        # Neither has an exclusive service during a move.
+        exclusive = {name for name, spec in (*self.specs.items(), *self.approved.items()) if spec and spec.exclusive}
+        ordered = {n: spec for n, spec in self.specs.items() if spec.waits_for_others or spec.is_job or n in exclusive}
         changes: dict[str, ServiceSpec | None] = {
             name: spec
             for name, spec in ordered.items()

@@ -37,7 +37,7 @@ class ReportAges:
 
 def _is_movable(service: DesiredService) -> bool:
     """On the host network, stop-first is the default because of the ports, which do not conflict across hosts."""
-    must_stop_first = service.in_place and not service.host_network
+    must_stop_first = service.exclusive or (service.in_place and not service.host_network)
     return service.count is not None and not (must_stop_first or service.host_bound or service.volumes)
 
 
@@ -57,4 +57,9 @@ def avoid_stale_hosts(
         if host in stale and keys.service_of(name) not in movable
     }
     backoffs = {(name, host): _BACKOFF_REASON for name in movable for host in stale}
-    return replace(observed, instances={**observed.instances, **unverified}, backoffs={**observed.backoffs, **backoffs})
+    return replace(
+        observed,
+        instances={**observed.instances, **unverified},
+        backoffs={**observed.backoffs, **backoffs},
+        stale=frozenset(stale),
+    )

@@ -177,6 +177,7 @@ UNVERSIONED_KEYS = frozenset(
         "check_host",
         "routed",
         "in_place",
+        "exclusive",
         "instead_of",
         "unverified",
         "run",
@@ -217,6 +218,7 @@ class ServiceSpec(Extensible):
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
     routed: bool = field(default=False, metadata=OPTIONAL)  # load balancers send it requests, which a drain waits for
     in_place: bool = field(default=False, metadata=OPTIONAL)  # stop-first: two versions never run on a host at once
+    exclusive: bool = field(default=False, metadata=OPTIONAL)  # a move to another host is stop-first too
     auto_revert: bool = field(default=True, metadata=OPTIONAL)  # return to the previous version if this one fails
     drain_timeout: float = field(default=DEFAULT_DRAIN_TIMEOUT, metadata=OPTIONAL)  # seconds for open requests to finish
     restart_after: float = field(default=DEFAULT_RESTART_AFTER, metadata=OPTIONAL)  # seconds for which a check may fail

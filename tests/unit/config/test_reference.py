@@ -57,7 +57,7 @@ def test_every_service_key_maps_to_model_field() -> None:
         KEY_TO_FIELD[name].name for name in names & KEY_TO_FIELD.keys()
     }
     derived -= {"revision", "check_host", "in_place", "rolled_back_from", "unverified", "run_id", "unknown_fields"}
-    derived -= {"slot", "address", "internal", "routed", "restart_id", "restart_after", "awaited_releases"}
+    derived -= {"slot", "address", "internal", "routed", "restart_id", "restart_after", "awaited_releases", "exclusive"}
     assert derived == {
         "secret_paths",
         "name",

@@ -87,6 +87,7 @@ class ObservedState:
         volume_copies: Volume -> the hosts that have data of it. Used only if the volume has no placement.
         unreadable: Desired services whose spec cannot be decoded. They have not been removed, so they are left unchanged.
         capacity: (service, host) -> how many more instances fit there. Unlimited if missing. See `admission`.
+        stale: The hosts whose worker agent has stopped reporting. See `stale_reports`.
     """
 
     workers: Mapping[str, Worker]
@@ -97,6 +98,7 @@ class ObservedState:
     volume_copies: Mapping[str, Collection[str]] = field(default_factory=dict)
     unreadable: frozenset[str] = frozenset()
     capacity: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    stale: frozenset[str] = frozenset()
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""
@@ -122,6 +124,7 @@ class DesiredService:
         host_bound: A surge replica must not start anywhere else.
         host_network: It listens on its host's addresses, which makes `in_place` the default.
         restarting: The (instance, host) to replace even if they have the desired revision. Requires `can_overlap`.
+        exclusive: Moves to another host are stop-first too. Requires `in_place`.
     """
 
     name: str
@@ -137,6 +140,7 @@ class DesiredService:
     host_bound: bool = False
     host_network: bool = False
     restarting: frozenset[tuple[str, str]] = frozenset()
+    exclusive: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +174,7 @@ class PlacementPlan:
         drain_blockers: Drained host -> service -> why it is still there after the actions.
         missing_replicas: Service -> how many instances cannot be placed because workers are drained.
         incomplete: The services that need more replicas, including a surge replica, than the eligible workers can take.
+        deferred: The placements that wait for an old instance to stop. They must fit, but are not written.
     """
 
     actions: tuple[Action, ...]
@@ -179,3 +184,4 @@ class PlacementPlan:
     drain_blockers: Mapping[str, Mapping[str, RemainingService]] = field(default_factory=dict)
     missing_replicas: Mapping[str, int] = field(default_factory=dict)
     incomplete: frozenset[str] = frozenset()
+    deferred: tuple[Action, ...] = ()

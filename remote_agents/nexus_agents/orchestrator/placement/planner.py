@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from ...protocol import keys
 from ...protocol.hosts import RemainingReason, RemainingService
+from .exclusive import stop_before_starting
 from .model import Action, DesiredService, ObservedState, PlacementPlan
 from .replicas import ServicePlacement, current_placement
 from .rollout import (
@@ -53,6 +54,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
     remaining: dict[str, dict[str, RemainingService]] = {
         name: {} for name, worker in observed.workers.items() if worker.drained
     }
+    deferred: list[Action] = []
     for name, service in sorted(desired.items()):
         if service.volumes:
             volume_plan = volume_planner.plan(service)
@@ -61,9 +63,10 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
             blockers = volume_drain_blockers(service, observed, steps)
         else:
             placement = current_placement(service, observed, load)
-            steps = plan_service(placement)
+            steps, later = stop_before_starting(placement, observed, plan_service(placement))
+            deferred += () if service.held else later
             notes = service_notes(placement, steps)
-            blockers = drain_blockers(placement, steps)
+            blockers = drain_blockers(placement, (*steps, *later))
         for host, blocker in blockers.items():
             remaining[host][name] = blocker
         steps = () if service.held else steps
@@ -87,6 +90,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         drain_blockers=remaining,
         missing_replicas=missing_replicas,
         incomplete=frozenset(p.desired.name for p in placements if lacks_capacity(p)),
+        deferred=tuple(deferred),
     )
 
 

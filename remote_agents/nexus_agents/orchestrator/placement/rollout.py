@@ -7,7 +7,7 @@ replica, or else beside the replica that it replaces. A restart request is an up
 
 A drain normally works like any other move: the replacement starts elsewhere and passes its check before the old
 instance stops. If no other worker can run it, the service continues with one replica fewer. Its last instance stops
-only if the operator allows downtime.
+only if the operator allows downtime. `exclusive` reverses the order of moves for an explicit `update: stop-first`.
 
 Only two kinds of step reduce the number of instances that are up: an in-place update and a removal from a drained
 worker. Both require that all other instances are up. An update is in place if it is stop-first, or if the service is on

@@ -185,3 +185,14 @@ def test_awaited_release_command_runs_without_replicas(primary: Primary) -> None
     assert (running_releases(primary), versions(primary)) == (["web"], set())
     report(primary, web=ReleaseState.DONE)
     assert versions(primary) == {"worker:r1"}
+
+
+def test_stop_first_service_keeps_its_old_version_while_it_has_no_instance(primary: Primary) -> None:
+    """It has none in the middle of a move."""
+    web = replace(WEB, in_place=True, exclusive=True)
+    start(primary, web)
+    primary.deploy(*updated(replace(web, replicas=Replicas(min=0, max=0))))
+    report(primary)
+    assert not versions(primary)
+    primary.deploy(*updated(web))
+    assert versions(primary) == {"web:r1"}
