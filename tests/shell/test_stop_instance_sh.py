@@ -83,3 +83,20 @@ def test_process_that_reuses_a_pid_is_not_killed(tmp_path: Path) -> None:
         pytest.skip("needs a PID namespace")
     argv = [*shell, _REUSE_PID, "test", str(SCRIPTS_DIR / "service/stop-instance.sh")]
     assert int(subprocess.run(argv, cwd=tmp_path, capture_output=True, check=True).stdout) == 128 + signal.SIGTERM
+
+
+def test_run_returns_the_exit_code_of_the_client() -> None:
+    argv = ["/bin/sh", SCRIPTS_DIR / "service/stop-instance.sh", "run", "1", "job", "sh", "-c", "exit 3"]
+    assert subprocess.run(argv, check=False).returncode == 3
+
+
+def test_stopped_run_signals_every_process(tmp_path: Path) -> None:
+    """A local process tree stands in for the container, and a function for `docker inspect`."""
+    script = 'docker() { echo "$(cat pid) "; }\n' + (SCRIPTS_DIR / "service/stop-instance.sh").read_text()
+    program = shlex.join([sys.executable, "-c", _PRELUDE + "await_signal('app')"])
+    argv = ["sh", "-c", script, "sh", "run", "30", "job", "sh", "-c", f"echo $$ >pid; {program}; echo next command"]
+    with subprocess.Popen(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as run:
+        assert run.stdout.readline() == "ready\n"
+        run.terminate()
+        assert run.stdout.read() == "app by script\n"
+    assert run.returncode == 128 + signal.SIGKILL

@@ -25,7 +25,7 @@ from .attached import EXIT_CANNOT_RUN, AttachedProcess
 from .namespaces import instance_environment, make_enter_hook
 from .systemd import systemctl
 from .units.one_off import clean_up_one_off, one_off_spec, parse_exec_start, prepare_one_off, render_one_off_unit
-from .units.service import UNIT_DIR, secret_owner_argv
+from .units.service import UNIT_DIR, secret_owner_argv, stop_wrapper
 from .volumes import host_paths
 from .volumes.mounts import host_sources
 from .volumes.setup_unit import render_volumes_unit
@@ -91,7 +91,7 @@ class CommandRunner:
                 if owner_argv := secret_owner_argv(one_off):
                     subprocess.run(owner_argv, stdin=subprocess.DEVNULL, check=False)
                 docker_run = network.docker_run(one_off)
-                options = parse_exec_start(unit_text)[len(docker_run) :]
+                options = parse_exec_start(unit_text)[len(stop_wrapper(one_off)) + len(docker_run) :]
                 return self._attached.run([*docker_run, *self._docker_flags, *options])
             write_atomically(f"{UNIT_DIR}/{unit}", unit_text, 0o644)
             systemctl("daemon-reload")

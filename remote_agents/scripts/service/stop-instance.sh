@@ -3,6 +3,7 @@
 #
 # usage: stop-instance.sh command SECONDS          in the command's own unit, as its user; systemd sets MAINPID
 #        stop-instance.sh container SECONDS NAME   as root
+#        stop-instance.sh run SECONDS NAME CLIENT...   as root; run the Docker client, and stop its container on SIGTERM
 #
 # systemd and Docker kill what remains when the main process exits, and `sh -c` exits at once without forwarding the signal.
 # A program that manages its children must stop them in its own order, so these get the signal only if they outlive it:
@@ -138,10 +139,29 @@ stop_container() {
   docker stop -t 1 "$2" >/dev/null 2>&1 || :   # waits until Docker has recorded the exit
 }
 
+# systemd skips ExecStop= while a oneshot unit is running, and the client would forward SIGTERM only to the main process.
+run_container() {
+  seconds=$1 name=$2 stopping='' status=0
+  shift 2
+  trap 'stopping=yes' TERM
+  "$@" &
+  client=$!
+  [ -n "$stopping" ] || wait "$client" || status=$?
+  if [ -n "$stopping" ]; then
+    trap '' TERM
+    stop_container "$seconds" "$name" || :
+    [ "${init:-0}" != 0 ] || kill "$client" 2>/dev/null || :   # the container has not started yet
+    status=0
+    wait "$client" || status=$?
+  fi
+  exit "$status"
+}
+
 main() {
   case "$1" in
     command) stop_command "$2" ;;
     container) stop_container "$2" "$3" ;;
+    run) shift && run_container "$@" ;;
     *) exit 64 ;;
   esac
 }

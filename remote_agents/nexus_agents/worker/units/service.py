@@ -224,13 +224,19 @@ def _home_settings(paths: Sequence[str]) -> list[str]:
     return ["ProtectHome=tmpfs", *("BindReadOnlyPaths=" + quote_argv([path]).replace(":", "\\:") for path in paths)]
 
 
+def stop_wrapper(spec: ServiceSpec) -> list[str]:
+    """Return the prefix of a container's ExecStart= that replaces ExecStop= if it runs once. Otherwise empty."""
+    argv = ["/bin/sh", STOP_SCRIPT, "run", str(math.ceil(spec.stop_timeout)), instance_id(spec.instance)]
+    return argv if _runs_once(spec) else []
+
+
 def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
     """Run the Docker client in the foreground, so that systemd detects the container's exit and logs its output.
 
     The unit never pulls. The pull unit has already done that, and a slow pull here would look like a hung start.
     """
     container, options = instance_id(spec.instance), spec.options
-    run = [*network.docker_run(spec), "--rm", "--name", container]
+    run = [*stop_wrapper(spec), *network.docker_run(spec), "--rm", "--name", container]
     run += ["--env-file", env_path(spec.instance), "--log-driver", "none"]
     run += ["--security-opt", "no-new-privileges", "--pull", "never", *docker_flags.option_flags(options)]
     run += network.docker_flags(spec, host, _mount_targets(spec))

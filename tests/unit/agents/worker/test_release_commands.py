@@ -57,6 +57,7 @@ def test_container_release_gets_arguments_and_publishes_no_port() -> None:
     argv = parse_exec_start(render_release_unit(spec(image="r.test/web:2", command=("serve",), release=MIGRATE), "1", "w1"))
     assert argv[argv.index("r.test/web:2") + 1 :] == list(MIGRATE)
     assert "--publish" not in argv
+    assert argv[1:5] == ["/usr/local/lib/nexus/stop-instance.sh", "run", "10", "nexus-svc-web.release"]
     assert argv[argv.index("--name") + 1] == "nexus-svc-web.release"
 
 
