@@ -27,6 +27,8 @@ CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services ar
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
 ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
+_CHECK_NOTICE_DELAY = 5.0  # seconds before a failing check is reported; it fails briefly during every start
+_CHECK_NOTICE_INTERVAL = 15.0  # seconds between such reports, because the output may differ each time
 _MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
@@ -48,6 +50,25 @@ def poll(read: Callable[[], T], quick: bool = False) -> Iterator[T]:
 def poll_services(fleet: Fleet, quick: bool = True) -> Iterator[ServicesHealth]:
     """Yield the health of all services repeatedly. With `quick`, the first readings are closer together."""
     return poll(lambda: fetch_services_health(manager_remotes(fleet)), quick)
+
+
+class _CheckNotices:
+    """Selects the failing checks to report during a wait."""
+
+    def __init__(self) -> None:
+        self._due: dict[str, float] = {}  # service -> monotonic time of its next notice
+        self._shown: set[str] = set()
+
+    def update(self, services: list[ServiceHealth], now: float) -> Iterator[str]:
+        """Yield the new lines, at most one per service."""
+        failing = {s.name: i for s in services if not s.is_converged for i in s.instances if i.current and i.check_output}
+        self._due = {name: self._due.get(name, now + _CHECK_NOTICE_DELAY) for name in failing}
+        for name, instance in failing.items():
+            line = f"{name} on {instance.place} is not healthy yet: {instance.check_output}"
+            if now >= self._due[name] and line not in self._shown:
+                self._due[name] = now + _CHECK_NOTICE_INTERVAL
+                self._shown.add(line)
+                yield line
 
 
 def wait_until_converged(
@@ -78,7 +99,7 @@ def wait_until_converged(
     stuck_since, most_ready = float("inf"), None
     attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
-    readings = poll_services(fleet)
+    readings, notices = poll_services(fleet), _CheckNotices()
     while True:
         health = next(readings)
         observe(health)
@@ -93,6 +114,8 @@ def wait_until_converged(
         if text != reported:
             report(text)
             reported = text
+        for line in notices.update(services, time.monotonic()):
+            report(line)
         if converged:
             if not pending:
                 return True

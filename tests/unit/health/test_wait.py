@@ -149,3 +149,18 @@ def test_timeout_restarts_when_another_instance_becomes_ready(
     monkeypatch.setattr(queries, "manager_remotes", lambda _: [])
     monkeypatch.setattr(wait, "fetch_services_health", fetch)
     assert wait_until_converged(Mock(), None, 60, lambda _: None, lambda _: True) is converges
+
+
+def test_failing_check_is_shown_while_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    def reading(output: str) -> ServicesHealth:
+        instance = InstanceHealth("w1", InstanceState.RUNNING, not output, True, check_output=output)
+        return ServicesHealth((ServiceHealth("web", 1, (instance,)),))
+
+    monkeypatch.setitem(globals(), "health", reading)
+    assert run_wait(monkeypatch, {0: "refused", 3: ""})[2] == ["web 0/1", "web 1/1"]
+    assert run_wait(monkeypatch, {0: "refused", 6: "brief", 7: "refused", 25: "503", 55: ""})[2] == [
+        "web 0/1",
+        "web on w1 is not healthy yet: refused",
+        "web on w1 is not healthy yet: 503",
+        "web 1/1",
+    ]
