@@ -21,6 +21,7 @@ from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, Rel
 from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
+from nexus_agents.protocol.legacy import without_check_path
 from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
@@ -156,7 +157,7 @@ def _is_published(assigned: ServiceSpec, published: Specs) -> bool:
 
 def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:
     """Ignore `check_path`, which a load balancer of release 0.2.0 clears while the instances do not serve it."""
-    return {encode(replace(route, check_path=None)) for route in routes}
+    return {encode(without_check_path(route)) for route in routes}
 
 
 def _valid_specs(services: Specs) -> Specs:

@@ -69,7 +69,7 @@ def as_job(spec: ServiceSpec) -> ServiceSpec:
 
 def route(service: str) -> dict[str, Any]:
     """Return a service's route as a deploy would publish it."""
-    return dict(to_data(make_route(service, domain=domain(service), check_path="/", timeout=10)))
+    return dict(to_data(make_route(service, domain=domain(service), timeout=10)))
 
 
 def domain(service: str) -> str:

@@ -168,7 +168,6 @@ class Service(ServiceSpec):
             replace(
                 _as_message(Route, route),
                 service=self.name,
-                check_path=None if route.port else self.check.path or None,  # another port may not serve that path
                 scheme=self._scheme_of(route.port or self.port),
                 maintenance=None if self.maintenance is None else self.maintenance.page or True,
             )

@@ -16,6 +16,7 @@ from .drills import DrillRun
 from .hosts import Drain, DrainPurpose
 from .monitoring import ConsulAccess, DriftReport
 from .reports import InstanceReport, WaitReason, WorkerReport
+from .routes import Route
 from .volumes import VolumeHold
 
 
@@ -100,3 +101,8 @@ def with_catalog_checks(reports: Mapping[str, WorkerReport], checks: Iterable[Ma
         host: replace(report, services={name: complete(host, name, entry) for name, entry in report.services.items()})
         for host, report in reports.items()
     }
+
+
+def without_check_path(route: Route) -> Route:
+    """Drop the key that only the load balancers of release 0.2.0 used, so that routes can be compared."""
+    return replace(route, unknown_fields={key: value for key, value in route.unknown_fields.items() if key != "check_path"})

@@ -42,7 +42,6 @@ class Route(Extensible):
     service: str
     domain: str  # can be `*.example.org`, or `*` for all other names
     path: str = "/"
-    check_path: str | None = None
     headers: Mapping[str, str | None] = field(default_factory=dict)  # None removes a default response header
     timeout: float = 60.0  # seconds until the first byte of the response
     port: int | None = field(default=None, metadata=OPTIONAL)  # overrides the service's main port

@@ -633,12 +633,11 @@ def test_routes_are_published_only_for_services_with_domain() -> None:
     )
     assert to_data(desired_routes(services)) == {
         "routes": [
-            {"service": "c", "domain": "a.b", "path": "/", "check_path": None, "headers": {}, "timeout": 2.0},
+            {"service": "c", "domain": "a.b", "path": "/", "headers": {}, "timeout": 2.0},
             {
                 "service": "b",
                 "domain": "example.org",
                 "path": "/",
-                "check_path": "/health",
                 "headers": {"X-A": None},
                 "timeout": 60.0,
             },

@@ -27,17 +27,17 @@ def parse_errors(**entries: dict[str, Any]) -> list[str]:
 
 
 def test_route_can_target_additional_port() -> None:
-    """Such a route includes its port and has no check path, which applies only to the main port."""
+    """Only such a route includes its port."""
     routes = [
         {"domain": "WS.example.org", "port": 9000, "timeout": "1m", "headers": {"X-A": 0}},
         {"domain": "www.example.org"},
         {"domain": "example.org", "path": "/own/", "port": 8080},
     ]
-    defaults = {"service": "web", "path": "/", "check_path": "/up", "headers": {}, "timeout": 60.0}
+    defaults = {"service": "web", "path": "/", "headers": {}, "timeout": 60.0}
     assert to_data(desired_routes(parse(web=SITE | {"routes": routes})))["routes"] == [
         {**defaults, "domain": "example.org"},
         {**defaults, "domain": "example.org", "path": "/own"},
-        {**defaults, "domain": "ws.example.org", "check_path": None, "headers": {"X-A": "0"}, "timeout": 60.0, "port": 9000},
+        {**defaults, "domain": "ws.example.org", "headers": {"X-A": "0"}, "timeout": 60.0, "port": 9000},
         {**defaults, "domain": "www.example.org"},
     ]
 

@@ -55,7 +55,7 @@ def test_route_options_are_normalized_and_omitted_when_unset() -> None:
         "max_body": "1.5m",
         "routes": [{"domain": "a.b", "max_body": 20, "redirect": False}],
     }
-    defaults = {"service": "web", "check_path": None, "headers": {}, "timeout": 60.0}
+    defaults = {"service": "web", "headers": {}, "timeout": 60.0}
     assert to_data(desired_routes(parse(web=WEB | options)))["routes"] == [
         {**defaults, "domain": "a.b", "path": "/", "max_body": 20 << 20},
         {
