@@ -94,6 +94,9 @@ class OrderedTransport(Transport):
         options = self.get_security_options()
         options.ciphers = sorted(options.ciphers, key=lambda name: "gcm" not in name)
         self.sock.settimeout(_IDLE_POLL_INTERVAL)
+        if isinstance(sock, socket.socket) and sock.family != socket.AF_UNIX:
+            # A request is several small messages. Nagle's algorithm would hold the second until sshd's delayed ACK (40 ms).
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     @property
     def preferred_keys(self) -> list[str]:

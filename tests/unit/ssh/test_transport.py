@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 import threading
 import time
 from pathlib import Path
@@ -85,3 +86,9 @@ def test_close_stops_both_transport_threads_immediately(tmp_path: Path, monkeypa
         peer.join(30)
         assert not client.is_alive()
         assert not peer.is_alive()
+
+
+def test_small_messages_are_sent_without_delay() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sock:
+        OrderedTransport(sock)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
