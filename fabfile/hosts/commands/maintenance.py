@@ -60,7 +60,7 @@ def drain(
     json: bool = False,
     debug: bool = False,
 ) -> None:
-    """Move all instances off a host, starting replacements first, and place no new ones. Exit code 1 if any remain."""
+    """Move all instances off a host, and place no new ones. Exit code 1 if any remain."""
     from ...health.maintenance import DrainedHost
     from ...health.queries import fetch_services_health, manager_remotes
     from ...ssh.fleet import Fleet
