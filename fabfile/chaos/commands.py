@@ -254,8 +254,7 @@ def make_fault_task(fault: Fault) -> Any:
     body.__signature__ = inspect.Signature([inspect.Parameter("c", kind), *parameters])  # type: ignore[attr-defined]
     body.__name__ = fault.name.replace("-", "_")
     summary = f"Run a drill that {fault.description[0].lower()}{fault.description[1:]}"
-    exit_codes = "Exit codes: 0 PASS, 1 FAIL, 3 UNKNOWN or ABORTED."
-    body.__doc__ = f"{summary}\n\n{exit_codes}\n\nTo see the guarantee: inv chaos.list --drill {fault.name}"
+    body.__doc__ = f"{summary}\n\nTo see the guarantee: inv chaos.list --drill {fault.name}"
     argument_help = {name: f"{a.description} (default: {a.default}); must be {a.expected}" for name, a in arguments.items()}
     forms = {**TARGET_FORMS, "one": "one (chosen automatically)"}
     targets = ", ".join(forms.get(kind, kind) for kind in fault.target_kinds)

@@ -87,6 +87,7 @@ _COMMANDS = {
     "volume.remove": "volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")
+GROUPS = frozenset({"chaos", *(name.partition(".")[0] for name in (*_COMMANDS, *_DEVELOPER_PREFIXES) if "." in name)})
 
 
 def namespace(command_line: str | None = None) -> Collection:

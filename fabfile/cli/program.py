@@ -10,36 +10,35 @@ because Python reads it at startup; `inv` ignores it.
 
 from __future__ import annotations
 
-import inspect
+import shutil
 import sys
-import textwrap
 from io import TextIOWrapper
 from typing import Any
 
 from invoke.config import Config
 from invoke.parser.argument import Argument
 from invoke.program import Program
-from invoke.terminals import pty_size
 
 from ..common.version import VERSION
 from ..console import inputs, output
-from ..console.invoke_hooks import OPTIONAL_POSITIONALS, flush_at_exit
+from ..console.invoke_hooks import flush_at_exit
 from ..console.signals import raise_on_ctrl_c
 from ..console.terminal import install_output_sanitizer
-from .namespace import namespace
+from .namespace import GROUPS, namespace
 
-# The options of Invoke that are supported. Its own help texts call commands "tasks".
-_CORE_OPTIONS = {
-    "complete": "print completions for the arguments after --; used by the completion scripts",
-    "debug": "print Invoke's debug log",
-    "help": "show this help, or the help of a command",
-    "list": "list all commands, or those of one group, such as service",
-    "list-depth": "with --list, show only this many levels",
-    "list-format": "with --list: flat, nested or json (default: flat)",
-    "print-completion-script": "print the completion script for bash, zsh or fish",
-    "version": "show the version",
-    "write-pyc": "write .pyc files",
-}
+# The options of Invoke that are supported. `help.model.GLOBAL_OPTIONS` describes those that are meant for users.
+_CORE_OPTIONS = (
+    "complete",
+    "debug",
+    "help",
+    "list",
+    "list-depth",
+    "list-format",
+    "print-completion-script",
+    "version",
+    "write-pyc",
+)
+_MAX_HELP_WIDTH = 100  # longer lines are hard to read
 
 
 class _DefaultsOnlyConfig(Config):
@@ -66,9 +65,7 @@ class _Program(Program):
 
     def core_args(self) -> list[Argument]:
         supported = [argument for argument in super().core_args() if argument.name in _CORE_OPTIONS]
-        for argument in supported:
-            argument.help = _CORE_OPTIONS[str(argument.name)]
-        return [*supported, Argument(names=("ask-sudo-pass",), kind=bool, default=False, help=inputs.ASK_SUDO_PASS_HELP)]
+        return [*supported, Argument(names=("ask-sudo-pass",), kind=bool, default=False)]
 
     def parse_core(self, argv: list[str] | None) -> None:
         """Keep Python's bytecode cache, which Invoke turns off. Without it, every run compiles all late imports again."""
@@ -78,34 +75,31 @@ class _Program(Program):
 
     def parse_cleanup(self) -> None:
         """Load the remaining commands if Invoke is about to list or complete them."""
-        if not self.tasks or any(self.args[option].value for option in ("list", "help", "complete")):
+        if self.args["list"].value or self.args["complete"].value:
             self.collection = self.scoped_collection = namespace()
         super().parse_cleanup()
 
     def print_help(self) -> None:
-        print(f"Usage: {self.binary} [GLOBAL OPTIONS] COMMAND [OPTIONS]\n\nGlobal options:")
-        self.print_columns(self.initial_context.help_tuples())
-        self.list_tasks()
+        from .help.views import render_overview
+
+        print(render_overview(self.binary))
 
     def print_task_help(self, name: str) -> None:
-        """Print a command's help. Invoke would not wrap the description, and would list arguments as options."""
-        context = self.parser.contexts[name]
-        arguments = [(str(argument.name).upper(), argument.help) for argument in context.positional_args]
-        argument_rows = [context.help_for(f"--{argument.name}") for argument in context.positional_args]
-        options = [row for row in context.help_tuples() if row not in argument_rows]
-        usage = [label for label, _ in arguments]
-        if name in OPTIONAL_POSITIONALS:
-            usage.append(f"[{OPTIONAL_POSITIONALS[name][1].removeprefix('--').upper()}]")
-        print("Usage:", self.binary, name, *usage, "[OPTIONS]\n")
-        for paragraph in (inspect.getdoc(self.collection[name]) or "").split("\n\n"):
-            print(textwrap.fill(paragraph, pty_size()[0] - 1, break_on_hyphens=False), end="\n\n")
-        for heading, rows in (("Arguments", arguments), ("Options", options)):
-            if rows:
-                print(f"{heading}:")
-                self.print_columns(rows)
+        from .help.model import describe_commands
+        from .help.views import render_command
 
-    def task_list_opener(self, extra: str = "") -> str:
-        return super().task_list_opener(extra).replace("Subcommands", "Commands")
+        commands = {command.name: command for command in describe_commands(self.collection, self.binary)}
+        print(render_command(commands[str(self.parser.contexts[name].name)], _help_width()))
+
+    def list_flat(self) -> None:
+        from .help.model import describe_commands
+        from .help.views import render_group, render_list
+
+        commands = describe_commands(self.collection, self.binary)
+        if self.list_root:
+            print(render_group(self.list_root, commands, self.binary, _help_width()))
+        else:
+            print(render_list(commands, self.binary, _help_width()))
 
     def execute(self) -> None:
         """Run the commands, after prompting for the sudo password if requested."""
@@ -118,8 +112,20 @@ class _Program(Program):
         """Do nothing: the options that would change the configuration were removed."""
 
 
+def _help_width() -> int:
+    return min(shutil.get_terminal_size().columns - 1, _MAX_HELP_WIDTH)
+
+
+def _normalize_help_request(args: list[str]) -> list[str]:
+    """Turn `help` into `--help`, and `service` or `service --help` into `--list service`."""
+    if args[:1] == ["help"]:
+        args = ["--help", *args[1:]]
+    words = [word for word in args if word not in ("-h", "--help")]
+    return ["--list", *words] if len(words) == 1 and words[0] in GROUPS else args
+
+
 def main(name: str = "nexus") -> None:
-    """Run the program under the given name. Without arguments, list the commands."""
+    """Run the program under the given name. Without arguments, show the overview."""
     output.program_name = name
     identity: dict[str, Any] = {"name": "Nexus Ops", "binary": name, "binary_names": [name], "version": VERSION}
     for stream in (sys.stdout, sys.stderr):
@@ -131,7 +137,7 @@ def main(name: str = "nexus") -> None:
         sys.exit(1)
     program = _Program(namespace=namespace(" ".join(sys.argv[1:])), config_class=_DefaultsOnlyConfig, **identity)
     try:
-        program.run(sys.argv if len(sys.argv) > 1 else [*sys.argv, "--list"])
+        program.run([sys.argv[0], *_normalize_help_request(sys.argv[1:])])
     finally:
         flush_at_exit()
 

@@ -92,6 +92,10 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         options = [*getattr(error.context, "flags", ()), *program.initial_context.flags]
         commands = [word for name, aliases in all_commands().task_names.items() for word in (name, *aliases)]
         translated = _translate_parse_error(_find_misread_argument(error, args) or error, commands, options)
+        if (dotted := ".".join(args[:2])) in commands and args[0] not in commands:  # `service list`, as in docker
+            translated = InputError(
+                [f"{args[0]} {args[1]}: unknown command; did you mean {dotted}?"], f"inv --help {dotted}"
+            )
         print_errors(translated)
         if "--json" in args or "-j" in args:
             print_error_json(translated)

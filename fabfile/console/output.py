@@ -26,9 +26,10 @@ def print_message(text: str) -> None:
         print(substitute_program_name(text), file=sys.stderr, flush=True)
 
 
-def substitute_program_name(text: str) -> str:
-    """Replace `inv` and `./inv` in suggested commands with the running program's name."""
-    return text if program_name == "inv" else re.sub(r"(?<![\w/-])(\./)?inv (?=[a-z-])", f"{program_name} ", text)
+def substitute_program_name(text: str, name: str = "") -> str:
+    """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name."""
+    name = name or program_name
+    return text if name == "inv" else re.sub(r"(?<![\w/-])(\./)?inv (?=[a-z-])", f"{name} ", text)
 
 
 def print_errors(*errors: NexusError) -> None:

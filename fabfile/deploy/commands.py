@@ -105,7 +105,7 @@ def plan(
     out: str = "",
     debug: bool = False,
 ) -> None:
-    """Show what deploy would change, as diffs. Exit code 2 if there are changes, 1 on error."""
+    """Show what deploy would change, as diffs."""
     from ..consul_client.secrets_version import check_vault_current
     from ..facts.managers import running_managers
     from ..ssh.fleet import Fleet
@@ -174,7 +174,7 @@ def plan(
     help={
         "adopt": _ADOPT_HELP,
         "json": "stream progress to stdout, one JSON object per line",
-        "plan_": "apply a plan saved by `inv plan --out`, or fail if it is stale; same as `deploy FILE`",
+        "plan_": "apply a plan saved by `inv plan --out`, or fail if it is stale",
     },
 )
 def deploy(

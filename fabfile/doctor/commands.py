@@ -66,7 +66,7 @@ def doctor(
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
-    """Diagnose the cluster and suggest fixes, most severe first. Exit code 1 if there is a problem."""
+    """Diagnose the cluster and suggest fixes, most severe first."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
     from .collect import collect_diagnostics

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @command()
 def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Show the primary, Raft leader, hosts, units and services. Exit code 1 if the cluster is unhealthy."""
+    """Show the primary, Raft leader, hosts, units and services."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
     from .queries import fetch_cluster_health
@@ -39,7 +39,7 @@ def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = F
 
 @command(help={"history": "instead, check the recorded actions and leadership terms of all primaries for split brain"})
 def verify(c: Context, history: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Run end-to-end checks on the cluster. Exit code 1 if a check fails."""
+    """Run end-to-end checks on the cluster."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
     from .queries import fetch_cluster_health

@@ -94,7 +94,7 @@ def _format_delivery(sent: object, pending: tuple[str, ...]) -> str:
 
 @command(name="test", help={"host": "send only from this host, to test that it can reach the receivers (default: any host)"})
 def send_test(c: Context, host: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Send a test notification from the cluster on every channel. Exit code 1 if a delivery fails."""
+    """Send a test notification from the cluster on every channel."""
     from ..hosts.drain import require_host
     from ..ssh.fleet import Fleet
     from . import alerts

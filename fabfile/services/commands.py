@@ -33,7 +33,7 @@ _INSTANCE_HELP = {
 
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
 def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List the services with their desired and passing instances and hosts. Exit code 1 if an instance is missing."""
+    """List the services with their desired and passing instances and hosts."""
     from ..consul_client.secrets_version import check_vault_present
     from ..health.queries import fetch_services_health, find_service, manager_remotes
     from ..health.services import maintenance_lines, restart_notes
@@ -198,7 +198,7 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
     positional=["name"], help={"name": "job name (a service with a schedule)", "detach": "do not wait for it to finish"}
 )
 def start(c: Context, name: str, detach: bool = False, inventory_: str = "", debug: bool = False) -> None:
-    """Run a job now and wait for it to finish. Exit code 1 if it fails."""
+    """Run a job now and wait for it to finish."""
     from ..ssh.fleet import Fleet
     from . import jobs
 
@@ -272,19 +272,13 @@ def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, deb
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
 def exec_(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a running instance, with a terminal if available.
-
-    Example: inv service.exec web -- bin/rails console
-    """
+    """Run a command in a running instance, with a terminal if available."""
     _run_program("exec", load_inventory(inventory_), name, host)
 
 
 @command(positional=["name"], help=_INSTANCE_HELP)
 def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a temporary instance.
-
-    Example: inv service.run web -- bin/import users.csv
-    """
+    """Run a command in a temporary instance."""
     _run_program("run", load_inventory(inventory_), name, host)
 
 

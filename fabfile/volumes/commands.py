@@ -67,7 +67,7 @@ def _downtime_note(services: Sequence[str]) -> str:
 
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List volumes with their host, size, services and state. Exit code 1 if any volume has a problem."""
+    """List volumes with their host, size, services and state."""
     from .model import list_volume_states
 
     with _open_context(inventory_, "volume.list") as context:

@@ -137,7 +137,7 @@ def failover(
     yes: bool = False,
     debug: bool = False,
 ) -> None:
-    """Inject faults into the deployed lab under load and time its recovery. Exit code 1 if a guarantee is violated."""
+    """Inject faults into the deployed lab under load and time its recovery."""
     from tests.bench.failover import benchmark as failover_benchmark
     from tests.bench.failover.expectations import select_scenarios
     from tests.bench.harness import document
@@ -158,7 +158,7 @@ def failover(
 
 @command()
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
-    """Run the tests that record timings. Exit code 1 if a target is missed. Replaces the lab, then removes it."""
+    """Run the tests that record timings. Replaces the lab, then removes it."""
     confirm("Replace the lab and run the tests that record timings?", yes)
     options = ("--timings", "--verbose")
     # Separate runs, so that the lab does not slow the unit tests down.

@@ -9,6 +9,7 @@ from .model import ANY_TARGET, Fault, FaultArgument, GamedayRun, SpecialCase
 HOST_FAULTS = (
     Fault(
         name="stop-host",
+        summary="Cut a host's power",
         description="Cuts a host's power: through the container engine in the lab, or by an immediate reboot on a server.",
         measures="How quickly its instances run on other hosts, and whether requests fail.",
         target_kinds=ANY_TARGET,
@@ -61,6 +62,7 @@ HOST_FAULTS = (
     ),
     Fault(
         name="lose-volume-host",
+        summary="Take down the host of a volume",
         description="Takes down the host of a service that stores data in a volume, then restores it.",
         measures="Whether the service waits for its data, and how quickly it recovers once the host is back.",
         target_kinds=("service",),
@@ -95,6 +97,7 @@ HOST_FAULTS = (
     ),
     Fault(
         name="lose-snapshot",
+        summary="Remove a manager's snapshots",
         description="Removes all snapshots stored on a manager, then restores them.",
         measures="Whether inv snapshot.get can fetch the newest snapshot from another location.",
         target_kinds=("host", "one", "primary", "raft-leader"),

@@ -114,6 +114,16 @@ class FaultArgument:
         choices = [f"one of {', '.join(self.choices)}"] if len(self.choices) > 1 else list(self.choices)
         return " or ".join([*choices, *number, *([self.pattern_description] if self.pattern_description else [])])
 
+    @property
+    def value_name(self) -> str:
+        """The placeholder for the value in a command's help. A few short choices are spelled out."""
+        if self.low is not None:
+            return "N"
+        if self.pattern:
+            return "ADDRESS"
+        choices = "|".join(self.choices)
+        return choices if len(choices) <= 16 else self.name.upper()
+
     def accepts(self, value: str) -> bool:
         if value in self.choices or (self.pattern and re.fullmatch(self.pattern, value)):
             return True
@@ -152,6 +162,7 @@ class Fault:
     """The definition of a fault.
 
     Attributes:
+        summary: What the fault does, in at most 48 characters for `inv --list`.
         description: What the fault does, in one line for `inv chaos.list`.
         measures: What the drill measures, in one line.
         target_kinds: The accepted forms of `--target`.
@@ -190,6 +201,7 @@ class Fault:
     """
 
     name: str
+    summary: str
     description: str
     measures: str
     target_kinds: tuple[TargetKind, ...]

@@ -11,6 +11,7 @@ _ENDPOINT_PATTERN = r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}(:[1-9][0-9]{0,4})?"
 NETWORK_FAULTS = (
     Fault(
         name="partition",
+        summary="Partition hosts from the rest of the cluster",
         description="Partitions the target from all other hosts; SSH stays open.",
         measures="Whether the isolated side stops acting, and how quickly the other side takes over.",
         target_kinds=ANY_TARGET,
@@ -64,6 +65,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="packet-loss",
+        summary="Drop some of a host's packets",
         description="Drops a percentage of the packets between a host and all others, in both directions, except SSH.",
         measures="Whether services and the primary stay up, and how quickly the cluster is steady afterwards.",
         target_kinds=ANY_TARGET,
@@ -81,6 +83,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="latency",
+        summary="Delay a host's packets",
         description="Delays the packets that a host sends to all others, except SSH.",
         measures="Whether services and the primary stay up, and how quickly the cluster is steady afterwards.",
         target_kinds=ANY_TARGET,
@@ -98,6 +101,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="lose-dependency",
+        summary="Block or throttle an external dependency",
         description="Drops or throttles the responses that a host and its instances receive from a dependency.",
         measures="Whether the cluster stays up, the impact on requests, and how quickly it is steady afterwards.",
         target_kinds=ANY_TARGET,
@@ -123,6 +127,7 @@ NETWORK_FAULTS = (
     ),
     Fault(
         name="break-dns",
+        summary="Make DNS queries for external names fail",
         description="Makes DNS queries for external names time out or return NXDOMAIN, on a host and in its instances.",
         measures="Whether services still find each other, and how quickly the cluster is steady once DNS works again.",
         target_kinds=ANY_TARGET,

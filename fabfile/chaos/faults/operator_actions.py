@@ -13,6 +13,7 @@ from .model import Fault
 DEPLOY_FAULTS = (
     Fault(
         name="bad-release",
+        summary="Publish a broken version of a service",
         description="Publishes a version of a service that exits immediately, and later withdraws it.",
         measures="Whether the old version keeps serving, and how quickly the cluster reverts the new one.",
         target_kinds=("service",),
@@ -39,6 +40,7 @@ DEPLOY_FAULTS = (
 MANUAL_RECOVERY_FAULTS = (
     Fault(
         name="reboot-host",
+        summary="Drain and reboot a host",
         description="Reboots a host with inv host.reboot: drains it first, and returns it to service once healthy.",
         measures="Whether any request fails, and how long the whole operation takes.",
         target_kinds=("host", "one", "primary", "raft-leader"),
@@ -59,6 +61,7 @@ MANUAL_RECOVERY_FAULTS = (
     ),
     Fault(
         name="lose-manager-for-good",
+        summary="Wipe a manager",
         description="Kills and deletes everything that Nexus Ops manages on a manager, as if it had been reinstalled.",
         measures="Whether two managers keep the cluster running, and how quickly inv host.replace restores the third.",
         target_kinds=("host", "one", "primary", "raft-leader"),
@@ -81,6 +84,7 @@ MANUAL_RECOVERY_FAULTS = (
     ),
     Fault(
         name="lose-all-managers",
+        summary="Wipe all managers after saving a snapshot",
         description="Saves a snapshot, then wipes all managers at once, leaving it as the only copy of the cluster state.",
         measures="Whether services keep running, and how quickly a deploy and inv snapshot.restore recover the cluster.",
         target_kinds=("all",),

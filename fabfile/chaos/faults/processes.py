@@ -21,6 +21,7 @@ _AGENT_ROLES: Mapping[str, Role] = {
 PROCESS_FAULTS = (
     Fault(
         name="kill-service",
+        summary="Kill an instance",
         description="Kills the main process of one instance (SIGKILL, or docker kill for a container).",
         measures="How quickly the instance restarts and passes its check.",
         target_kinds=("service", "one", "host"),
@@ -37,6 +38,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="hang-service",
+        summary="Freeze an instance",
         description="Freezes all processes of one instance (SIGSTOP, or docker pause), so it is running but unresponsive.",
         measures="How quickly the instance stops getting requests, and whether its restart waits for restart_after.",
         target_kinds=("service", "one", "host"),
@@ -55,6 +57,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="exhaust-service",
+        summary="Exhaust an instance's files or processes",
         description="Prevents one instance from opening more files or connections, or from starting more processes.",
         measures="Whether the cluster stays up, the impact on requests, and how quickly the instance is healthy again.",
         target_kinds=("service", "one", "host"),
@@ -73,6 +76,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="slow-disk",
+        summary="Throttle an instance's disk I/O",
         description="Throttles the disk I/O of one instance with cgroup limits. Not supported for containers.",
         measures="Whether the cluster stays up, the impact on requests, and how quickly the instance is healthy again.",
         target_kinds=("service", "one", "host"),
@@ -92,6 +96,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-agent",
+        summary="Kill a Nexus Ops agent",
         description="Kills a Nexus Ops agent on a host (SIGKILL).",
         measures="Whether services keep running, and how quickly the agent restarts.",
         target_kinds=ANY_TARGET,
@@ -107,6 +112,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-balancer",
+        summary="Kill Caddy on a load balancer",
         description="Kills Caddy on a load balancer (SIGKILL).",
         measures="How quickly it serves requests again.",
         target_kinds=("host", "one"),
@@ -123,6 +129,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-consul",
+        summary="Kill a Consul agent",
         description="Kills the Consul agent on a host (SIGKILL).",
         measures="Whether services keep running, and how quickly the agent restarts.",
         target_kinds=ANY_TARGET,
@@ -139,6 +146,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-mesh",
+        summary="Kill a host's WireGuard mesh process",
         description="Kills the main process of the WireGuard mesh on a host (SIGKILL).",
         measures="Whether requests succeed and services stay in place, and how quickly the mesh restarts.",
         target_kinds=SINGLE_HOST,
@@ -155,6 +163,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-dns",
+        summary="Kill a worker's DNS server",
         description="Kills the DNS server that the instances on a worker use (SIGKILL).",
         measures="Whether requests succeed, and how quickly names resolve again.",
         target_kinds=("host", "one", "service"),
@@ -170,6 +179,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="stop-primary",
+        summary="Stop the primary orchestrator cleanly",
         description="Stops the primary's orchestrator cleanly, like systemctl stop.",
         measures="How quickly a standby takes over.",
         target_kinds=("primary",),
@@ -185,6 +195,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="kill-primary",
+        summary="Kill the primary orchestrator",
         description="Kills the primary's orchestrator (SIGKILL).",
         measures="How quickly a primary is active again.",
         target_kinds=("primary",),
@@ -199,6 +210,7 @@ PROCESS_FAULTS = (
     ),
     Fault(
         name="freeze-primary",
+        summary="Freeze the primary orchestrator",
         description="Freezes the primary's orchestrator (SIGSTOP) and resumes it later.",
         measures="How quickly a standby takes over, and whether the old primary stays passive after it resumes.",
         target_kinds=("primary",),

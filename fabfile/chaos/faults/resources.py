@@ -42,6 +42,7 @@ _AGENT_CASES = tuple(
 RESOURCE_FAULTS = (
     Fault(
         name="fill-disk",
+        summary="Nearly fill a host's disk",
         description="Nearly fills the disk that holds /var/lib/nexus. Not supported in a container, whose disk is shared.",
         measures="Whether services keep running, and how quickly the cluster is steady once space is freed.",
         target_kinds=ANY_TARGET,
@@ -58,6 +59,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="burn-cpu",
+        summary="Saturate a host's CPUs",
         description="Saturates the CPUs of a host.",
         measures="Whether anything is wrongly marked as failed, and how quickly the cluster is steady afterwards.",
         target_kinds=ANY_TARGET,
@@ -72,6 +74,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="eat-memory",
+        summary="Consume a host's memory",
         description="Consumes memory on a host, always leaving 64 MB free.",
         measures="Whether anything is killed or marked as failed, and how quickly the cluster is steady afterwards.",
         target_kinds=ANY_TARGET,
@@ -87,6 +90,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="skew-clock",
+        summary="Move a host's clock",
         description="Moves a host's clock forward or back. Not supported in a container, whose clock is shared.",
         measures="The impact on leases, certificates and services, and how quickly the cluster is steady afterwards.",
         target_kinds=SINGLE_HOST,
@@ -102,6 +106,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="stop-docker",
+        summary="Stop Docker on a worker",
         description="Stops Docker and its socket on a worker that runs a containerized service. All containers there stop.",
         measures="How quickly its containers restart and pass their checks.",
         target_kinds=("service",),
@@ -121,6 +126,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="corrupt-config",
+        summary="Corrupt a configuration file",
         description="Corrupts a configuration file and makes its program read it: Consul reloads, and an agent restarts.",
         measures="Whether Consul and services keep running, and how quickly the cluster is steady after the undo.",
         target_kinds=SINGLE_HOST,
@@ -145,6 +151,7 @@ RESOURCE_FAULTS = (
     ),
     Fault(
         name="expire-certificate",
+        summary="Install a Consul certificate that expires soon",
         description="Replaces a host's Consul certificate on disk with one that expires soon. Consul does not reload it.",
         measures="Whether inv doctor reports it.",
         target_kinds=SINGLE_HOST,

@@ -57,10 +57,7 @@ def _find_free_port(requested: int) -> int:
 
 @command(help={"host": "host to run it on (default: any manager)"})
 def consul(c: Context, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a Consul CLI command with the cluster's token.
-
-    Example: inv consul -- members -detailed
-    """
+    """Run a Consul CLI command with the cluster's token."""
     from ...consul_client.tunnels import open_manager, run_consul
 
     arguments = sys.argv[sys.argv.index("--") + 1 :] if "--" in sys.argv else []

@@ -36,10 +36,7 @@ def exec_(
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
-    """Run a program on several hosts, prefixing each line with the host name.
-
-    Example: inv host.exec workers -- df -h /
-    """
+    """Run a program on several hosts, prefixing each line with the host name."""
     from ...ssh.fleet import Fleet
     from ...ssh.parallel_command import ParallelCommand
     from ..views import JsonOutput, PrefixedOutput, summarize_failures
@@ -71,10 +68,7 @@ def exec_(
 
 @command(positional=["name"], help={"name": "the host's name in hosts.yml", "user": _USER_HELP})
 def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug: bool = False) -> None:
-    """Open a shell on a host, or run a program interactively.
-
-    Example: inv host.shell w1 -- top
-    """
+    """Open a shell on a host, or run a program interactively."""
     from ...console.attach import AttachedTerminal, run_attached
     from ...ssh.fleet import Fleet
     from ...ssh.parallel_command import ATTACH_PROGRAM, attached_argv
@@ -140,10 +134,7 @@ def logs(
     },
 )
 def restart(c: Context, hosts: str, unit: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Restart a unit on one host at a time, waiting until it is healthy.
-
-    Example: inv host.restart managers --unit consul
-    """
+    """Restart a unit on one host at a time, waiting until it is healthy."""
     from ...ssh.fleet import Fleet
     from ..maintenance.restart import plan_restart, run_restart
     from ..views import restart_notes

@@ -36,7 +36,7 @@ _ROLLING_HELP = {
     "reason": _REASON_HELP,
     "allow_downtime": "temporarily stop what cannot move: services with a volume there, and last instances",
 }
-_PAUSE_HOST_HELP = "pause only this host: its failed instances are not moved (default: all); same as `pause HOST`"
+_PAUSE_HOST_HELP = "pause only this host: its failed instances are not moved (default: all)"
 _MAX_PAUSE_DURATION = 7 * 86400  # seconds
 
 
@@ -60,7 +60,7 @@ def drain(
     json: bool = False,
     debug: bool = False,
 ) -> None:
-    """Move all instances off a host, and place no new ones. Exit code 1 if any remain."""
+    """Move all instances off a host, and place no new ones."""
     from ...health.maintenance import DrainedHost
     from ...health.queries import fetch_services_health, manager_remotes
     from ...ssh.fleet import Fleet

@@ -1,0 +1,231 @@
+"""List each command under a topic, with its summary, examples and exit codes.
+
+This module imports no command, so the overview prints quickly. A command's description and options come from its function.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """The part of a command's help that its function does not provide.
+
+    Attributes:
+        summary: What the command does, short enough for one line of `--list` at 80 columns.
+        examples: The words after the command's name, as typed in a shell. Empty text is the command alone.
+        exit_codes: The codes that have a specific meaning for this command.
+        values: The names of option values, by option, where the defaults in `model` do not fit.
+        remainder: How the usage line shows the words after `--`, for a command that passes them to another program.
+    """
+
+    name: str
+    summary: str
+    examples: Sequence[str]
+    exit_codes: Mapping[int, str] = field(default_factory=dict)
+    values: Mapping[str, str] = field(default_factory=dict)
+    remainder: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """A section of `--list`, and a page of the command reference whose file name is `slug`."""
+
+    slug: str
+    title: str
+    entries: tuple[Entry, ...] = field(compare=False, repr=False)
+
+
+# The commands of the overview, which must fit in 24 lines together with the shell's prompt.
+EVERYDAY_COMMANDS: Mapping[str, tuple[str, ...]] = {
+    "Set up and deploy": ("init", "plan", "deploy", "secrets.set", "host.add"),
+    "Manage services": ("service.scale", "service.exec", "service.rollback"),
+    "Monitor": ("status", "logs", "doctor", "dashboard"),
+}
+
+DRILL_EXIT_CODES: Mapping[int, str] = {0: "PASS", 1: "FAIL", 3: "no verdict: UNKNOWN or ABORTED"}
+
+_SETUP = (
+    Entry(
+        "init",
+        "Create hosts.yml and services.yml for your hosts",
+        ["root@203.0.113.10", "deploy@vps1 deploy@vps2 deploy@vps3 --domain app.example.com"],
+        values={"key": "FILE", "name": "CLUSTER"},
+    ),
+    Entry("trust", "Pin the hosts' SSH keys", ["", "--hosts w1 --replace"], {1: "a host's key was not pinned"}),
+    Entry("detect", "Show each host's OS and hardware", ["", "--hosts workers"]),
+    Entry("service.import", "Convert a Compose file, a Procfile and others", ["compose.yml --output services.yml"]),
+    Entry("host.keys", "List the keys of hosts.yml", ["", "--schema > hosts.schema.json"]),
+    Entry("service.keys", "List the keys of services.yml", ["", "--schema > services.schema.json"]),
+)
+
+_DEPLOY = (
+    Entry(
+        "plan",
+        "Show what a deploy would change",
+        ["", "--hosts workers", "--out release.plan"],
+        {0: "there are no changes", 2: "there are changes"},
+    ),
+    Entry("deploy", "Apply hosts.yml and services.yml", ["", "--hosts w1,w2 --yes", "release.plan"]),
+    Entry("verify", "Run end-to-end checks on the cluster", ["", "--history"], {1: "a check failed"}),
+    Entry("rollback", "Restore the hosts' previous configuration", ["--hosts w1"]),
+    Entry("unlock", "Remove the lock of a dead deploy or drill", [""]),
+)
+
+_SERVICES = (
+    Entry("service.list", "List services and their instances", ["", "--name web"], {1: "an instance is missing"}),
+    Entry("service.deploy", "Apply only services.yml", ["", "--name web --yes"]),
+    Entry("service.scale", "Set a service's number of instances", ["web 3"]),
+    Entry("service.restart", "Restart a service's instances one at a time", ["web"]),
+    Entry("service.rollback", "Return a service to its previous version", ["web"]),
+    Entry("service.stop", "Stop a service or a running job", ["web"]),
+    Entry("service.start", "Run a scheduled job now", ["nightly-report"], {1: "the job failed"}),
+    Entry("service.logs", "Show a service's logs", ["web --follow", "web --since 1h --grep timeout"]),
+    Entry(
+        "service.exec",
+        "Run a command in a running instance",
+        ["web -- bin/rails console", "web --host w1/2 -- ls /tmp"],
+        remainder="-- COMMAND...",
+    ),
+    Entry(
+        "service.run", "Run a command in a temporary instance", ["web -- bin/import users.csv"], remainder="-- COMMAND..."
+    ),
+    Entry("service.maintenance", "Turn a service's maintenance page on or off", ["web on --page back-soon.html", "web off"]),
+)
+
+_MONITORING = (
+    Entry("status", "Show the cluster's health and its services", ["", "--verbose"], {1: "the cluster is unhealthy"}),
+    Entry(
+        "doctor",
+        "Diagnose problems and suggest fixes",
+        ["", "--fix", "--bundle support.tar.gz"],
+        {1: "there is a problem, or a risk with --strict"},
+    ),
+    Entry(
+        "logs",
+        "Show or follow the logs of all hosts",
+        ["--service web --follow", "--since 1h --priority err", "--unit caddy --hosts lb1"],
+        values={"service": "NAMES", "unit": "UNITS"},
+    ),
+    Entry("dashboard", "Open a live dashboard in the browser", ["", "--read-only --port 9000"]),
+    Entry("events", "Show elections, placements, moves and scaling", ["--lines 20", "--follow"]),
+    Entry("audit", "Show who changed what, and when", ["--since 7d"]),
+    Entry("metrics", "Print metrics, or set up Prometheus", ["--hosts w1", "--prometheus ./prometheus"]),
+    Entry("alerts.list", "Show open alerts, notifications and silences", [""]),
+    Entry("alerts.test", "Send a test notification", ["", "--host m1"], {1: "a delivery failed"}),
+    Entry(
+        "alerts.silence",
+        "Silence alerts for a period of time",
+        ["--host w1 --for 2h --reason 'new disk'", "--host w1 --end"],
+    ),
+)
+
+_HOSTS = (
+    Entry("host.add", "Add a host to the cluster", ["203.0.113.14 --roles worker --label disk=ssd"]),
+    Entry("add-worker", "Add a host with the worker role", ["203.0.113.14 --user deploy"]),
+    Entry("host.remove", "Drain a host and remove it from the cluster", ["w2 --dry-run", "w2", "w3 --dead"]),
+    Entry("host.replace", "Replace a host with a new machine", ["w1 203.0.113.15", "m2 203.0.113.16 --dead"]),
+    Entry("host.drain", "Move all instances off a host", ["w1 --reason 'new disk'"], {1: "instances remain on the host"}),
+    Entry("host.undrain", "Return a drained host to service", ["w1"]),
+    Entry("host.update", "Upgrade OS packages, one host at a time", ["all --reboot"]),
+    Entry("host.reboot", "Drain and reboot hosts one at a time", ["w1", "all --if-required"]),
+    Entry("host.restart", "Restart a systemd unit on hosts", ["managers --unit consul"]),
+    Entry("host.logs", "Show the hosts' journals", ["w1 --follow", "managers --unit consul --since 10m"]),
+    Entry("host.exec", "Run a program on several hosts", ["workers -- df -h /"], remainder="-- COMMAND..."),
+    Entry("host.shell", "Open a shell on a host", ["w1", "w1 -- top"], remainder="[-- COMMAND...]"),
+)
+
+_VOLUMES = (
+    Entry("volume.list", "List volumes and their state", [""], {1: "a volume has a problem"}),
+    Entry("volume.backup", "Back up a volume to a file", ["pgdata pgdata.tar.gz", "uploads uploads.tar.gz --live"]),
+    Entry("volume.restore", "Restore a volume from a backup", ["pgdata pgdata.tar.gz"]),
+    Entry("volume.move", "Move a volume and its services to another host", ["pgdata w2"]),
+    Entry("volume.remove", "Permanently delete a volume or an old copy", ["old-cache --host w1"]),
+)
+
+_SECRETS = (
+    Entry("secrets.set", "Store a secret for services", ["DB_PASSWORD", "SIGNING_KEY --file signing.pem"]),
+    Entry("secrets.list", "List the names of the services' secrets", [""]),
+    Entry("secrets.unset", "Remove an unused secret", ["OLD_API_KEY"]),
+    Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age"]),
+    Entry("secrets.import", "Import exported secrets", ["prod-secrets.age"]),
+    Entry(
+        "secrets.sync", "Share secrets through an encrypted file in Git", ["", "--prefer file"], values={"prefer": "SOURCE"}
+    ),
+    Entry("secrets.rotate", "Rotate cluster keys, tokens or certificates", ["tokens"]),
+)
+
+_CLUSTER = (
+    Entry("outdated", "List available updates and pending reboots", ["--refresh"]),
+    Entry("upgrade", "Upgrade Consul or Caddy", ["consul 1.22.7", "caddy './caddy-{arch}'"]),
+    Entry("pause", "Pause placing and moving instances", ["--for 30m --reason 'network maintenance'", "w1"]),
+    Entry("resume", "End a pause", ["", "w1"]),
+    Entry("promote", "Make another manager the primary", ["m2"]),
+    Entry("snapshot.save", "Save the cluster state to an encrypted file", ["prod.snap"]),
+    Entry("snapshot.list", "List the stored snapshots", [""]),
+    Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-hourly.snap prod.snap"]),
+    Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap"]),
+    Entry("consul", "Run a Consul CLI command", ["-- members -detailed"], remainder="-- COMMAND..."),
+    Entry("ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),
+    Entry("destroy", "Remove Nexus Ops from the hosts", ["--dry-run", ""], values={"cluster": "NAME"}),
+)
+
+# `model` appends an entry for each fault in the catalog.
+_CHAOS = (
+    Entry("chaos.list", "Describe the drills and their guarantees", ["", "--drill kill-primary"]),
+    Entry(
+        "chaos.gameday",
+        "Run all applicable drills and write a report",
+        ["--dry-run", "--only kill-service,kill-primary --junit drills.xml"],
+        DRILL_EXIT_CODES,
+        values={"only": "DRILLS", "skip": "DRILLS", "each": "ROLE"},
+    ),
+    Entry("chaos.report", "Show the results of past drills", ["--score", "--drill kill-primary --open"]),
+    Entry("chaos.heal", "Undo leftover faults", [""]),
+    Entry("chaos.hold", "Block all drills", ["'product launch until Friday'"]),
+    Entry("chaos.unhold", "Allow drills again", [""]),
+)
+
+_DEVELOPMENT = (
+    Entry("demo", "Deploy the example cluster to a local lab", [""]),
+    Entry("lab.up", "Start or repair the lab", ["", "--debian 13"], values={"debian": "RELEASE", "spare-debian": "RELEASE"}),
+    Entry("lab.status", "Show the lab's nodes", [""]),
+    Entry("lab.down", "Remove the lab and its data", [""]),
+    Entry(
+        "test",
+        "Run the linters and tests",
+        ["--unit", "--full volumes,hosts"],
+        values={"full": "[PARTS]", "only": "EXPRESSION"},
+    ),
+    Entry("docs", "Generate the documentation", [""]),
+    Entry("bench.balancer", "Measure the load balancer's throughput", ["--runs 5"]),
+    Entry("bench.change", "Measure deploys under load", ["--deploys 10"]),
+    Entry("bench.deploy", "Measure cold and no-op deploys", ["--runs 3"]),
+    Entry(
+        "bench.failover",
+        "Measure recovery from faults",
+        ["--runs 3"],
+        {1: "a guarantee was violated"},
+        values={"only": "FAULTS"},
+    ),
+    Entry("bench.maintenance", "Measure draining, removing and replacing hosts", ["--runs 1"]),
+    Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),
+    Entry("bench.scale", "Measure no-op runs on many endpoints", ["--counts 10,100 --delays 20"]),
+    Entry("bench.timings", "Check the timings that tests record", [""], {1: "a target was missed"}),
+)
+
+CHAOS_TOPIC = Topic("chaos", "Failure drills", _CHAOS)
+TOPICS = (
+    Topic("setup", "Setup", _SETUP),
+    Topic("deploy", "Deployment", _DEPLOY),
+    Topic("services", "Services", _SERVICES),
+    Topic("monitoring", "Monitoring", _MONITORING),
+    Topic("hosts", "Hosts", _HOSTS),
+    Topic("volumes", "Volumes", _VOLUMES),
+    Topic("secrets", "Secrets", _SECRETS),
+    Topic("cluster", "Cluster", _CLUSTER),
+    CHAOS_TOPIC,
+    Topic("development", "Lab and development", _DEVELOPMENT),
+)
