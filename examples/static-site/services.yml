@@ -1,0 +1,5 @@
+services:
+  site:
+    static: ./public
+    domain: ${DOMAIN}  # from .env
+    compress: true
