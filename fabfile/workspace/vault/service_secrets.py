@@ -35,7 +35,7 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
             or a domain cannot get a certificate.
     """
     if errors := find_wildcard_errors(services, cluster):
-        raise InputError(errors, "see docs/SERVICES.md, At the load balancer")
+        raise InputError(errors, "see docs/guides/domains.md")
     if alert_secret_names(cluster.alerts):
         check_alert_secrets(cluster, Vault(cluster.state).load())
     registries = used_registries(services) & cluster.registries.keys()
@@ -44,7 +44,7 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
         check_service_secrets(services, secrets)
         check_registry_passwords(cluster, registries, secrets)
         if errors := find_certificate_errors(services, secrets, time.time()):
-            raise InputError(errors, "see docs/SERVICES.md, At the load balancer")
+            raise InputError(errors, "see docs/guides/domains.md")
 
 
 def set_secret(cluster: Cluster, name: str, value: str, at: int) -> bool:

@@ -235,7 +235,7 @@ def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
             errors.append(service.error_at(path, message).render(source))
         unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in stored)
     if errors:
-        raise InputError(errors, "; ".join(f"inv secrets.set {name}" for name in unset) or "see docs/SERVICES.md, Secrets")
+        raise InputError(errors, "; ".join(f"inv secrets.set {name}" for name in unset) or "see docs/guides/secrets.md")
 
 
 def _find_secret_errors(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:

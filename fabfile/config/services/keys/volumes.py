@@ -58,7 +58,7 @@ _SYSTEM_DIRECTORY = re.compile(
     r"|/(dev|proc|sys)/.*"
 )
 
-NESTED_MOUNT_HINT = "root resolves mount paths at every start; see Volumes in docs/SERVICES.md"
+NESTED_MOUNT_HINT = "root resolves mount paths at every start; see Mounts in docs/reference/service-runtime.md"
 _SERVICE_STATE_DIRECTORY = re.compile(r"(?:/var/lib(?:/private)?|(?:/var)?/run)/nexus-svc-([^/.]+)[^/]*(?=/)")
 # A command's /tmp is empty at each start and a mount point cannot be renamed, so only deeper paths can be redirected.
 _IN_PRIVATE_TMP = re.compile(r"(?:/var)?/tmp/[^/]+(?=/)")
