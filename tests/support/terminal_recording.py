@@ -7,6 +7,7 @@ import os
 import pty
 import re
 import subprocess
+import termios
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -15,6 +16,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 from rich.text import Text
+
+from fabfile.console.prompts import expected_answer
 
 COLUMNS = 100
 
@@ -39,22 +42,30 @@ _SVG = """\
 """
 _CURSOR_UP, _ERASE_LINE = "\x1b[1A", "\x1b[2K"
 _CONTROLS = re.compile(r"(\n|\x1b\[1A|\x1b\[2K)")
+_ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _IGNORED = re.compile(r"\r|\x1b\[\?25[hl]")  # carriage returns, and hiding or showing the cursor
 
 
-def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path, timeout: float) -> tuple[int, str]:
+def run_in_terminal(
+    argv: Sequence[str], env: Mapping[str, str], directory: Path, timeout: float, *, confirm: bool = False
+) -> tuple[int, str]:
     """Run a command in a color terminal. Return its exit code and the text left on the screen, with color codes.
+
+    With `confirm`, stdin is the terminal too, and every confirmation prompt is accepted.
 
     Raises:
         subprocess.TimeoutExpired: The command ran for more than `timeout` seconds.
     """
     reader, writer = pty.openpty()
+    termios.tcsetwinsize(writer, (50, COLUMNS))
     output = bytearray()
 
     def read() -> None:
         with suppress(OSError):  # Linux reports the end of the output as EIO
             while chunk := os.read(reader, 65536):
                 output.extend(chunk)
+                if confirm and (answer := expected_answer(_ESCAPES.sub("", output[-1000:].decode(errors="ignore")))):
+                    os.write(reader, f"{answer}\n".encode())
 
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
@@ -63,7 +74,7 @@ def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path
             argv,
             cwd=directory,
             env={**env, "TERM": "xterm-256color", "COLUMNS": str(COLUMNS), "LINES": "50"},
-            stdin=subprocess.DEVNULL,
+            stdin=writer if confirm else subprocess.DEVNULL,
             stdout=writer,
             stderr=writer,
             timeout=timeout,
@@ -73,11 +84,11 @@ def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path
         os.close(writer)
         thread.join(10)  # a background process may still have the terminal open
         os.close(reader)
-    return code, _final_screen(output.decode())
+    return code, final_screen(output.decode())
 
 
-def _final_screen(output: str) -> str:
-    """Apply the cursor movements with which rich redraws and removes its status lines."""
+def final_screen(output: str) -> str:
+    """Apply the cursor movements that redraw and remove status lines."""
     lines, row = [""], 0
     for token in _CONTROLS.split(_IGNORED.sub("", output)):
         if token == "\n":

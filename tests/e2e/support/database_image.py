@@ -92,7 +92,7 @@ def ensure_database_image(log: Log, nodes: Iterable[str] = WORKERS, root: Path =
     if not docker.run("images", "--quiet", tag).strip():
         _build(docker, tag, root, log)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: _load_on_node(docker, tag, node), nodes))
+        list(pool.map(lambda node: load_on_node(docker, tag, node), nodes))
     return tag
 
 
@@ -113,7 +113,8 @@ def _build(docker: Engine, tag: str, root: Path, log: Log) -> None:
     log(f"database image ready in {time.monotonic() - started:.0f} s")
 
 
-def _load_on_node(docker: Engine, image: str, node: str) -> None:
+def load_on_node(docker: Engine, image: str, node: str) -> None:
+    """Copy a local image to the node's Docker, unless the node has an image of that name."""
     container = compose.container_name(node)
     docker.run("exec", container, "systemctl", "start", "docker")
     if docker.run("exec", container, "docker", "images", "--quiet", image).strip():

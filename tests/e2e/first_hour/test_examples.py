@@ -1,0 +1,95 @@
+"""Deploy each project in examples/ to a new host with the commands of its README, then use it."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.support.base_images import POSTGRES, REDIS
+from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.lab import ROOT, eventually
+from tests.e2e.support.new_user import BALANCER_ADDRESS, NewUser, new_user
+from tests.support.walkthrough import Command, read_steps
+
+SECOND_MIGRATION = """\
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("guestbook", "0001_initial")]
+    operations = [migrations.RunSQL("UPDATE guestbook_entry SET message = upper(message)")]
+"""
+
+
+@pytest.fixture
+def user(baseline: Baseline, tmp_path: Path) -> Iterator[NewUser]:
+    with new_user(baseline.new_nodes(), tmp_path, HOST=BALANCER_ADDRESS) as created:
+        yield created
+
+
+def follow_readme(user: NewUser, example: str) -> None:
+    user.directory = shutil.copytree(ROOT / "examples" / example, user.home / example)
+    for step in read_steps((user.directory / "README.md").read_text()):
+        assert isinstance(step, Command)
+        user.follow(step)
+
+
+def curl(user: NewUser, path: str, options: str = "--fail") -> str:
+    return user.run(f"curl -sS -b ~/cookies -c ~/cookies {options} https://$DOMAIN{path}")
+
+
+def sign_guestbook(user: NewUser, message: str) -> None:
+    """Submit the form like a browser. Django accepts the Origin only if it knows that the request used HTTPS."""
+    [token] = re.findall(r'name="csrfmiddlewaretoken" value="(\w+)"', curl(user, "/"))
+    form = f'-H "Origin: https://$DOMAIN" -d csrfmiddlewaretoken={token} -d message={message}'
+    assert message in curl(user, "/", f"--fail --location {form}")
+
+
+def test_static_site_is_served_and_updated(user: NewUser) -> None:
+    follow_readme(user, "static-site")
+    assert "It works" in curl(user, "/")
+    assert "content-type: text/css" in curl(user, "/style.css", "--head").lower()
+    missing = curl(user, "/services.yml", "--write-out '%{http_code}'")
+    assert "Return to the home page" in missing
+    assert missing.endswith("404")
+
+    (user.directory / "public/index.html").write_text("Second version")
+    user.run("nexus deploy")
+    assert curl(user, "/") == "Second version"
+
+
+def test_django_stores_migrates_and_restores_its_data(user: NewUser) -> None:
+    user.provide_image(POSTGRES)
+    follow_readme(user, "django-postgres")
+    user.run("nexus service.exec web -- python manage.py makemigrations --check")
+    [stylesheet] = re.findall(r'href="(/static/[^"]+)"', curl(user, "/"))
+    assert "color-scheme" in curl(user, stylesheet)
+
+    sign_guestbook(user, "earlier")
+    user.run("nexus volume.backup pgdata ../signed.backup")
+    sign_guestbook(user, "later")
+    user.run("nexus volume.restore pgdata ../signed.backup")
+
+    (user.directory / "guestbook/migrations/0002_upper.py").write_text(SECOND_MIGRATION)
+    (user.directory / "guestbook/static/guestbook/style.css").write_text("body { margin: 0 }")
+    user.run("nexus deploy")
+    page = curl(user, "/")
+    assert re.findall(r"<p>(\w+) <small>", page) == ["EARLIER"]
+    assert stylesheet not in page
+    assert "color-scheme" in curl(user, stylesheet), "an open page still needs the previous version's files"
+
+
+def test_compose_stack_processes_its_queue_and_keeps_its_data(user: NewUser) -> None:
+    user.provide_image(REDIS)
+    follow_readme(user, "compose-stack")
+    counts = {"to": 2, "be": 2, "or": 1, "not": 1}
+    eventually(lambda: json.loads(curl(user, "/")) == counts)
+
+    user.run("nexus service.restart redis")
+    eventually(lambda: json.loads(curl(user, "/")) == counts)
+    curl(user, "/", "--fail -d text=again")
+    eventually(lambda: json.loads(curl(user, "/")) == {**counts, "again": 1})

@@ -1,0 +1,70 @@
+"""Follow docs/tutorial.md on three new hosts. `pytest -s` prints the real output, for updating the page."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from pathlib import Path
+
+from fabfile.lab import compose
+from tests.e2e.support.base_images import POSTGRES
+from tests.e2e.support.lab import ROOT, Lab, eventually
+from tests.e2e.support.new_user import BALANCER_ADDRESS, DOMAIN, SHOWN_DOMAIN, NewUser, new_user
+from tests.support.walkthrough import Command, File, output_matches, read_steps
+
+ADDRESSES = {"HOST1": BALANCER_ADDRESS, "HOST2": "127.0.7.1", "HOST3": "127.0.7.4"}
+THIRD_SERVER = compose.container_name("w1")
+
+
+def web_hosts(user: NewUser) -> list[str]:
+    """Return the host of each passing instance of `web`."""
+    user.attempt("nexus service.list --json >~/services.json 2>/dev/null")
+    [web] = (service for service in json.loads((user.home / "services.json").read_text()) if service["name"] == "web")
+    return sorted(instance["host"] for instance in web["instances"] if instance["passing"])
+
+
+def run_until_shown(user: NewUser, command: Command, exit_code: int) -> str:
+    """Repeat a command while the cluster settles, and return its last output."""
+    deadline = time.monotonic() + 90
+    while True:
+        code, output = user.attempt(command.script)
+        if (code == exit_code and output_matches(command.output, output)) or time.monotonic() > deadline:
+            assert code == exit_code, output
+            return output
+        time.sleep(3)
+
+
+def perform(user: NewUser, command: Command) -> str:
+    """Do what the prose before a command asks for, then run the command and return its output."""
+    match command.marks:
+        case ():
+            return user.run(command.script)
+        case ("variables",):
+            assert re.findall(r"(?m)^(\w+)=", command.script) == [*ADDRESSES, "DOMAIN"]
+            return ""
+        case ("power-off",):
+            assert web_hosts(user) == ["host1", "host2", "host3"]
+            user.docker.run("kill", THIRD_SERVER)
+            return user.run(command.script)
+        case ("await-replacement",):
+            eventually(lambda: sum(host != "host3" for host in web_hosts(user)) == 3, 120)
+            return run_until_shown(user, command, exit_code=1)
+        case ("power-on",):
+            user.docker.run("start", THIRD_SERVER)
+            return run_until_shown(user, command, exit_code=0)
+    raise AssertionError(f"unknown test comment: {command.marks}")
+
+
+def test_tutorial_works_as_written(fresh_lab: Lab, tmp_path: Path) -> None:
+    differences = []
+    with new_user(fresh_lab, tmp_path, **ADDRESSES) as user:
+        user.provide_image(POSTGRES)
+        for step in read_steps((ROOT / "docs/tutorial.md").read_text()):
+            if isinstance(step, File):
+                (user.directory / step.name).write_text(step.content.replace(SHOWN_DOMAIN, DOMAIN))
+            elif not output_matches(step.output, output := perform(user, step)):
+                differences.append(f"$ {step.script}shown:\n{step.output}real:\n{output}")
+        visitor = int(user.run('curl -fsS "https://$DOMAIN/"').split()[-1])
+    assert visitor > len((tmp_path / "responses.log").read_text().splitlines()), "the database lost visits"
+    assert not differences, "\n\n".join(differences)
