@@ -1,7 +1,8 @@
 """Move, back up, restore and remove volumes.
 
 An operation first quiesces the volume: it takes the cluster lock, sets a hold, and waits until nothing on the host uses
-the data. If it is interrupted at any point, the recorded host still has a complete copy; see docs/ARCHITECTURE.md.
+the data. If it is interrupted at any point, the recorded host still has a complete copy.
+See docs/development/operations.md.
 
 A service can define `backup` and `restore` commands in services.yml, so that a database is dumped instead of copied.
 """

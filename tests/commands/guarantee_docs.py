@@ -1,27 +1,36 @@
-"""Render the list of guarantees for docs/PROMISES.md."""
+"""Render the invariants for docs/concepts/guarantees.md, and their tests for docs/development/simulation.md."""
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterable, Iterator
 
 from fabfile.health.guarantees import GUARANTEES, TRACE_GUARANTEES, Guarantee
 
 
+def render_invariants() -> str:
+    """Return a Markdown list with the statement of each guarantee."""
+    return "\n" + "".join(_item(guarantee.id, guarantee.statement) + "\n" for guarantee in GUARANTEES.values()) + "\n"
+
+
 def render_guarantees() -> str:
     """Return Markdown with one heading per guarantee, followed by how it is tested."""
-    return "\n".join(line for guarantee in GUARANTEES.values() for line in _lines(guarantee))
+    return "\n" + "".join(f"{line}\n" for guarantee in GUARANTEES.values() for line in _lines(guarantee))
 
 
 def _lines(guarantee: Guarantee) -> Iterator[str]:
-    yield f"### {guarantee.id}: {guarantee.statement}\n"
-    yield f"- **Checked in every simulation run** by {_code_list(guarantee.invariants)} (`tests/sim/invariants.py`)."
-    yield f"- **Mutants that violate it**, all of which must be detected: {'; '.join(guarantee.mutants)}."
-    yield f"- **Drills that test it**: {_code_list(f'chaos.{drill}' for drill in guarantee.drills)}."
-    checked = "checked by `inv verify --history`, and against the trace of every drill and gameday"
-    yield f"- **On a running cluster**: {checked if guarantee.id in TRACE_GUARANTEES else 'not recorded'}."
-    if guarantee.checked_by:
-        yield f"- **Checked in**: {_code_list(guarantee.checked_by)}."
+    yield f"### {guarantee.id}\n"
+    yield _item("Invariant", guarantee.statement)
+    yield _item("Checkers", _code_list((*guarantee.invariants, *guarantee.checked_by)))
+    yield _item("Mutants", "; ".join(guarantee.mutants))
+    yield _item("Drills", _code_list(guarantee.drills))
+    if guarantee.id in TRACE_GUARANTEES:
+        yield _item("On a cluster", "`nexus verify --history`")
     yield ""
+
+
+def _item(label: str, text: str) -> str:
+    return textwrap.fill(f"- **{label}:** {text}.", width=120, subsequent_indent="  ", break_on_hyphens=False)
 
 
 def _code_list(names: Iterable[str]) -> str:

@@ -1,4 +1,4 @@
-"""docs/SECURITY.md cites tests that exist, and its table of secret files matches what a deploy writes."""
+"""docs/reference/security.md cites tests that exist, and its table of secret files matches what a deploy writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from fabfile.config.model.secrets import Token
 from fabfile.workspace.vault.credentials import token_names
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 
-DOCUMENT = (RESOURCES_DIR / "docs/SECURITY.md").read_text()
+DOCUMENT = (RESOURCES_DIR / "docs/reference/security.md").read_text()
 CITATION = re.compile(r"\btest_\w+\b(?!\.py)")
 
 
@@ -24,9 +24,9 @@ def test_every_cited_test_exists() -> None:
 
 
 def test_every_protection_cites_a_test() -> None:
-    tables = re.findall(r"\| Test \|\n\|[-|]+\n((?:\|.*\n)+)", DOCUMENT)
-    assert tables
-    assert [row for table in tables for row in table.splitlines() if not CITATION.search(row)] == []
+    lists = re.findall(r"^Protections:\n\n((?:.+\n)+)", DOCUMENT, re.MULTILINE)
+    assert lists
+    assert [item for items in lists for item in items.split("\n- ") if not CITATION.search(item)] == []
 
 
 def test_secret_files_have_the_documented_permissions() -> None:

@@ -1,4 +1,4 @@
-"""The break-in procedure of docs/SECURITY.md locks out an attacker who had root on a worker."""
+"""The procedure in docs/runbook/break-in.md locks out an attacker who had root on a worker."""
 
 from __future__ import annotations
 

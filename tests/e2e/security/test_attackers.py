@@ -1,4 +1,4 @@
-"""Five attackers attempt the same actions on the lab. What they obtain must equal the table in docs/SECURITY.md."""
+"""Five attackers attempt the same actions on the lab. The results must equal the table in docs/reference/security.md."""
 
 from __future__ import annotations
 
@@ -154,7 +154,8 @@ def _secrets_in(known: Mapping[str, Secret], text: str) -> set[str]:
 
 def _documented() -> dict[str, dict[str, bool]]:
     """Return the document's table as {row: {attacker: obtained}}."""
-    section = (ROOT / "docs/SECURITY.md").read_text().split("\n## What each attacker obtains\n")[1].split("\n## ")[0]
+    page = (ROOT / "docs/reference/security.md").read_text()
+    section = page.split("\n## What each attacker obtains\n")[1].split("\n## ")[0]
     lines = [line.strip("|") for line in section.splitlines() if line.startswith("|")]
     header, _, *rows = ([cell.strip() for cell in line.split("|")] for line in lines)
     answers = {"**yes**": True, "no": False}

@@ -1,4 +1,4 @@
-"""Consul's API socket on a real host: who can use it, and the manual commands from docs/SECURITY.md."""
+"""Consul's API socket on a real host: who can use it, and the manual commands from docs/guides/consul-access.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The attackers of docs/SECURITY.md and the probes that each of them runs.
+"""The attackers of docs/reference/security.md and the probes that each of them runs.
 
 Probes are shell scripts that need only BusyBox and curl, so the same text runs on a host, in a command and in a container.
 """

@@ -20,4 +20,4 @@ def test_page_has_section_per_guarantee_and_marks_trace_checks() -> None:
     sections = {section.split()[0].strip(":."): section for section in render_guarantees().split("### ")[1:]}
     assert list(sections) == list(GUARANTEES)
     assert {key for key, section in sections.items() if "verify --history" in section} == set(TRACE_GUARANTEES)
-    assert all(GUARANTEES[key].statement in section for key, section in sections.items())
+    assert all(GUARANTEES[key].statement in " ".join(section.split()) for key, section in sections.items())

@@ -25,7 +25,7 @@ from ...protocol.spec import FileMount, ServiceSpec
 from . import asset_versions, source
 
 UPLOAD_DIR = "/etc/nexus/services"
-GENERATIONS_DIR = "/var/lib/nexus"  # the host's generations and their files: see docs/ARCHITECTURE.md, "On a host"
+GENERATIONS_DIR = "/var/lib/nexus"  # the host's generations and their files: see docs/development/deploys.md
 EXECUTABLES_DIR = "/var/lib/nexus-worker/executables"  # Debian mounts /run with noexec, which bind mounts inherit
 SECRETS_MOUNT = "/run/secrets"  # the path inside the instance
 _VALUES_FILE = "values.json"  # the secret values that the instance was started with
