@@ -46,6 +46,7 @@ REMOVED_VARIABLES = (
     "SUDO_USER",
     "NEXUS_HOSTS",
     "NEXUS_STATE",
+    "NEXUS_VERBOSE",
     "NEXUS_SUDO_PASSWORD_FILE",
     # Changes the operator name in the audit log
     "GITHUB_ACTIONS",

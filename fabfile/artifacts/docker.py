@@ -23,13 +23,22 @@ _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
-def build_image(build: ImageBuild, directory: Path, state: Path, tag: str, arch: str | None, report: Reporter) -> None:
+def build_image(
+    build: ImageBuild,
+    directory: Path,
+    state: Path,
+    tag: str,
+    arch: str | None,
+    report: Reporter,
+    output: Reporter | None = None,
+) -> None:
     """Build and tag an image, as Docker Compose does.
 
     Args:
         directory: The directory of services.yml.
         state: The cluster's state directory, which must not be in the build context.
         arch: The architecture of the target hosts, as Docker names it. None builds for the local one.
+        output: Receives the output of a slow build, instead of `report`.
 
     Raises:
         NexusError: The build context is refused, or the build fails. A failure includes the last lines of output.
@@ -48,7 +57,7 @@ def build_image(build: ImageBuild, directory: Path, state: Path, tag: str, arch:
     args = [part for name, value in build.args.items() for part in ("--build-arg", f"{name}={value}")]
     target = ["--target", build.target] if build.target else []
     file = ["--file", str(context / build.dockerfile)]
-    _run_build(["docker", "build", "--tag", tag, *file, *platform, *args, *target, str(context)], tag, report)
+    _run_build(["docker", "build", "--tag", tag, *file, *platform, *args, *target, str(context)], tag, output or report)
 
 
 def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str) -> Iterator[str]:

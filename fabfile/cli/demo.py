@@ -12,6 +12,7 @@ from invoke.exceptions import Exit
 
 from ..common.resources import IS_INSTALLED
 from ..config.model.cluster import Cluster
+from ..console.activity import collapsed_output, print_line
 from ..console.command import command
 from ..console.inputs import load_with_services, select_hosts
 from ..console.output import print_message
@@ -24,10 +25,10 @@ _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance 
 
 
 @command()
-def demo(c: Context, debug: bool = False) -> None:
+def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     """Start the local lab, deploy the example cluster to it and verify it. The first run takes several minutes."""
     from ..deploy.operations import DeployOptions, run_deploy
-    from ..health.commands import status, verify
+    from ..health.commands import status
     from ..lab import demo_services, nodes, paths
 
     nodes.up(lambda text: print_message(f"lab: {text}"))
@@ -36,12 +37,31 @@ def demo(c: Context, debug: bool = False) -> None:
     inventory = str(paths.ensure_lab_inventory())
     cluster, services = load_with_services(inventory)
     run_deploy(cluster, services, select_hosts(cluster, "all"), DeployOptions("demo", yes=True, rebuild_sources=True))
+    print_message("")
     status(c, inventory_=inventory)
-    verify(c, inventory_=inventory)
+    print_message("")
+    _verify(cluster)
     _request_services(cluster, services)
     if IS_INSTALLED:
         print_message(f"the lab's hosts.yml and services.yml are in {paths.lab_directory()}; run the next commands there")
-    print_message("next: ./inv status, ./inv plan, ./inv add-worker 127.0.7.7; ./inv lab.down removes the lab")
+    print_message("\nnext: ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7, ./inv dashboard")
+    print_message("to remove the lab: ./inv lab.down")
+
+
+def _verify(cluster: Cluster) -> None:
+    """Run the checks of `verify`, and count those that pass. Exit with code 1 if one fails."""
+    from ..health.queries import fetch_cluster_health
+    from ..health.verify import run_checks
+    from ..ssh.fleet import Fleet
+
+    results = []
+    with Fleet(cluster) as fleet, collapsed_output("verify") as output:
+        for check in run_checks(fleet, fetch_cluster_health(fleet)):
+            results.append(check.passed)
+            output(f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {check.detail}")
+        if not all(results):
+            raise Exit(code=1)
+    print_line(f"verify: {len(results)} checks passed", success=True)
 
 
 def _request_services(cluster: Cluster, services: Services) -> None:
@@ -54,7 +74,9 @@ def _request_services(cluster: Cluster, services: Services) -> None:
             target = LoadTarget(balancer.ssh, route.domain, route.path)
             send_request = partial(fetch, target, make_tls_context(target))
             status, texts = collect_responses(send_request, service.replicas.min)
-            print(f"https://{route.domain}{route.path} via {balancer.name}: {status} {'; '.join(texts)}")
+            one_per_host = {text.rpartition(" ")[2]: text for text in texts}.values()
+            for text in one_per_host:
+                print(f"https://{route.domain}{route.path} via {balancer.name}: {status} {text}", flush=True)
             if status != 200:
                 raise Exit(code=1)
 

@@ -27,12 +27,14 @@ from .options import Command, convert_options
 from .output import print_error_json, print_errors, print_json, print_message
 from .signals import TerminationInterrupt, raise_on_termination
 from .terminal import flush_output, sanitized_output
+from .verbosity import verbose_output
 
 SHARED_OPTION_HELP: Mapping[str, str] = {
     "hosts": "hosts to target, comma-separated: all, roles, names, globs, or !name to exclude (default: all)",
     "inventory_": "inventory file (default: $NEXUS_HOSTS, or hosts.yml in this or a parent directory)",
     "json": "print the result as JSON",
     "yes": "do not prompt for confirmation",
+    "verbose": "show every file and step, and the output of builds (or set NEXUS_VERBOSE=1)",
     "debug": "show the traceback of an error",
 }
 
@@ -57,7 +59,7 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
 
         def validate_and_run(*args: Any, **kwargs: Any) -> Any:
             _reject_host_flag(args)
-            with raise_on_termination():
+            with raise_on_termination(), verbose_output(bool(kwargs.get("verbose"))):
                 return function(*args, **convert_options(kwargs, parameters, option_help))
 
         parameters = inspect.signature(function).parameters

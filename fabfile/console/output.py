@@ -6,12 +6,12 @@ import json
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import zip_longest
 
 from ..common.errors import ApplyError, MultipleErrors, NexusError, RefusedError
 from ..common.formatting import sanitize
 from ..common.refusals import Refusal
+from .activity import print_line
 from .audit_hooks import record_change_start
 from .prompts import TYPE_NAME, YES_NO
 from .terminal import create_console
@@ -22,8 +22,7 @@ _MAX_WORD_WIDTH = 50  # characters; longer words wrap inside their table cell
 
 def print_message(text: str) -> None:
     """Print a message to stderr, with `inv` in suggested commands replaced by the running program's name."""
-    with suppress(OSError):  # cleanup must continue even if the terminal was closed
-        print(substitute_program_name(text), file=sys.stderr, flush=True)
+    print_line(substitute_program_name(text))
 
 
 def substitute_program_name(text: str, name: str = "") -> str:
@@ -54,9 +53,12 @@ def print_json(value: object, one_line: bool = False) -> None:
 
 def print_error_json(error: NexusError, one_line: bool = False) -> None:
     """Print an error as JSON on stdout. Multiple errors are also listed under `errors`, each with its own hint."""
-    value: dict[str, object] = {"error": error.message, "hint": substitute_program_name(error.hint)}
+    value: dict[str, object] = {"error": substitute_program_name(error.message), "hint": substitute_program_name(error.hint)}
     if isinstance(error, MultipleErrors) and len(error.errors) > 1:
-        value["errors"] = [{"error": item.message, "hint": substitute_program_name(item.hint)} for item in error.errors]
+        value["errors"] = [
+            {"error": substitute_program_name(item.message), "hint": substitute_program_name(item.hint)}
+            for item in error.errors
+        ]
     print_json(value, one_line)
 
 
@@ -115,7 +117,10 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     from rich.table import Column, Table
     from rich.text import Text
 
-    console, cells = create_console(), [[sanitize(cell) for cell in row] for row in (columns, *rows)]
+    console, cells = (
+        create_console(),
+        [[substitute_program_name(sanitize(cell)) for cell in row] for row in (columns, *rows)],
+    )
     for gap in (2, 1):
         gaps = gap * (len(columns) - 1)
         widths = _column_widths(cells, console.width - gaps)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -91,6 +89,7 @@ def _fact_row(name: str, fact: Facts, clock: ClockOffset | None) -> list[str]:
 @command(
     help={
         "brief": "list the changes without diffs",
+        "verbose": "also list the files and units of new hosts, and show the output of builds",
         "adopt": _ADOPT_HELP,
         "out": "save the plan to this file for `inv deploy FILE`; it contains no secrets",
     }
@@ -103,23 +102,11 @@ def plan(
     brief: bool = False,
     adopt: bool = False,
     out: str = "",
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Show what deploy would change, as diffs."""
-    from ..consul_client.secrets_version import check_vault_current
-    from ..facts.managers import running_managers
-    from ..ssh.fleet import Fleet
-    from ..workspace.vault.service_secrets import require_secrets
-    from .operations import with_packed_sources
-    from .plan.observe import (
-        check_consul_upgrade,
-        fetch_acl_drift,
-        fetch_published_services,
-        fetch_stored_file,
-        probe_hosts,
-        refuse_orphans_and_duplicates,
-        refuse_unlisted_members,
-    )
+    from .operations import preview_deploy
     from .views import plan_json, show_plan
 
     if out:
@@ -127,37 +114,7 @@ def plan(
 
     file = plan_file.plan_output_path(out) if out else None
     cluster, services = load_with_services(inventory_)
-    selected = select_hosts(cluster, hosts)
-    require_secrets(cluster, services)
-    services = with_packed_sources(cluster, services)
-    with Fleet(cluster) as fleet:
-        facts, errors = probe_hosts(fleet, selected)
-        from ..network.packages import require_available  # after the probe, which imports these while it waits
-        from .plan.planner import plan_deploy
-        from .uploads.resolve_images import resolve_service_images
-
-        if not adopt:
-            check_vault_current(fleet.select(running_managers(cluster, facts)), cluster)
-        published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
-        services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
-        deploy_plan = plan_deploy(
-            cluster,
-            services,
-            selected,
-            facts,
-            errors,
-            print_message,
-            adopt,
-            published=published,
-            drift=drift,
-            read_stored=partial(fetch_stored_file, fleet),
-        )
-        deploy_plan = replace(deploy_plan, images=images)
-        refuse_orphans_and_duplicates(fleet, facts, selected)
-        if deploy_plan.has_changes:
-            refuse_unlisted_members(fleet, facts, print_message)
-        require_available(fleet, deploy_plan.packages)
-        check_consul_upgrade(fleet, deploy_plan, print_message)
+    deploy_plan = preview_deploy(cluster, services, select_hosts(cluster, hosts), adopt)
     if json:
         print_json(plan_json(deploy_plan, not brief))
     else:
@@ -185,11 +142,12 @@ def deploy(
     yes: bool = False,
     adopt: bool = False,
     json: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Apply hosts.yml to the hosts: show the plan, confirm, roll out in safe waves, and verify."""
     from .operations import DeployOptions, run_deploy
-    from .views import JsonProgress
+    from .progress_views import JsonProgress
 
     if plan_:
         from . import plan_file
@@ -214,6 +172,7 @@ def deploy(
             yes,
             adopt,
             rebuild_sources=True,
+            show_endpoints=True,
             retry=[s.name for s in services],
             check=check,
             progress=progress,
@@ -228,17 +187,19 @@ def deploy(
 
 
 @command()
-def rollback(c: Context, hosts: str = "all", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def rollback(
+    c: Context, hosts: str = "all", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Restore the previous generation on the hosts that have one."""
     from ..ssh.fleet import Fleet
     from .plan.observe import fetch_published_services, probe_hosts, refuse_if_locked
     from .plan.planner import plan_rollback
+    from .progress_views import create_progress
     from .rollout.execute import refuse_unlisted_primary, roll_out
-    from .views import ConsoleProgress, show_plan
 
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
-    progress = ConsoleProgress()
+    progress = create_progress()
     with Fleet(cluster) as fleet:
         facts, errors = probe_hosts(fleet, selected, previous=True)
         refuse_if_locked(facts)
@@ -247,12 +208,13 @@ def rollback(c: Context, hosts: str = "all", inventory_: str = "", yes: bool = F
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
-        show_plan(deploy_plan)
+        progress.plan(deploy_plan, diffs=True)
         if not deploy_plan.has_changes:
             print_message("nothing to roll back")
             return
         confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}?", yes)
-        roll_out(fleet, deploy_plan, f"rollback --hosts {hosts}", progress)
+        with progress.running():
+            roll_out(fleet, deploy_plan, f"rollback --hosts {hosts}", progress)
     print_message(
         f"rolled back: {', '.join(deploy_plan.host_plans)} ({progress.seconds:.1f} s); the next deploy would undo this"
     )

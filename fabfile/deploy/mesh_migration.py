@@ -90,7 +90,7 @@ def migrate(
     servers = fleet.select(plan.running_managers())
     is_untouched = not any(_has_new_consul(plan, name) for name in plan.facts)
     if is_untouched and plan.secrets.management and servers and has_leader(servers):
-        progress.step("managers", f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')}")
+        progress.notice("managers", f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')}")
     connect_hosts(fleet, replan(), command, progress)
     _move_consul(fleet, replan(), command, progress)
     upgrade_hosts()
@@ -107,7 +107,9 @@ def migrate(
             for a in _read(servers, keys.ASSIGNMENTS, Assignment).values()
             for spec in a.services.values()
         ):
-            progress.step("all hosts", "the old ports stay open for the remaining old instances; fix them and deploy again")
+            progress.notice(
+                "all hosts", "the old ports stay open for the remaining old instances; fix them and deploy again"
+            )
             raise
         failure = error
     progress.step("all hosts", "on the mesh; closing the old ports")

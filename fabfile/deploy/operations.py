@@ -37,7 +37,7 @@ from .plan.observe import (
     refuse_orphans_and_duplicates,
     refuse_unlisted_members,
 )
-from .views import ConsoleProgress
+from .progress_views import ConsoleProgress, create_progress
 
 if TYPE_CHECKING:
     from .plan.planner import DeployPlan
@@ -55,6 +55,7 @@ class DeployOptions:
         required_hosts: The hosts that must be reachable; other unreachable hosts are skipped. None means all selected hosts.
         wait: Wait until the changed services are ready.
         rebuild_sources: Build and pack the sources of services instead of reusing the published ones.
+        show_endpoints: List the URLs and published ports after a successful change.
         retry: The services whose failed version is tried again. Only the deploy commands set it.
         on_confirmed: Called after the operator confirms and before the rollout.
         check: Called before the confirmation prompt. Raises to reject the plan.
@@ -69,6 +70,7 @@ class DeployOptions:
     required_hosts: tuple[Host, ...] | None = None
     wait: bool = True
     rebuild_sources: bool = False
+    show_endpoints: bool = False
     retry: Collection[str] = ()
     on_confirmed: Callable[[Fleet], None] = lambda _: None
     check: Callable[[Fleet, DeployPlan], None] = lambda *_: None
@@ -130,7 +132,7 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
     """Deploy the selected hosts. Returns the remaining work, which is empty unless `options.wait` is false."""
     require_secrets(cluster, services)
     with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
-        progress = options.progress or ConsoleProgress()
+        progress = options.progress or create_progress()
         prepared = _prepare(fleet, await_sources, selected, options)
         for error in prepared.plan.unreachable:
             print_message(f"warning: {error.message} (skipped)")
@@ -140,7 +142,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
                 options.on_applied(fleet, PendingWork(updated_services=prepared.updated_services))
             return PendingWork()
         _confirm_plan(fleet, prepared, options, progress)
-        _run_passes(fleet, prepared, options, progress)
+        with progress.running():
+            _run_passes(fleet, prepared, options, progress)
         with _pruning_afterwards(fleet, prepared, progress):
             _await_services(fleet, prepared, options.wait)
             options.on_applied(fleet, PendingWork(prepared.new_services, prepared.updated_services))
@@ -149,6 +152,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         changed = len(prepared.plan.changed_hosts)
         return f"deployed: {changed} of {len(prepared.selected)} hosts changed, verified ({progress.seconds:.1f} s)"
 
+    if options.show_endpoints:
+        _show_endpoints(prepared.plan)
     if needs_sync(cluster):
         print_message(
             f"the secrets changed since {shared_file_path(cluster).name} was written: run inv secrets.sync and commit it"
@@ -157,6 +162,21 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         return PendingWork(prepared.new_services, prepared.updated_services, summary)
     print_message(summary())
     return PendingWork()
+
+
+def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], adopt: bool) -> DeployPlan:
+    """Return the plan that `deploy` would apply. Changes no host, and works while the cluster is locked."""
+    require_secrets(cluster, services)
+    options = DeployOptions("plan", adopt=adopt, rebuild_sources=True, retry=[service.name for service in services])
+    with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
+        return _prepare(fleet, await_sources, selected, options, read_only=True).plan
+
+
+def _show_endpoints(plan: DeployPlan) -> None:
+    from ..health.endpoints import endpoint_lines
+
+    if lines := endpoint_lines(plan.cluster, plan.services, plan.addresses):
+        print_message("".join(f"\n  {line}" for line in lines) + "\n")
 
 
 @contextmanager
@@ -185,7 +205,11 @@ def _rebuilding_sources(
 
 
 def _prepare(
-    fleet: Fleet, await_sources: Callable[[], Services], selected: tuple[Host, ...], options: DeployOptions
+    fleet: Fleet,
+    await_sources: Callable[[], Services],
+    selected: tuple[Host, ...],
+    options: DeployOptions,
+    read_only: bool = False,
 ) -> _PreparedDeploy:
     """Observe the hosts and the cluster, and build the plan. Raises if a precondition fails."""
     cluster = fleet.cluster
@@ -200,16 +224,17 @@ def _prepare(
     from .release_commands import ReleaseCommandRetry
     from .uploads.resolve_images import resolve_service_images
 
-    if errors and not any(h.name in facts for h in cluster.hosts_with_role("manager")):
+    if errors and not read_only and not any(h.name in facts for h in cluster.hosts_with_role("manager")):
         raise MultipleErrors(errors)
     selected = tuple(h for h in selected if h.name in facts)
-    refuse_if_locked(facts)
+    if not read_only:
+        refuse_if_locked(facts)
     running = fleet.select(running_managers(cluster, facts))
     if not options.adopt:
         check_vault_current(running, cluster)
     published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
     if not options.rebuild_sources:
-        services = with_packed_sources(cluster, services, published)
+        services = _with_packed_sources(cluster, services, published)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
     plan = plan_deploy(
         cluster,
@@ -230,7 +255,8 @@ def _prepare(
     require_available(fleet, plan.packages)
     options.check(fleet, plan)
     upgrade = check_consul_upgrade(fleet, plan, print_message) or options.upgrade
-    return _PreparedDeploy(plan, selected, services, published, running, ReleaseCommandRetry(running, services), upgrade)
+    failed = ReleaseCommandRetry(running, () if read_only else services)
+    return _PreparedDeploy(plan, selected, services, published, running, failed, upgrade)
 
 
 def _finish_without_changes(
@@ -340,7 +366,7 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
         from ..volumes.store import PlacementStore, record_discovered_volumes
 
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
-        record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.step)
+        record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
 
     return discover
 
@@ -361,7 +387,7 @@ def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
 
 
-def with_packed_sources(cluster: Cluster, services: Services, published: Published | None = None) -> Services:
+def _with_packed_sources(cluster: Cluster, services: Services, published: Published | None) -> Services:
     """Build and pack the sources of services. Sources that are in `published` are reused."""
     if not any(service.source or service.static for service in services):
         return services

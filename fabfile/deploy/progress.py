@@ -19,6 +19,9 @@ class ProgressListener(Protocol):
     def step(self, host: str, text: str) -> None:
         """Report what a host is doing now."""
 
+    def notice(self, host: str, text: str) -> None:
+        """Report something that the operator must see even if steps are hidden."""
+
     def done(self, host: str, text: str) -> None:
         """Report that a host has finished its part of the wave."""
 

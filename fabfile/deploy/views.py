@@ -1,40 +1,63 @@
-"""Print plans and deploy progress, as text or JSON."""
+"""Print plans, as a summary, in full or as JSON."""
 
 from __future__ import annotations
 
-import json
-import sys
-import time
-from collections.abc import Collection, Iterator
-from threading import Lock
+import textwrap
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
 from ..console.terminal import create_console
-from .plan.diff import describe_host_plan
+from ..console.verbosity import is_verbose
+from .plan.diff import HostPlan, describe_host_plan
+from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 
 if TYPE_CHECKING:
     from .plan.planner import DeployPlan
     from .uploads.model import SourceUpload
 
-# Maps the verb of a script's `step VERB ...` line to its phase. The verbs are fixed tokens of apply.sh and clean.sh.
-_PHASES = {
-    "check": "validating configuration",
-    "put": "placing files",
-    "drop": "placing files",
-    "remove": "removing managed files",
-}
+
+def summary_lines(plan: DeployPlan) -> Iterator[str]:
+    """Yield the short form of a plan: a line per host, the disruptive changes, and the changes to services."""
+    packages = group_hosts({name: [" ".join(names)] for name, names in plan.packages.items()})
+    implied = {f"+ {name}" for name, host_plan in plan.host_plans.items() if host_plan.is_new_host}
+    hosts = [
+        *host_summaries(plan),
+        *(line for line in plan.host_changes if line not in implied),
+        *(f"+ packages {names} on {hosts}" for names, hosts in packages.items()),
+        *engine_lines(plan),
+    ]
+    if plan.acl_stale and (plan.deployed_levels or not hosts):  # implied for a new cluster
+        hosts += ["~ Consul's ACL policies and tokens", *(f"  {line}" for line in plan.acl_drift)]
+    sections = {
+        f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
+        "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
+        "services": list(service_lines(plan)),
+    }
+    for title, lines in sections.items():
+        if lines:
+            yield title
+            yield from (f"  {line}" for line in lines)
+    yield from _procedure_lines(plan)
 
 
-def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
-    """Yield the lines of a plan, host by host. Unchanged hosts share the last line."""
+def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[str]:
+    """Yield the lines of a plan, host by host. Unchanged hosts share the last line.
+
+    Args:
+        verbose: List everything that a new host gets. Otherwise it is counted, and disruptive changes are pointed out.
+    """
     unchanged = [name for name in plan.host_plans if name not in plan.changed_hosts]
     for name, host_plan in plan.host_plans.items():
         if not host_plan.is_empty:
             yield f"{name}  [{', '.join(plan.cluster.host(name).roles)}]  {plan.addresses[name].advertise}"
-            yield from (f"  {line}" for line in describe_host_plan(host_plan, diffs))
+            yield from (f"  {line}" for line in _host_lines(host_plan, diffs, verbose))
             yield ""
+    if not verbose and (lines := list(disruptions(plan))):
+        yield "disruptive changes"
+        yield from (f"  {line}" for line in lines)
+        yield ""
     if plan.acl_stale:
         yield f"cluster {plan.cluster.name}"
         yield "  ~ Consul's ACL policies and tokens"
@@ -64,6 +87,23 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
         yield "services"
         yield from (f"  {line}" for line in service_lines(plan))
         yield ""
+    yield from _procedure_lines(plan)
+    if unchanged:
+        label = "host configuration unchanged" if plan.has_changes or plan.retries else "nothing to do"
+        yield f"{label}: {', '.join(unchanged)}"
+
+
+def _host_lines(plan: HostPlan, diffs: bool, verbose: bool) -> Iterator[str]:
+    if verbose or not plan.is_new_host:
+        yield from describe_host_plan(plan, diffs)
+        return
+    yield f"+ new host: {count_additions(plan)} (--verbose lists them)"
+    existing = plan.without_additions()
+    if existing.files or existing.units:
+        yield from describe_host_plan(existing, diffs)
+
+
+def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
     if len(plan.levels) > 1:
         yield f"security is enabled in {len(plan.levels)} passes over all hosts, so that no host is disconnected"
     if plan.moves_to_mesh:
@@ -71,10 +111,7 @@ def plan_lines(plan: DeployPlan, diffs: bool) -> Iterator[str]:
 
         yield SUMMARY
     if plan.new_links:
-        yield f"one host of each pair must be reachable on UDP port {MESH_PORT}; the deploy tests the new links first"
-    if unchanged:
-        label = "host configuration unchanged" if plan.has_changes or plan.retries else "nothing to do"
-        yield f"{label}: {', '.join(unchanged)}"
+        yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
 
 
 def service_lines(plan: DeployPlan) -> Iterator[str]:
@@ -115,17 +152,31 @@ def image_lines(plan: DeployPlan) -> Iterator[str]:
 
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
     """Print a plan to stdout, colored like a diff if the terminal supports it."""
+    _print_colored(plan_lines(plan, diffs, is_verbose()), wrap=False)
+
+
+def show_summary(plan: DeployPlan, mention_diffs: bool) -> None:
+    """Print the short form of a plan to stdout."""
+    hint = ["--verbose shows every file and its diff"] if mention_diffs and any(host_summaries(plan)) else []
+    if lines := list(summary_lines(plan)):
+        _print_colored([*lines, *hint, ""], wrap=True)
+
+
+def _print_colored(lines: Iterable[str], wrap: bool) -> None:
+    """Print lines in the color of their sign. They are wrapped only in a terminal, so that a log can be searched."""
     from rich.text import Text
 
     terminal = create_console()
     if not terminal.is_terminal:
-        for line in plan_lines(plan, diffs):
-            print(line)
+        for line in lines:
+            print(line, flush=True)  # progress follows on stderr, often into the same log
         return
-    for line in plan_lines(plan, diffs):
+    wrapper = textwrap.TextWrapper(terminal.width, subsequent_indent=" " * 6, break_long_words=False, break_on_hyphens=False)
+    for line in lines:
         sign = line.strip()[:1]
-        style = {"+": "green", "-": "red", "~": "yellow", ">": "cyan", "@": "dim"}.get(sign, "")
-        terminal.print(Text(line, style=style if line.startswith("  ") else "bold"), soft_wrap=True)
+        style = {"+": "green", "-": "red", "~": "yellow", "!": "bold yellow", ">": "cyan", "@": "dim"}.get(sign, "")
+        text = wrapper.fill(line) if wrap else line
+        terminal.print(Text(text, style=style if line.startswith("  ") else "bold"), soft_wrap=True)
 
 
 def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
@@ -152,81 +203,3 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
             for name, host_plan in plan.host_plans.items()
         ],
     }
-
-
-class ConsoleProgress:
-    """Progress on stderr: one line per host and event, prefixed with the elapsed seconds.
-
-    Lines are never redrawn, so the output stays readable in a log or a pipe.
-    """
-
-    def __init__(self) -> None:
-        self._started_at = time.monotonic()
-        self._lock = Lock()
-        self._last: dict[str, str] = {}
-
-    def _print_line(self, text: str) -> None:
-        with self._lock:
-            print(f"{time.monotonic() - self._started_at:6.1f}s  {text}", file=sys.stderr, flush=True)
-
-    @property
-    def seconds(self) -> float:
-        return time.monotonic() - self._started_at
-
-    def plan(self, plan: DeployPlan, diffs: bool) -> None:
-        """Show the plan that is about to be applied."""
-        show_plan(plan, diffs)
-
-    def wave(self, title: str, hosts: Collection[str]) -> None:
-        self._print_line(f"{title}: {', '.join(hosts)}")
-
-    def step(self, host: str, text: str) -> None:
-        """Print a step. Consecutive steps of the same phase, such as placing files, share one line."""
-        if phase := self._phase(host, text):
-            self._print_line(f"  {host:<10} {phase}")
-
-    def _phase(self, host: str, text: str) -> str:
-        """Return the text to print for a step, or "" if it repeats the host's current phase."""
-        phase = _PHASES.get(text.split(" ")[0])
-        with self._lock:
-            repeated = phase is not None and self._last.get(host) == phase
-            self._last[host] = phase or text
-        return "" if repeated else phase or text
-
-    def done(self, host: str, text: str) -> None:
-        self._print_line(f"  {host:<10} done: {text}")
-
-    def failed(self, host: str, text: str) -> None:
-        self._print_line(f"  {host:<10} FAILED: {text}")
-
-
-class JsonProgress(ConsoleProgress):
-    """Progress on stdout: one JSON object per line.
-
-    Each object has `event` (plan, wave, step, done, failed or end) and the elapsed `seconds`.
-    """
-
-    def _emit(self, event: str, **fields: object) -> None:
-        line = json.dumps({"event": event, "seconds": round(self.seconds, 1), **fields})
-        with self._lock:
-            print(line, flush=True)
-
-    def plan(self, plan: DeployPlan, diffs: bool) -> None:  # noqa: ARG002  JSON progress has no diffs
-        self._emit("plan", **plan_json(plan, diffs=False))
-
-    def wave(self, title: str, hosts: Collection[str]) -> None:
-        self._emit("wave", text=title, hosts=list(hosts))
-
-    def step(self, host: str, text: str) -> None:
-        if phase := self._phase(host, text):
-            self._emit("step", host=host, text=phase)
-
-    def done(self, host: str, text: str) -> None:
-        self._emit("done", host=host, text=text)
-
-    def failed(self, host: str, text: str) -> None:
-        self._emit("failed", host=host, text=text)
-
-    def end(self, code: int) -> None:
-        """Emit the final event. If the deploy raises an error instead, the final event has `error` in place of `code`."""
-        self._emit("end", code=code)

@@ -7,6 +7,7 @@ import sys
 import textwrap
 import time
 from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 
 from invoke.exceptions import Exit
 
@@ -15,7 +16,9 @@ from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
 
 from ..common.formatting import sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
+from ..console.activity import Activity
 from ..console.output import print_message
+from ..console.verbosity import is_verbose
 from ..health import wait as health_wait
 from ..health.queries import manager_remotes
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
@@ -86,16 +89,7 @@ def wait_for_services(
     seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
     seconds += max((s.drain_timeout for s in changed if s.name in updated), default=0)  # stop-first drains before it starts
 
-    def converge() -> bool:
-        return health_wait.wait_until_converged(
-            fleet,
-            names,
-            seconds,
-            lambda text: print_message(f"services: {text}"),
-            lambda health: desired <= {s.name for s in health.services},
-            observer.observe,
-        )
-
+    converge = partial(_converge, fleet, names, seconds, desired, observer)
     is_ready = converge()
     if is_ready and not observer.failed and (watched := observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)):
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {WATCH_PERIOD:.0f} s")
@@ -120,6 +114,35 @@ def wait_for_services(
         show_failed_release_commands(fleet, changed)
         _report_not_ready(fleet, observer, desired)
     raise Exit(code=1)
+
+
+def _converge(fleet: Fleet, names: set[str] | None, seconds: float, desired: set[str], observer: _Observer) -> bool:
+    """Wait and show the progress. Unless the services converge, the latest progress stays on the screen."""
+    is_ready, latest = False, ""
+
+    def report(text: str) -> None:
+        print_message(f"services: {text}")
+
+    def update(text: str) -> None:
+        nonlocal latest
+        latest = text
+        activity.update({"": text})
+
+    with Activity("services") as activity:
+        try:
+            is_ready = health_wait.wait_until_converged(
+                fleet,
+                names,
+                seconds,
+                report,
+                lambda health: desired <= {s.name for s in health.services},
+                observer.observe,
+                progress=report if is_verbose() else update,
+            )
+        finally:
+            if latest and not is_ready:
+                report(latest)
+    return is_ready
 
 
 def _stays_ready(fleet: Fleet, observer: _Observer) -> bool:

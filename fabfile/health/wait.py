@@ -80,6 +80,7 @@ def wait_until_converged(
     observe: Callable[[ServicesHealth], None] = lambda _: None,
     *,
     routed: bool = True,
+    progress: Callable[[str], None] | None = None,
 ) -> bool:
     """Wait until the services have converged, and the routers and balancers of all live hosts lead to them.
 
@@ -91,6 +92,7 @@ def wait_until_converged(
         is_current: Returns whether a reading already reflects the latest services.yml.
         observe: Called with each reading.
         routed: False skips the wait for the routers and balancers.
+        progress: If given, it receives the progress, and `report` receives only problems.
 
     Returns:
         False on timeout, if placement is paused for the whole cluster, or if all pending services are stuck.
@@ -112,7 +114,7 @@ def wait_until_converged(
         if pending and waited > _ROUTING_NOTICE_DELAY:
             text = f"waiting for {pending}"
         if text != reported:
-            report(text)
+            (progress or report)(text)
             reported = text
         for line in notices.update(services, time.monotonic()):
             report(line)

@@ -77,7 +77,9 @@ def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, 
 
 
 @command(help={"name": "service to wait for (default: all)"})
-def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def deploy(
+    c: Context, name: str = "", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Apply services.yml to the cluster and wait until all services are ready."""
     from ..deploy.operations import DeployOptions, run_deploy
     from ..deploy.wait import wait_for_services
@@ -90,6 +92,7 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
         required_hosts=(),
         wait=False,
         rebuild_sources=True,
+        show_endpoints=True,
         retry=[name] if name else [service.name for service in services],
         on_applied=lambda fleet, work: wait_for_services(
             fleet, services, {name} if name else None, work.new_services, work.updated_services, allow_postponed=False
@@ -100,7 +103,9 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
 
 
 @command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
-def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def scale(
+    c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Set a service's replicas in services.yml, apply the change, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
         raise InputError([f"COUNT {quote_value(count)}: must be a number of instances"], f"inv service.scale {name} 3")
@@ -109,7 +114,7 @@ def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = F
 
 
 @command(positional=["name"], help={"name": "service name"})
-def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False) -> None:
     """Stop a service by setting `replicas: 0`, or stop the current run of a job."""
     cluster, services = load_with_services(inventory_)
     _require_service(services, name)
@@ -220,7 +225,14 @@ def start(c: Context, name: str, detach: bool = False, inventory_: str = "", deb
     help={"name": "service name", "state": "on or off", "page": "HTML file to show to visitors, next to services.yml"},
 )
 def maintenance(
-    c: Context, name: str, state: str, page: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    state: str,
+    page: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    verbose: bool = False,
+    debug: bool = False,
 ) -> None:
     """Turn `maintenance` on or off in services.yml. While it is on, the load balancers return a 503 page."""
     from ..deploy.file_edits import revert_on_failure
@@ -242,7 +254,9 @@ def maintenance(
 
 
 @command(positional=["name"], help={"name": "service name"})
-def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def rollback(
+    c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     from ..consul_client.api import query_first_server
     from ..deploy.plan.observe import probe_hosts, refuse_if_locked

@@ -89,11 +89,11 @@ def greetings() -> set[bytes]:
 
 @pytest.fixture
 def cluster(services_lab: Lab) -> Lab:
-    """The cluster on its original hosts, once the load balancer serves hello."""
+    """The cluster on its original hosts, once the load balancer serves hello. Commands print the default output."""
     if "127.0.7.7" in services_lab.inventory.read_text():
         replace_w1(services_lab, "w1", "127.0.7.4")
     eventually(lambda: serves(b"hello"))
-    return services_lab
+    return Lab(services_lab.inventory, verbose=False)
 
 
 def replace_w1(lab: Lab, node: str, address: str) -> None:

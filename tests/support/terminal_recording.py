@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
 import os
 import pty
 import re
+import struct
 import subprocess
 import termios
 import threading
@@ -46,8 +48,18 @@ _ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _IGNORED = re.compile(r"\r|\x1b\[\?25[hl]")  # carriage returns, and hiding or showing the cursor
 
 
+def set_terminal_size(fd: int, columns: int, lines: int) -> None:
+    fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", lines, columns, 0, 0))
+
+
 def run_in_terminal(
-    argv: Sequence[str], env: Mapping[str, str], directory: Path, timeout: float, *, confirm: bool = False
+    argv: Sequence[str],
+    env: Mapping[str, str],
+    directory: Path,
+    timeout: float,
+    *,
+    confirm: bool = False,
+    columns: int = COLUMNS,
 ) -> tuple[int, str]:
     """Run a command in a color terminal. Return its exit code and the text left on the screen, with color codes.
 
@@ -57,7 +69,7 @@ def run_in_terminal(
         subprocess.TimeoutExpired: The command ran for more than `timeout` seconds.
     """
     reader, writer = pty.openpty()
-    termios.tcsetwinsize(writer, (50, COLUMNS))
+    set_terminal_size(writer, columns, 50)
     output = bytearray()
 
     def read() -> None:
@@ -73,7 +85,7 @@ def run_in_terminal(
         code = subprocess.run(
             argv,
             cwd=directory,
-            env={**env, "TERM": "xterm-256color", "COLUMNS": str(COLUMNS), "LINES": "50"},
+            env={**env, "TERM": "xterm-256color", "COLUMNS": str(columns), "LINES": "50"},
             stdin=writer if confirm else subprocess.DEVNULL,
             stdout=writer,
             stderr=writer,

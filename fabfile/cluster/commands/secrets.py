@@ -34,7 +34,9 @@ _FILE_HELP = "file that contains the value (default: stdin, or prompt)"
 
 
 @command(positional=["kind"], help={"kind": "gossip, tokens, certs or mesh"})
-def rotate(c: Context, kind: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def rotate(
+    c: Context, kind: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
     from ...consul_client.secrets_version import check_vault_current
     from ...deploy.operations import DeployOptions, run_deploy

@@ -23,7 +23,15 @@ if TYPE_CHECKING:
         "version": "such as 1.22.7, or a local binary as ./FILE ({arch} expands to amd64, …)",
     },
 )
-def upgrade(c: Context, program: str, version: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def upgrade(
+    c: Context,
+    program: str,
+    version: str,
+    inventory_: str = "",
+    yes: bool = False,
+    verbose: bool = False,
+    debug: bool = False,
+) -> None:
     """Upgrade Consul or Caddy one host at a time, the Raft leader last. Safe to re-run if interrupted."""
     from ..upgrade import check_upgrade, run_upgrade
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import difflib
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 from ...common.formatting import sanitize
@@ -93,6 +93,18 @@ class HostPlan:
         """Whether nothing would change, including the recorded generation."""
         return self.is_recorded and not (
             self.interrupted or self.accounts or self.files or self.units or self.needs_daemon_reload
+        )
+
+    @property
+    def is_new_host(self) -> bool:
+        """Whether the host has no generation yet."""
+        return self.base == "-"
+
+    def without_additions(self) -> HostPlan:
+        """Return only the changes to files and units that the host already has."""
+        files = tuple(change for change in self.files if change.kind is not ChangeKind.CREATE)
+        return replace(
+            self, accounts=(), files=files, units=tuple(u for u in self.units if u.action is not UnitAction.START)
         )
 
     def restarts(self, unit: str) -> bool:

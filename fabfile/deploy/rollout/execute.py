@@ -52,6 +52,7 @@ from .new_managers import require_no_orphaned_workers, seed_epoch
 DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a slow link, or waiting for apt's lock
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
+_NOTICE_VERBS = ("keep", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
 _ORCHESTRATOR_UNIT, _ORCHESTRATOR_SERVICE = "nexus-orchestrator.service", "nexus-orchestrator"
 
 
@@ -88,7 +89,7 @@ def roll_out(
         if running:
             _save_snapshot(fleet.select(running), plan, progress)
         elif epoch := seed_epoch(fleet.select(plan.reachable_managers()), (fleet[name] for name in plan.facts)):
-            progress.step("managers", f"starting at epoch {epoch}: the workers have seen earlier ones")
+            progress.notice("managers", f"starting at epoch {epoch}: the workers have seen earlier ones")
         install_network_packages(fleet, plan, progress)
         if plan.docker_installs:
             install_docker([fleet[name] for name in plan.docker_installs], progress)
@@ -143,7 +144,7 @@ def roll_out(
 def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
     """Publish the hosts if they differ. The list is read again, because Consul may have been down during planning."""
     if not plan.host_changes and not has_leader(servers, timeout=0):
-        progress.step("cluster", "the list of hosts was not checked, because Consul has no leader")
+        progress.notice("cluster", "the list of hosts was not checked, because Consul has no leader")
         return
     published = read_published_hosts(servers)
     if (hosts := plan.hosts_to_publish(published)) != published:
@@ -178,10 +179,10 @@ def _save_snapshot(servers: Sequence[Remote], plan: DeployPlan, progress: Progre
             return
         name, errors = snapshots.store_snapshot(servers, plan.secrets, "deploy", archive)
     except HostError as error:
-        progress.step(error.host, f"snapshot skipped: {error.first_line}")
+        progress.notice(error.host, f"snapshot skipped: {error.first_line}")
         return
     for copy_error in errors:
-        progress.step(copy_error.host, f"failed to store snapshot {name}: {copy_error.first_line}")
+        progress.notice(copy_error.host, f"failed to store snapshot {name}: {copy_error.first_line}")
 
 
 def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
@@ -222,7 +223,8 @@ def apply_on_hosts(fleet: Fleet, host_plans: Mapping[str, HostPlan], actor: str,
 
             def on_step(text: str) -> None:
                 notify_undo(text)
-                progress.step(name, text)
+                report = progress.notice if text.partition(" ")[0] in _NOTICE_VERBS else progress.step
+                report(name, text)
 
             apply_plan(remote, host_plan, actor, on_step)
         apply.disarm_firewall_undo(fleet.cluster, remote, host_plan)
@@ -356,7 +358,7 @@ def wait_for_tokens(fleet: Fleet, facts: Mapping[str, Facts], progress: Progress
         time.sleep(_TOKEN_POLL_INTERVAL)
         rejected = _hosts_with_rejected_tokens(fleet.probe([fleet[name] for name in rejected])[0])
     for name in rejected:
-        progress.step(name, "Consul still rejects an agent's token: inv status")
+        progress.notice(name, "Consul still rejects an agent's token: inv status")
 
 
 def _hosts_with_rejected_tokens(facts: Mapping[str, Facts]) -> list[str]:

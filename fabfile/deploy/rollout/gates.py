@@ -253,7 +253,7 @@ class WaveGates:
         self._healthy = set(quorum.healthy if quorum else ()) - unhealthy.keys()
         if not self._first_start:
             for name, problem in sorted(unhealthy.items()):
-                progress.step(name, f"its Consul {problem}; already unhealthy before the deploy, so not waiting for it")
+                progress.notice(name, f"its Consul {problem}; already unhealthy before the deploy, so not waiting for it")
 
     def before(self, wave: Wave) -> None:
         """Warn if restarting a manager in this wave briefly leaves the cluster without a leader."""
@@ -267,7 +267,9 @@ class WaveGates:
         )
         for name in wave.hosts:
             if self._plan.host_plans[name].restarts("consul.service") and not quorum.survives_without(name):
-                self._progress.step(name, f"Consul has no leader while this host restarts: {reason}; services keep running")
+                self._progress.notice(
+                    name, f"Consul has no leader while this host restarts: {reason}; services keep running"
+                )
 
     def after(self, wave: Wave) -> None:
         """Wait until the wave's hosts are healthy. Raises ApplyError on timeout."""
@@ -278,7 +280,7 @@ class WaveGates:
         managers = [n for n in wave.hosts if self._plan.cluster.host(n).has_role("manager")]
         self._running |= set(managers)
         if blocker := self._bootstrap_blocker():
-            self._progress.step(wave.hosts[-1], blocker)
+            self._progress.notice(wave.hosts[-1], blocker)
             self._deferred += managers
             return
         servers = [self._fleet[n] for n in managers]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -22,9 +23,12 @@ from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.source import SOURCE_MOUNT_PATH
 from ...config.yaml.file_reader import PathRefusedError
+from ...console.activity import collapsed_output
+from ...console.verbosity import is_verbose
 from .model import published_source_digests, published_static_digests, with_source_digests
 
 _STDERR = 2
+_OUTPUT_POLL_INTERVAL = 0.2  # seconds
 
 
 def build_and_pack_sources(
@@ -133,18 +137,52 @@ def _describe_error(path: str, error: ValueError | OSError) -> str:
 
 
 def _run_build(argv: Sequence[str], directory: Path, report: Reporter) -> None:
-    """Run a build command. Its output goes to stderr, because stdout is reserved for data."""
+    """Run a build command. Its output goes to stderr if it fails, or with --verbose."""
     report(f"build: {' '.join(argv)}")
     started_at = time.monotonic()
-    try:
-        code = subprocess.run(argv, cwd=directory, stdin=subprocess.DEVNULL, stdout=_STDERR, check=False).returncode
-    except OSError as error:
-        raise NexusError(f"build: {argv[0]}: {(error.strerror or str(error)).lower()}", "nothing was changed") from error
-    if code:
-        raise NexusError(
-            f"build: {' '.join(argv)} failed with exit code {code}", "nothing was changed; see its output above"
-        )
+    with collapsed_output("build") as output:
+        try:
+            code = _run_with_output(argv, directory, output)
+        except OSError as error:
+            raise NexusError(f"build: {argv[0]}: {(error.strerror or str(error)).lower()}", "nothing was changed") from error
+        if code:
+            raise NexusError(
+                f"build: {' '.join(argv)} failed with exit code {code}", "nothing was changed; see its output above"
+            )
     report(f"build: done ({time.monotonic() - started_at:.1f} s)")
+
+
+def _run_with_output(argv: Sequence[str], directory: Path, output: Reporter) -> int:
+    """Run a command and return its exit code. With --verbose, it writes to stderr directly and keeps its colors."""
+    if is_verbose():
+        return subprocess.run(argv, cwd=directory, stdin=subprocess.DEVNULL, stdout=_STDERR, check=False).returncode
+    pending = b""
+    with subprocess.Popen(
+        argv, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
+        try:
+            for chunk in _read_until_exit(process):
+                *lines, pending = (pending + chunk).split(b"\n")
+                for line in lines:
+                    output(line.decode(errors="replace").rstrip())
+            if pending:
+                output(pending.decode(errors="replace"))
+            return process.wait()
+        finally:
+            process.kill()
+
+
+def _read_until_exit(process: subprocess.Popen[bytes]) -> Iterator[bytes]:
+    """Yield the output without waiting for the end of the pipe, which a daemon started by the build can keep open."""
+    assert process.stdout is not None  # noqa: S101
+    while True:
+        has_exited = process.poll() is not None
+        if select.select([process.stdout], [], [], 0 if has_exited else _OUTPUT_POLL_INTERVAL)[0]:
+            if not (chunk := os.read(process.stdout.fileno(), 65536)):
+                return
+            yield chunk
+        elif has_exited:
+            return
 
 
 def _check_required_paths(service: Service, version: SourceVersion) -> None:

@@ -44,7 +44,7 @@ def prune_unused(
             specs = (*needed, *(service.spec() for service in plan.services))
             store.pin(cluster_id, {source.sha256 for source in sources_of(specs)})
     except (HostError, LockBusyError, OSError) as error:
-        progress.step("cluster", f"old versions were not removed: {error}")
+        progress.notice("cluster", f"old versions were not removed: {error}")
 
 
 def _has_sources(plan: DeployPlan, host: str) -> bool:
@@ -83,5 +83,5 @@ def _prune_hosts(
                 progress.step(name, f"{line}: no longer needed")
 
         for error in for_each_host([fleet[name] for name in hosts], prune)[1]:
-            progress.step(error.host, f"old versions were not removed: {error.first_line}")
+            progress.notice(error.host, f"old versions were not removed: {error.first_line}")
     return needed

@@ -17,6 +17,7 @@ from ...config.model.cluster import Cluster, Host
 from ...config.model.image import ImagePlan, LocalImage
 from ...config.model.service import Published, Service, Services
 from ...config.services.warnings import find_anonymous_volume_warnings
+from ...console.activity import collapsed_output
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
 from . import model
@@ -77,7 +78,10 @@ def _build_local_images(
             if service.image_build and services.source:
                 report(f"{service.name}: building {reference}")
                 arch = model.common_arch(names, facts)
-                docker.build_image(service.image_build, services.source.parent, cluster.state, reference, arch, report)
+                with collapsed_output(f"building {service.name}") as output:
+                    docker.build_image(
+                        service.image_build, services.source.parent, cluster.state, reference, arch, report, output
+                    )
             try:
                 built[key] = model.parse_local_image(reference, docker.inspect_image(reference))
             except (LookupError, TypeError, AttributeError) as error:

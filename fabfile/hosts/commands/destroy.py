@@ -34,12 +34,13 @@ def destroy(
     inventory_: str = "",
     json: bool = False,
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Restore hosts to their state before the first deploy. Safe to re-run if interrupted or if a host was unreachable."""
     from ...consul_client.secrets_version import check_vault_current
     from ...deploy.plan.observe import refuse_if_locked
-    from ...deploy.views import ConsoleProgress
+    from ...deploy.progress_views import create_progress
     from ...facts.identity import read_identities, resolve_cluster_id
     from ...facts.managers import running_managers
     from ...ssh.fleet import Fleet
@@ -78,10 +79,11 @@ def destroy(
             print_message("nothing was changed" if to_clean or must_archive else "nothing to remove")
             raise Exit(code=1 if plan.unreachable and not dry_run else 0)
         confirm_by_name(_confirmation_prompt(inventory, to_clean, plan, volumes=volumes), inventory.name, yes)
-        progress = ConsoleProgress()
-        cleaned, errors = hosts_destroy.destroy_hosts(
-            fleet, plan, cluster_id, remaining, facts, volumes=volumes, progress=progress
-        )
+        progress = create_progress()
+        with progress.running():
+            cleaned, errors = hosts_destroy.destroy_hosts(
+                fleet, plan, cluster_id, remaining, facts, volumes=volumes, progress=progress
+            )
     failed = {error.host: error for error in errors}
     views.show_leftovers(cleaned)
     print_errors(*errors)

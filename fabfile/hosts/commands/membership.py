@@ -83,6 +83,7 @@ def add(
     fingerprint: str = "",
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Add a host with any role: pin its key, add it to hosts.yml, deploy it, and wait until it has joined."""
@@ -109,6 +110,7 @@ def add_worker(
     fingerprint: str = "",
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Add a worker. Short for host.add ADDRESS --roles worker."""
@@ -151,6 +153,7 @@ def remove(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
@@ -250,6 +253,7 @@ def replace(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""

@@ -37,6 +37,7 @@ class Lab:
     """A handle for running `inv` and host commands on the lab. It has its own inventory, so the shipped one is safe."""
 
     inventory: Path
+    verbose: bool = True  # most tests match individual files and steps
 
     def inv(
         self, *arguments: str, timeout: float = 180, env: dict[str, str] | None = None, new_interpreter: bool = False
@@ -102,7 +103,13 @@ class Lab:
         return [sys.executable, "-m", "invoke", "--search-root", str(checkout), *arguments]
 
     def env(self, extra: dict[str, str] | None = None) -> dict[str, str]:
-        return {**os.environ, "NEXUS_HOSTS": str(self.inventory), "COLUMNS": "200", **(extra or {})}
+        return {
+            **os.environ,
+            "NEXUS_HOSTS": str(self.inventory),
+            "NEXUS_VERBOSE": str(int(self.verbose)),
+            "COLUMNS": "200",
+            **(extra or {}),
+        }
 
     def inv_ok(self, *arguments: str, **kwargs: Any) -> str:
         """Run `inv`, assert that it succeeds, and return stdout and stderr."""
@@ -164,7 +171,7 @@ class Lab:
         assert old in text
         other = self.inventory.with_name(f"{tmp_path.name}.yml")
         other.write_text(text.replace(old, new))
-        return Lab(other)
+        return Lab(other, self.verbose)
 
     def wait_active(self, host: str, *units: str) -> None:
         """Wait until all units are active. A single `is-active` for several units would succeed if any one is active."""

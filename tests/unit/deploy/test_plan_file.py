@@ -25,7 +25,7 @@ from fabfile.deploy import plan_file
 from fabfile.deploy.operations import DeployOptions, run_deploy
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.planner import DeployPlan
-from fabfile.deploy.views import JsonProgress
+from fabfile.deploy.progress_views import JsonProgress
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import Facts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck

@@ -51,8 +51,11 @@ def test_revision_changes_only_when_source_changes(project: Project) -> None:
     assert first.service("web").revision == same.service("web").revision != changed.service("web").revision
 
 
-def test_build_runs_before_packing(project: Project, capfd: pytest.CaptureFixture[str]) -> None:
+def test_build_runs_before_packing(
+    project: Project, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     """It runs in the directory of services.yml. Its output goes to stderr, because stdout may be JSON."""
+    monkeypatch.setenv("NEXUS_VERBOSE", "1")
     before = project.build().service("web").revision
     assert project.build(WEB + ", build: [sh, -c, 'echo built; echo more >>dist/serve']").service("web").revision != before
     assert capfd.readouterr() == ("", "built\n")

@@ -1,0 +1,49 @@
+"""List the URLs and published ports of services. They come from the configuration, and are not requested."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from nexus_agents.protocol.spec import PortProtocol
+
+from ..config.model.cluster import Cluster, Host
+from ..config.model.ports import port_ranges_by_protocol
+from ..config.model.service import Service, Services
+from ..facts.addresses import HostAddress
+
+
+def endpoint_lines(cluster: Cluster, services: Services, addresses: Mapping[str, HostAddress]) -> list[str]:
+    """Return an aligned line for each route and published port: `web  https://example.org/`."""
+    public = {host.name: _public_address(host, addresses.get(host.name)) for host in cluster.hosts}
+    balancers = [public[host.name] for host in cluster.hosts_with_role("loadbalancer")]
+    rows = []
+    for service in services:
+        workers = [public[host.name] for host in cluster.hosts if service.can_run_on(host)]
+        rows += [(service.name, text) for text in (*_urls(service, balancers), *_ports(service, balancers, workers))]
+    width = max((len(name) for name, _ in rows), default=0)
+    return [f"{name:<{width}}  {text}" for name, text in rows]
+
+
+def _public_address(host: Host, address: HostAddress | None) -> str:
+    """Prefer the SSH address, which the operator can reach, unless it is an ssh_config alias or a local tunnel."""
+    is_usable = ("." in host.ssh or ":" in host.ssh) and host.ssh != "127.0.0.1"
+    name = host.ssh if is_usable or address is None else address.advertise
+    return f"[{name}]" if ":" in name else name
+
+
+def _urls(service: Service, balancers: list[str]) -> Iterator[str]:
+    for route in service.all_routes if balancers else ():
+        origin = f"http://{balancers[0]}" if route.domain == "*" else f"https://{route.domain}"
+        yield f"{origin}{route.path}{' (in maintenance)' if service.maintenance else ''}"
+
+
+def _ports(service: Service, balancers: list[str], workers: list[str]) -> Iterator[str]:
+    by_address: dict[str, list[tuple[PortProtocol, int]]] = {}
+    for port in service.spec().ports:
+        if port.public and (hosts := balancers[:1] if port.on_balancers else workers):
+            address = port.address or (hosts[0] if len(hosts) == 1 else "")
+            by_address.setdefault(address, []).append((port.protocol, port.host))
+    for address, ports in by_address.items():
+        for protocol, spans in port_ranges_by_protocol(ports):
+            for span in spans:
+                yield f"{protocol}://{address}:{span}" if address else f"port {span}/{protocol} on the workers that run it"

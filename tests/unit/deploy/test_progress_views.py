@@ -1,0 +1,73 @@
+"""The default output of a deploy hides steps and builds, but not after a failure."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from fabfile.common.errors import NexusError
+from fabfile.console.verbosity import verbose_output
+from fabfile.deploy.progress_views import create_progress
+from fabfile.deploy.uploads.build_sources import _run_build
+
+
+def run_wave(outcome: str) -> None:
+    progress = create_progress()
+    with progress.running():
+        progress.notice("m1", "snapshot skipped")
+        progress.wave("workers", ["w1", "w2"])
+        for host in ("w1", "w2"):
+            for step in ("put /a", "put /b", "restart consul.service"):
+                progress.step(host, step)
+        progress.done("w1", "2 files")
+        if outcome == "interrupted":
+            raise KeyboardInterrupt
+        getattr(progress, outcome)("w2", "details")
+
+
+def test_success_leaves_notices_and_one_line_per_wave(capsys: pytest.CaptureFixture[str]) -> None:
+    run_wave("done")
+    assert re.fullmatch(r"! m1: snapshot skipped\n✓ workers: w1, w2 \(\S+ s\)\n", capsys.readouterr().err)
+
+
+def test_failure_shows_the_steps_of_the_failed_host(capsys: pytest.CaptureFixture[str]) -> None:
+    run_wave("failed")
+    assert capsys.readouterr().err.splitlines()[1:] == [
+        "  w2  placing files",
+        "  w2  restart consul.service",
+        "  w2  FAILED: details",
+        "✗ workers: 1 of 2 done (w1)",
+    ]
+
+
+def test_interrupt_shows_where_each_host_was(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(KeyboardInterrupt):
+        run_wave("interrupted")
+    assert capsys.readouterr().err.endswith("1 of 2 done (w1)\n  w2  last step: restart consul.service\n")
+
+
+@pytest.mark.parametrize(("flag", "variable", "steps"), [(True, "", 2), (False, "1", 2), (False, "0", 0)])
+def test_verbose_shows_every_step(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, flag: bool, variable: str, steps: int
+) -> None:
+    monkeypatch.setenv("NEXUS_VERBOSE", variable)
+    with verbose_output(flag):
+        run_wave("done")
+    assert capsys.readouterr().err.count("restart consul.service") == steps
+
+
+def test_build_output_is_shown_only_after_a_failure(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    argv = [sys.executable, "-c", r"import sys; print('line\n' * 20000, end='last'); sys.exit(int(sys.argv[1]))"]
+    _run_build([*argv, "0"], tmp_path, print)
+    assert capfd.readouterr().err == ""
+    with pytest.raises(NexusError, match="exit code 3"):
+        _run_build([*argv, "3"], tmp_path, print)
+    assert capfd.readouterr().err.split() == ["line"] * 20000 + ["last"]
+
+
+def test_build_does_not_wait_for_its_daemon(tmp_path: Path) -> None:
+    _run_build(["sh", "-c", "(while [ ! -e stop ]; do sleep 0.1; done) &"], tmp_path, print)
+    (tmp_path / "stop").touch()
