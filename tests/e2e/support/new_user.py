@@ -31,13 +31,14 @@ _ROOT_CERTIFICATE = "/var/lib/caddy/caddy/pki/authorities/local/root.crt"
 
 @dataclass
 class NewUser:
-    """The user's terminal. `directory` follows `cd`."""
+    """The user's terminal. `directory` follows `cd`, and `variables` are set in the shell but not exported."""
 
     lab: Lab
     docker: engine.Engine
     home: Path
     directory: Path
     env: dict[str, str]
+    variables: dict[str, str]
 
     def attempt(self, script: str) -> tuple[int, str]:
         """Run a script, accepting its prompts. Return the exit code and the text left on the screen."""
@@ -45,6 +46,7 @@ class NewUser:
             (self.home / "ca.crt").write_text(self.lab.run(BALANCER, f"cat {_ROOT_CERTIFICATE}"))
         # A failed script must not leave its background job running.
         prologue = """trap 'pwd >"$HOME/cwd"; [ "${!:-0}" = 0 ] || kill $! 2>/dev/null || :' EXIT\n"""
+        prologue += "".join(f"{name}={value}\n" for name, value in self.variables.items())
         code, screen = run_in_terminal([_SHELL, "-ec", prologue + script], self.env, self.directory, 600, confirm=True)
         self.directory = Path((self.home / "cwd").read_text().strip())
         output = Text.from_ansi(screen).plain.replace(DOMAIN, SHOWN_DOMAIN)
@@ -87,8 +89,6 @@ def new_user(lab: Lab, home: Path, **variables: str) -> Iterator[NewUser]:
         "HOME": str(home),
         "PATH": f"{program.parent}:{env['PATH']}",
         "NEXUS_CACHE": str(cache_dir(os.environ)),
-        "DOMAIN": DOMAIN,
-        **variables,
     }
     with base_images.local_python(docker):
-        yield NewUser(lab, docker, home, home, env)
+        yield NewUser(lab, docker, home, home, env, {"DOMAIN": DOMAIN, **variables})
