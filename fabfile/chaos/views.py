@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ..common.paths import validate_output_path
-from ..console.output import print_json, print_message
+from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from . import operations
 
@@ -92,7 +92,7 @@ def show_plan(plan: DrillPlan, stderr: bool = True) -> None:
 
     grid = Table.grid(padding=(0, 2, 0, 0))
     for name, text in plan_lines(plan):
-        grid.add_row(Text(name, "bold red" if name.isupper() else "dim"), Text(text))
+        grid.add_row(Text(name, "bold red" if name.isupper() else "dim"), Text(substitute_program_name(text)))
     create_console(stderr).print(grid)
 
 

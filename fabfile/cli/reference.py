@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from invoke.context import Context
 
 from ..console.command import command
-from ..console.output import print_json
+from ..console.output import print_json, substitute_program_name
 from ..console.terminal import create_console
 
 if TYPE_CHECKING:
@@ -49,17 +49,13 @@ def _print_key_blocks(rows: Sequence[ReferenceRow]) -> None:
     from rich.padding import Padding
     from rich.text import Text
 
+    from ..config.reference import plain_text
+
     terminal = create_console()
     for row in rows:
-        terminal.print(Text(_strip_markdown(row.key), style="bold"))
-        for name, text in (("", row.doc), ("default", row.default), ("range", row.range)):
-            if text:
-                terminal.print(
-                    Padding(Text(f"{name}: {_strip_markdown(text)}" if name else _strip_markdown(text)), (0, 0, 0, 4))
-                )
+        terminal.print(Text(row.key.strip("`*"), style="bold"))
+        for name, markdown in (("", row.doc), ("default", row.default), ("range", row.range)):
+            if text := substitute_program_name(markdown):
+                terminal.print(Padding(Text(f"{name}: {plain_text(text)}" if name else plain_text(text)), (0, 0, 0, 4)))
         if row.replaces == "yes":
             terminal.print(Padding(Text("changing it replaces the running instances one at a time"), (0, 0, 0, 4)))
-
-
-def _strip_markdown(markdown: str) -> str:
-    return markdown.replace("`", "").replace("\\|", "|").replace("*", "").replace("[below](#checks)", "see docs/SERVICES.md")

@@ -28,7 +28,9 @@ _LEVEL_COLORS = {"ok": "#00745a", "warn": "#8a5a00", "bad": "#b93a0a", "off": "#
 _MAX_BODY_BYTES = 10_000
 _RERENDER_INTERVAL = 15.0  # seconds; parts that depend on the time are rendered again even if the state is unchanged
 _MIN_UPDATE_INTERVAL = 0.1  # seconds between updates sent to a browser
-ACCESS_DENIED_MESSAGE = "Access denied. The link from `inv dashboard` works once. To use another browser, run it again."
+ACCESS_DENIED_MESSAGE = (
+    "Access denied. The link from the dashboard command works once. To use another browser, run it again."
+)
 
 StartResponse = Callable[..., Any]
 LogStreamer = Callable[[str, str], Iterator[list[str]]]
@@ -140,7 +142,7 @@ class DashboardApp:
         if name == "look":
             self._refresh()
         elif self._runner is None:
-            raise InputError(["the dashboard is read-only"], "restart inv dashboard without --read-only")
+            raise InputError(["the dashboard is read-only"], "restart the dashboard without --read-only")
         elif name == "run":
             self._runner.start(build_action_argv(self._allowed_names(), body.get("action"), body.get("values")))
         elif name == "answer":

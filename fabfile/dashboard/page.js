@@ -45,7 +45,7 @@ function tick() {
   if (!lastMessageAt) return;
   if (idle > 4) {
     link.dataset.state = "lost";
-    link.textContent = `disconnected from inv dashboard; last update ${ago(idle)}`;
+    link.textContent = `disconnected from the dashboard; last update ${ago(idle)}`;
   } else if (updatedAt.cluster && now - updatedAt.cluster > 15) {
     link.dataset.state = "old";
     link.textContent = `no manager is reachable; services last updated ${ago(now - updatedAt.cluster)}`;
@@ -85,7 +85,7 @@ async function post(path, value) {
     const response = await fetch(path, { method: "POST", headers: { "X-Nexus": "1" }, body: JSON.stringify(value) });
     return response.ok ? null : await response.text();
   } catch {
-    return "inv dashboard is unreachable. Is it still running?";
+    return "The dashboard command is unreachable. Is it still running?";
   }
 }
 

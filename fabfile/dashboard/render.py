@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ..common import formatting
+from ..console.output import substitute_program_name
 from .logs import SELECTABLE_UNITS
 from .model.metrics import svg_path
 from .model.page import Page
@@ -56,7 +57,7 @@ def _template_environment() -> Environment:
         autoescape=True,
         trim_blocks=True,
         lstrip_blocks=True,
-        finalize=lambda value: formatting.sanitize_line(value) if type(value) is str else value,
+        finalize=lambda value: substitute_program_name(formatting.sanitize_line(value)) if type(value) is str else value,
     )
     env.globals |= {"signs": LEVEL_SYMBOLS, "lanes": LANES}
     env.filters |= {

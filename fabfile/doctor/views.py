@@ -23,7 +23,7 @@ _STYLES = {Severity.DOWN: "bold red", Severity.BROKEN: "red", Severity.SOON: "ye
 def show_diagnosis(diagnosis: Diagnosis) -> None:
     """Print the headline and then each finding. Commands are not wrapped, so that they can be copied."""
     width = min(shutil.get_terminal_size().columns, _MAX_WIDTH) - 1
-    print(diagnosis.headline(width), end="\n\n" if diagnosis.findings else "\n")
+    print(substitute_program_name(diagnosis.headline(width)), end="\n\n" if diagnosis.findings else "\n")
     for finding in diagnosis.findings:
         _show_finding(finding, width)
     if diagnosis.links:
@@ -68,7 +68,10 @@ def _show_finding(finding: Finding, width: int) -> None:
 
     since = "" if finding.since is None else f" (since {format_local_time(finding.since, '%Y-%m-%d %H:%M')})"
     lines = textwrap.wrap(
-        finding.line + since, max(width - _INDENT, 30), break_long_words=False, break_on_hyphens=False
+        substitute_program_name(finding.line) + since,
+        max(width - _INDENT, 30),
+        break_long_words=False,
+        break_on_hyphens=False,
     ) or [""]
     terminal = create_console()
     text = Text.assemble((finding.severity.label.ljust(_INDENT), _STYLES.get(finding.severity, "")), lines[0])

@@ -12,7 +12,7 @@ from ..common.errors import InputError
 from ..common.formatting import format_local_time
 from ..console.command import command
 from ..console.inputs import load_inventory
-from ..console.output import confirm, print_json, print_message
+from ..console.output import confirm, print_json, print_message, substitute_program_name
 
 if TYPE_CHECKING:
     from .history import LoggedEvent
@@ -51,7 +51,10 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
         for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check)
             if not json:
-                print(f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {check.detail}", flush=True)
+                print(
+                    f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {substitute_program_name(check.detail)}",
+                    flush=True,
+                )
     if json:
         print_json([check.json() for check in results])
     if not all(check.passed for check in results):
@@ -106,4 +109,7 @@ def _print_event(logged: LoggedEvent, json: bool) -> None:
         print(dumps(logged.json()), flush=True)
         return
     event = logged.event
-    print(f"{format_local_time(event.at)}  epoch {event.epoch:<3} {event.host:<8} {event.text}", flush=True)
+    print(
+        f"{format_local_time(event.at)}  epoch {event.epoch:<3} {event.host:<8} {substitute_program_name(event.text)}",
+        flush=True,
+    )

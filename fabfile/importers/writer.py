@@ -17,6 +17,7 @@ from typing import Any
 from ..common.formatting import sanitize
 from ..config.services.keys.table import SERVICE_KEYS
 from ..config.yaml.document import parse_yaml
+from ..console.output import substitute_program_name
 from .model import ImportNote, ProjectDraft, ServiceDraft
 from .values import referenced_secrets, required_variables
 
@@ -92,10 +93,10 @@ class RenderedFile:
         self.key_by_line[len(self.lines)] = (service, key)
 
 
-def render_services_file(project: ProjectDraft, source: str) -> RenderedFile:
-    """Render services.yml. `source` is the name of the input, for the header."""
+def render_services_file(project: ProjectDraft, source: str, title: str = "") -> RenderedFile:
+    """Render services.yml. The header names the input, `source`, and lists the next steps, unless `title` replaces both."""
     out = RenderedFile([], {})
-    for line in _render_header(project, source):
+    for line in _render_header(project, source, title):
         out.add(line)
     if project.networks:
         out.add("networks:")
@@ -134,11 +135,11 @@ def _render_with_anchor(service: str, key: str, value: Any, shared: SharedValue 
     ]
 
 
-def _render_header(project: ProjectDraft, source: str) -> Iterator[str]:
+def _render_header(project: ProjectDraft, source: str, title: str) -> Iterator[str]:
     yield from _render_comment(
-        f"Generated from {source} by inv service.import. Comments mark open decisions and unsupported settings."
+        title or f"Generated from {source} by inv service.import. Comments mark open decisions and unsupported settings."
     )
-    if steps := list_next_steps(project):
+    if not title and (steps := list_next_steps(project)):
         yield "#"
         yield "# Before the first deploy:"
         for step in steps:
@@ -214,7 +215,7 @@ def list_ignored_keys(project: ProjectDraft) -> list[str]:
 
 def _render_comment(text: str, indent: str = "", marker: str = "# ") -> list[str]:
     """Wrap text as comment lines. Line breaks and control characters are removed so that they cannot end the comment."""
-    sanitized = sanitize(" ".join(text.split()))
+    sanitized = substitute_program_name(sanitize(" ".join(text.split())))
     return textwrap.wrap(
         sanitized,
         _LINE_WIDTH,
@@ -281,6 +282,11 @@ def _render_mapping_item(key: str, name: str, value: Any) -> str:
     """Render one item of a block-style mapping."""
     unquoted = key in _DECIMAL_KEYS and isinstance(value, str) and _DECIMAL.fullmatch(value)
     return f"{_render_scalar(name, False)}: {value if unquoted else _render_flow(value, key in _STRING_KEYS, False)}"
+
+
+def render_value(value: Any) -> str:
+    """Render a value as one line of YAML. Strings remain strings, and are quoted only if necessary."""
+    return _render_flow(value, as_string=True)
 
 
 def _render_flow(value: Any, as_string: bool, in_flow: bool = True) -> str:

@@ -13,6 +13,7 @@ from rich.text import Text
 
 from nexus_agents.protocol.drills import DrillGuarantee
 
+from ...console.output import substitute_program_name
 from ..faults.model import Fault
 
 _MAX_WIDTH = 100
@@ -48,7 +49,7 @@ def show_faults(faults: Sequence[Fault], table: Mapping[str, DrillGuarantee], co
         console.print(Text(f"chaos.{fault.name}", style="bold"))
         grid = Table.grid(padding=(0, 2, 0, 0))
         for name, text in _fault_rows(fault, table):
-            grid.add_row(Text(name, "dim"), Text(text))
+            grid.add_row(Text(name, "dim"), Text(substitute_program_name(text)))
         console.print(Padding(grid, (0, 0, 1, 2)), width=width)
 
 

@@ -21,6 +21,7 @@ from ...common.formatting import (
     pluralize,
     sanitize_line,
 )
+from ...console.output import substitute_program_name
 from ..verdict.measures import Measure, MeasureKind, build_measures, compare_with_earlier, format_latencies
 from ..verdict.record import DrillRecord, count_verdicts, earlier_runs
 from .html import VERDICT_SYMBOLS
@@ -75,7 +76,8 @@ def render_summary(record: DrillRecord, history: Sequence[DrillRecord], page: Pa
         page: The path of the HTML report, which is never truncated.
     """
     rows = tuple(
-        Row(row.name, sanitize_line(row.text), row.max_lines, row.style) for row in _summary_rows(record, history, page)
+        Row(row.name, substitute_program_name(sanitize_line(row.text)), row.max_lines, row.style)
+        for row in _summary_rows(record, history, page)
     )
     return SummaryScreen(record.verdict, rows)
 

@@ -144,7 +144,7 @@ def _notes(evaluated: EvaluatedState) -> Iterator[str]:
     if evaluated.state.diagnostics_error:
         yield f"the full check failed ({evaluated.state.diagnostics_error}): run inv doctor --debug for details"
     if evaluated.state.stale:
-        yield "hosts.yml has changed: restart inv dashboard to load it"
+        yield "hosts.yml has changed: restart the dashboard to load it"
     if evaluated.diagnostics:
         yield from evaluated.diagnostics.health.notes
 

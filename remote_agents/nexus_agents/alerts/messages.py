@@ -22,7 +22,7 @@ def format_message(cluster: str, due: incidents.DueIncidents, host: str, now: fl
     parts += [f"Still firing after {format_duration(now - i.since)}: {_format_firing(i)}" for i in due.ongoing]
     state = NotificationState.FIRING if due.new or due.ongoing else NotificationState.RESOLVED
     text = "\n\n".join(parts)
-    text = text if len(text) <= MAX_TEXT else f"{text[:MAX_TEXT]}…\nFull list: inv alerts.list"
+    text = text if len(text) <= MAX_TEXT else f"{text[:MAX_TEXT]}…\nFull list: nexus alerts.list"
     urgent = any(i.condition.urgent for i in due.new)
     title = " ".join(f"{cluster}: {headline}{more}".split())[:200]  # an email subject must be a single line
     return Notification(

@@ -59,7 +59,7 @@ def cluster_conditions(
             text="no orchestrator is primary",
             resolved_text="an orchestrator is primary again",
             action="services keep running; nothing is scheduled, moved or scaled until a manager takes over",
-            next_command="inv status; docs/RUNBOOK.md, No primary",
+            next_command="nexus status; docs/runbook/no-primary.md",
             min_duration=rules["no_primary"],
             started_at=no_primary_since,
             urgent=True,
@@ -72,7 +72,7 @@ def cluster_conditions(
                 text=f"{host} is down: no other host can reach its Consul agent",
                 resolved_text=f"{host} is back",
                 action=_host_loss_impact(roles[host]),
-                next_command=f"inv doctor; to replace the machine: inv host.replace {host}",
+                next_command=f"nexus doctor; to replace the machine: nexus host.replace {host}",
                 host=host,
                 min_duration=rules["host_dead"],
                 urgent=True,
@@ -101,7 +101,7 @@ def _quorum_conditions(cluster: ClusterState, roles: Roles, min_duration: float)
             text=f"only {alive_count} of {len(managers)} managers are up, the minimum for a quorum",
             resolved_text="the cluster can tolerate a manager failure again",
             action="none yet; if another manager fails, nothing can be changed or rescheduled",
-            next_command=f"bring {' or '.join(dead)} back: inv doctor",
+            next_command=f"bring {' or '.join(dead)} back: nexus doctor",
             min_duration=min_duration,
             urgent=True,
         )
@@ -126,7 +126,7 @@ def failover_conditions(previous: PrimaryLock, primary: PrimaryLock | None, hand
             rule="failover",
             text=text,
             action="services kept running, and scheduling has resumed",
-            next_command="inv events",
+            next_command="nexus events",
             once=True,
         )
 
@@ -147,7 +147,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
                 text=f"service {name}: {passing} of {desired} instances are healthy" if passing else down,
                 resolved_text=f"service {name} has all its instances again",
                 action=_shortage_action(cluster, name),
-                next_command=f"inv service.logs {name}",
+                next_command=f"nexus service.logs {name}",
                 min_duration=max(rules["service_short"], NEW_SERVICE_GRACE if is_new else 0),
                 level=0 if passing else 1,
                 urgent=not passing,
@@ -166,7 +166,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
                 text=f"the release command of {name} failed: {single_line(release.reason) or 'unknown reason'}",
                 resolved_text=f"the release command of {name} is no longer failing",
                 action="the previous version keeps running; the new version does not start",
-                next_command=f"inv service.logs {name}; inv service.deploy runs it again",
+                next_command=f"nexus service.logs {name}; nexus service.deploy runs it again",
                 min_duration=rules["release"],
             )
 
@@ -185,7 +185,7 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
                 action="the previous version runs until the next deploy; data and release commands are not reverted"
                 if is_reverted
                 else "it is not reverted automatically",
-                next_command=f"inv service.logs {name}; inv service.{'deploy' if is_reverted else f'rollback {name}'}",
+                next_command=f"nexus service.logs {name}; nexus service.{'deploy' if is_reverted else f'rollback {name}'}",
                 min_duration=min_duration,
             )
 
@@ -209,7 +209,7 @@ def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Cond
             text=text,
             resolved_text=f"job {name} is no longer failing",
             action="the run is not retried",
-            next_command=f"inv service.logs {name}; inv service.start {name}",
+            next_command=f"nexus service.logs {name}; nexus service.start {name}",
             min_duration=min_duration,
         )
 
@@ -286,7 +286,7 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
         text=f"{name} on {host} {'is in a crash loop' if loop else 'crashed'}: {details}".rstrip(": "),
         resolved_text=f"{name} on {host} has stopped crashing",
         action="the worker restarts it with increasing delays" if paused else "systemd restarts it",
-        next_command=f"inv service.logs {keys.service_of(name)}; inv service.rollback {keys.service_of(name)}",
+        next_command=f"nexus service.logs {keys.service_of(name)}; nexus service.rollback {keys.service_of(name)}",
         host=host,
         min_duration=min_duration,
         level=int(loop),
@@ -329,7 +329,7 @@ def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, no
             and expires_at - now < rules["certificate"]
         ):
             yield _expiry_condition(
-                host, None, expires_at, now, "it is not renewed automatically", "inv secrets.rotate certs"
+                host, None, expires_at, now, "it is not renewed automatically", "nexus secrets.rotate certs"
             )
     for endpoint, served in sorted((cluster.certificates or {}).items()):
         if served and "certificate" in rules:
@@ -349,7 +349,7 @@ def _disk_conditions(host: str, disks: Mapping[str, float], rules: Rules, previo
                 text=f"disk {mount} on {host} is {percent} % full",
                 resolved_text=f"disk {mount} on {host} has enough free space again",
                 action="nothing is deleted automatically",
-                next_command=f"inv host.exec {host} -- du -xh --max-depth=2 {mount}",
+                next_command=f"nexus host.exec {host} -- du -xh --max-depth=2 {mount}",
                 host=host,
                 level=int(percent >= DISK_CRITICAL_PERCENT),
                 urgent=percent >= DISK_CRITICAL_PERCENT,
@@ -369,7 +369,7 @@ def _agent_conditions(host: str, facts: HostFacts, rules: Rules, now: float) -> 
             text=f"{unit} on {host} {reason}",
             resolved_text=f"{unit} on {host} is healthy again",
             action=_UNIT_IMPACT.get(unit, "services on the host keep running, but it receives no changes"),
-            next_command=f"inv doctor; inv deploy --hosts {host}",
+            next_command=f"nexus doctor; nexus deploy --hosts {host}",
             host=host,
             min_duration=rules["agent"],
         )
@@ -384,7 +384,7 @@ def _snapshot_conditions(host: str, facts: HostFacts, rules: Rules, now: float) 
             text=f"{host} has not taken a snapshot of the cluster state for {format_duration(now - taken_at)}",
             resolved_text=f"{host} is taking snapshots again",
             action="the snapshot timer keeps retrying",
-            next_command=f"inv host.logs {host} --unit nexus-snapshot",
+            next_command=f"nexus host.logs {host} --unit nexus-snapshot",
             host=host,
         )
 
@@ -392,7 +392,7 @@ def _snapshot_conditions(host: str, facts: HostFacts, rules: Rules, now: float) 
 def _served_certificate_conditions(endpoint: str, served: Certificate, warning: float, now: float) -> Iterator[Condition]:
     """Yield the condition for a missing or expiring certificate. `warning` is the threshold, in seconds before expiry."""
     host, _, domain = endpoint.partition(" ")
-    runbook, remaining = "docs/RUNBOOK.md, Certificate problems", served.not_after - now
+    runbook, remaining = "docs/runbook/certificate-errors.md", served.not_after - now
     if served.is_missing:
         yield Condition(
             id=f"{CERTIFICATE_ID_PREFIX}{host}:{domain}",
@@ -412,7 +412,7 @@ def _served_certificate_conditions(endpoint: str, served: Certificate, warning: 
             served.not_after,
             now,
             "custom certificates are not renewed automatically",
-            "replace the certificate that `tls` in services.yml refers to; inv service.deploy",
+            "replace the certificate that `tls` in services.yml refers to; nexus service.deploy",
         )
     elif remaining < min(warning, (served.not_after - served.not_before) / _RENEWAL_OVERDUE_DIVISOR):
         yield _expiry_condition(host, domain, served.not_after, now, "Caddy has failed to renew it and is retrying", runbook)
@@ -449,7 +449,7 @@ def _drift_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition
                 text=f"{host} differs from its last deploy: {drift[0][:200]}{more}",
                 resolved_text=f"{host} matches its last deploy again",
                 action="nothing is reverted automatically",
-                next_command=f"inv plan --hosts {host}; inv deploy --hosts {host}",
+                next_command=f"nexus plan --hosts {host}; nexus deploy --hosts {host}",
                 host=host,
             )
 
@@ -460,9 +460,9 @@ def _drill_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition
     newest = {single_line(run.drill): run for run in runs}
     for name, run in sorted(newest.items()):
         if run.verdict == "FAIL" and "drill" in rules:
-            action, next_command = "the fault was reverted", "inv chaos.report"
+            action, next_command = "the fault was reverted", "nexus chaos.report"
             if legacy.undo_failed(run):
-                action, next_command = "the host keeps trying to revert the fault", "inv chaos.heal"
+                action, next_command = "the host keeps trying to revert the fault", "nexus chaos.heal"
             yield Condition(
                 id=f"drill:{name}",
                 rule="drill",

@@ -240,7 +240,7 @@ def test_page_reports_stale_data_and_disconnection(browser: Any, run_dashboard: 
     browser.get(dashboard.auth.link)
     wait_until(lambda: "no manager is reachable; services last updated" in text(browser, "#link"))
     dashboard.stop()
-    wait_until(lambda: "disconnected from inv dashboard" in text(browser, "#link"))
+    wait_until(lambda: "disconnected from the dashboard" in text(browser, "#link"))
     save_screenshot(browser, "not-connected")
 
 

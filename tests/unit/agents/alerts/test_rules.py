@@ -61,9 +61,9 @@ def test_expiring_or_missing_certificate_raises_a_condition(served: Certificate 
 @pytest.mark.parametrize(
     ("reason", "undo_failed", "command"),
     [
-        ("any text", True, "inv chaos.heal"),
-        ("The undo failed: no answer.", False, "inv chaos.heal"),  # from release 0.2.0
-        ("any text", False, "inv chaos.report"),
+        ("any text", True, "nexus chaos.heal"),
+        ("The undo failed: no answer.", False, "nexus chaos.heal"),  # from release 0.2.0
+        ("any text", False, "nexus chaos.report"),
     ],
 )
 def test_a_failed_undo_changes_the_suggested_command(reason: str, undo_failed: bool, command: str) -> None:
