@@ -12,16 +12,18 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.console.command import command
 from fabfile.console.inputs import load_inventory
 from fabfile.console.output import confirm, print_message
+from fabfile.lab.requirements import require_linux
 
 from .testing import Step, run_steps
 
+_ALTERNATIVE = "read the results in docs/benchmarks.md"
 _HELP = {
     "runs": "number of runs per tool or fault (default: 5; scale, balancer, maintenance: 3)",
     "counts": "comma-separated fleet sizes (default: 1,10,100,1000)",
     "delays": "comma-separated round-trip times in ms (default: 0,20,100)",
     "only": "comma-separated names of the faults to inject (default: all)",
     "leader": "also inject the primary's faults while its host is the Raft leader",
-    "report": "file to write the results to (default: docs/BENCHMARKS.md)",
+    "report": "file to write the results to (default: benchmarks/results.md)",
 }
 
 
@@ -33,6 +35,7 @@ def deploy(
     from tests.bench import deploy as bench_deploy
     from tests.bench.harness.targets import lab_targets
 
+    require_linux(_ALTERNATIVE)
     cluster = load_inventory(inventory_)
     targets = lab_targets(cluster, Path())  # reject hosts outside the lab before prompting
     confirm(f"Repeatedly wipe {', '.join(t.name for t in targets)} of cluster {cluster.name}?", yes)
@@ -54,6 +57,7 @@ def scale(
     from tests.bench import scale as bench_scale
     from tests.bench.lab.endpoints import parse_counts, parse_delays
 
+    require_linux(_ALTERNATIVE)
     sizes, round_trips = parse_counts(counts), parse_delays(delays)
     confirm("Wipe the lab's spare node (127.0.7.7)?", yes)
     _publish({"bench.scale": bench_scale.measure(sizes, round_trips, _validate_runs(runs), print_message)}, report)
@@ -66,6 +70,7 @@ def balancer(
     """Compare the load balancer's throughput with a bare Caddy. Needs the deployed lab; takes 5 minutes."""
     from tests.bench.balancer import benchmark
 
+    require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     confirm(f"Repeatedly change the services of cluster {cluster.name} under load?", yes)
     _publish({"bench.balancer": benchmark.measure(cluster, count, print_message)}, report)
@@ -91,6 +96,7 @@ def change(
     from tests.bench.change import benchmark as change_benchmark
     from tests.bench.maintenance.benchmark import require_spare
 
+    require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     if deploys < 1:
         raise InputError([f"--deploys: must be at least 1, not {deploys}"], "--deploys 20")
@@ -106,6 +112,7 @@ def maintenance(
     """Time draining, removing and replacing hosts, and restoring a snapshot. Needs the deployed lab."""
     from tests.bench.maintenance import benchmark as maintenance_benchmark
 
+    require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     maintenance_benchmark.require_spare(cluster)
     confirm(f"Repeatedly replace hosts of cluster {cluster.name} and wipe its managers and the spare node?", yes)
@@ -120,6 +127,7 @@ def network(
     from tests.bench.maintenance.benchmark import require_spare
     from tests.bench.network import benchmark as network_benchmark
 
+    require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     require_spare(cluster)
     confirm(f"Temporarily add a service to cluster {cluster.name}, and wipe the spare node?", yes)
@@ -143,6 +151,7 @@ def failover(
     from tests.bench.harness import document
     from tests.bench.lab.cluster import require_lab
 
+    require_linux(_ALTERNATIVE)
     cluster, names = load_inventory(inventory_), select_scenarios(only, leader)
     count, path = _validate_runs(runs), Path(report) if report else document.BENCHMARKS
     require_lab(cluster)
@@ -159,6 +168,7 @@ def failover(
 @command()
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
     """Run the tests that record timings. Replaces the lab, then removes it."""
+    require_linux(_ALTERNATIVE)
     confirm("Replace the lab and run the tests that record timings?", yes)
     options = ("--timings", "--verbose")
     # Separate runs, so that the lab does not slow the unit tests down.

@@ -1,1 +1,1 @@
-"""Run and measure the tools under comparison, and write the results to docs/BENCHMARKS.md."""
+"""Run and measure the tools under comparison, and write the results to benchmarks/results.md."""

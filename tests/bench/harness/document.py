@@ -1,4 +1,4 @@
-"""Write docs/BENCHMARKS.md. Each benchmark has one section, which its next run replaces."""
+"""Write benchmarks/results.md. Each benchmark has one section, which its next run replaces."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from fabfile.common.atomic_write import write_atomically
 from tests.bench.harness.report import render_section, replace_section
 from tests.bench.harness.tools import ROOT
 
-BENCHMARKS = ROOT / "docs" / "BENCHMARKS.md"
+BENCHMARKS = ROOT / "benchmarks" / "results.md"
 
 
 def write_section(command: str, parts: Sequence[str], path: Path) -> None:
