@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../schema/hosts.schema.json
 # Every key of hosts.yml, with its meaning and default. A test checks that no key is missing.
-# A real file is much shorter: see three-managers.yml. The addresses are reserved for documentation.
+# A real file is much shorter: `nexus init` writes one. The addresses are reserved for documentation.
 
 # Required. The cluster's name: lowercase letters, digits, - and _. It also names the state directory, which contains
 # keys and secrets: .nexus/<cluster> next to this file, or $NEXUS_STATE/<cluster>.
@@ -28,7 +28,7 @@ network_range: 10.77.0.0/16
 firewall: true
 
 # Another firewall, such as a cloud image's iptables rules, can block the cluster's ports. With `true`, a deploy inserts
-# accept rules for those ports before that firewall's rules, and `inv plan` shows them. firewalld is not supported.
+# accept rules for those ports before that firewall's rules, and `nexus plan` shows them. firewalld is not supported.
 # Default: only print a warning.
 firewall_coexist: true
 
@@ -38,7 +38,7 @@ firewall_coexist: true
 https: {email: ops@example.org, internal: false, authority: "https://ca.example.org/acme/acme/directory"}
 
 # Logins for private registries, by the name used in images (`docker.io` is Docker Hub). The password is the name of
-# a secret: inv secrets.set GHCR_TOKEN
+# a secret: nexus secrets.set GHCR_TOKEN
 registries:
   ghcr.io: {username: me, password: GHCR_TOKEN}
 
@@ -46,13 +46,13 @@ registries:
 # is passed to the services. Default: the client address is the source of the connection.
 trusted_proxies: [198.51.100.128/25]
 
-# Snapshots of Consul's state on every manager, for inv snapshot.restore. Default: hourly, keeping 24.
+# Snapshots of Consul's state on every manager, for nexus snapshot.restore. Default: hourly, keeping 24.
 snapshots: {every: 30m, keep: 48}
 
 # Run drills automatically on a schedule, in UTC. A drill is skipped if the cluster is unhealthy. Default: never.
 drills: {schedule: "Sun 04:00", only: [kill-service, kill-primary]}
 
-# Alert channels: configure one or more. ${secret:NAME} refers to a secret: inv secrets.set NAME
+# Alert channels: configure one or more. ${secret:NAME} refers to a secret: nexus secrets.set NAME
 alerts:
   webhook:
     url: https://hooks.example.org/nexus
@@ -75,14 +75,14 @@ alerts:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
      failover: true, loop: true, release: true, rollout: true, job: true, drift: true, drill: true}
 
-# The addresses that can scrape metrics on port 8303, with TLS and a token. inv metrics --prometheus DIRECTORY writes
-# the scrape configuration. Default: only inv metrics can read them.
+# The addresses that can scrape metrics on port 8303, with TLS and a token. nexus metrics --prometheus DIRECTORY writes
+# the scrape configuration. Default: only nexus metrics can read them.
 metrics_from: [203.0.113.7]
 
 # The addresses that can connect with SSH. They must include your own. Default: any address.
 admin_from: [203.0.113.0/24, 2001:db8::/48]
 
-# Stricter limits for drills than the built-in guarantees, whose names are in inv chaos.list --json: the seconds from
+# Stricter limits for drills than the built-in guarantees, whose names are in nexus chaos.list --json: the seconds from
 # the fault or its undo until recovery (recover_s) or detection (detect_s), and the number of failed requests.
 promises:
   kill-service: {recover_s: 5, failed_requests: 10}
@@ -113,7 +113,7 @@ hosts:
     port: 2222
     key: ~/.ssh/m1_ed25519
     gateway: none
-    # The preferred primary; at most one manager. `inv promote` changes the primary later.
+    # The preferred primary; at most one manager. `nexus promote` changes the primary later.
     # Default: the first manager to acquire the lock.
     primary: true
     # Overrides the cluster's setting for this host.

@@ -54,7 +54,7 @@ services:
       GREETING: ${GREETING:-Hello}  # from your environment or the .env next to this file; $$ is a literal $
       QUEUE_URL: amqp://web:${secret:QUEUE_PASSWORD}@queue  # a secret inside a value; see secrets below
     env_file: web.env            # a file with one NAME=value per line, or a list of files; env takes precedence
-    # Secrets from the cluster's vault, set with `inv secrets.set DB_PASSWORD`. Each is available as a file, here
+    # Secrets from the cluster's vault, set with `nexus secrets.set DB_PASSWORD`. Each is available as a file, here
     # /run/secrets/DB_PASSWORD, and if it is a single line, as an environment variable, here PGPASSWORD.
     # `[DB_PASSWORD]` uses the same name for both. secret_files provides only the files.
     secrets: {PGPASSWORD: DB_PASSWORD}
@@ -87,11 +87,11 @@ services:
     timeout: 10s                 # how long the load balancer waits for the first byte; default: 1m
     max_body: 20M                # the maximum request body size; default: unlimited
     # Respond with 503 and the default page (true) or an HTML file next to this one, while the instances keep running.
-    # `inv service.maintenance web on` and `off` set this key.
+    # `nexus service.maintenance web on` and `off` set this key.
     maintenance: false
 
     # ports: additional ports for routes, or with another target (PORT:TARGET); append /udp for UDP.
-    # publish: ports of the hosts that lead to the service. With one on the workers, it is updated in place.
+    # publish: host ports that are forwarded to the service.
     # routes: additional domains, each routed to one of the ports.
     ports: [9000, 6000-6010/udp]
     publish:

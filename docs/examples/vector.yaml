@@ -5,7 +5,7 @@ sources:
     type: journald          # saves its position, so no logs are lost while the server is down
 
 transforms:
-  cluster:                  # selects what `inv logs` shows; omit it to send the whole journal
+  cluster:                  # selects what `nexus logs` shows; omit it to send the whole journal
     type: filter
     inputs: [journal]
     condition: |

@@ -1,10 +1,10 @@
 # Save this as .github/workflows/deploy.yml in the repository that contains hosts.yml, services.yml and
-# PROD.secrets.age (see inv secrets.sync).
+# PROD.secrets.age (see nexus secrets.sync).
 # A pull request shows its plan, and merging it deploys exactly that plan. If the plan is out of date, the job lists what
 # changed and deploys nothing. "Run workflow" creates a new plan and deploys it immediately.
 #
 # Secrets:   SSH_KEY (a private key that the hosts accept), KNOWN_HOSTS (`ssh-keyscan` output, checked against
-#            `inv trust`), STATE_PASSPHRASE (the passphrase for secrets.sync)
+#            `nexus trust`), STATE_PASSPHRASE (the passphrase for secrets.sync)
 # Variables: NEXUS_REPOSITORY (the toolkit's Git URL), NEXUS_COMMIT (the full commit hash, because a tag can be moved)
 # Anyone who can push a branch can read these secrets, which give full control of the cluster. The runner needs SSH
 # access to the hosts: see admin_from in hosts.yml, or use a self-hosted runner.

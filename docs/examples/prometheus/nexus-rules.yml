@@ -5,11 +5,11 @@ groups:
       - alert: NexusNoPrimary
         expr: absent(nexus_orchestrator_primary == 1)
         for: 1m
-        annotations: {summary: "No manager is primary: nothing is healed or placed."}
-      - alert: NexusHostSilent
+        annotations: {summary: "No manager is primary: instances are not being scheduled."}
+      - alert: NexusHostUnreachable
         expr: up{job=~"nexus-.*"} == 0
         for: 2m
-        annotations: {summary: "{{ $labels.host }} does not answer."}
+        annotations: {summary: "{{ $labels.host }} is unreachable."}
       - alert: NexusServiceDown
         expr: sum by (service) (nexus_service_up) == 0
         for: 1m
@@ -17,8 +17,8 @@ groups:
       - alert: NexusDiskFull
         expr: nexus_host_filesystem_available_bytes / nexus_host_filesystem_size_bytes < 0.15
         for: 10m
-        annotations: {summary: "{{ $labels.mountpoint }} on {{ $labels.host }} has less than 15 % left."}
-      - alert: NexusClockOff
+        annotations: {summary: "{{ $labels.mountpoint }} on {{ $labels.host }} has less than 15% free space."}
+      - alert: NexusClockSkew
         expr: abs(nexus_host_clock_offset_seconds) > 1
         for: 5m
-        annotations: {summary: "The clock of {{ $labels.host }} is off."}
+        annotations: {summary: "The clock of {{ $labels.host }} is off by more than 1 s."}

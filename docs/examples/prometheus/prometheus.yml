@@ -1,4 +1,4 @@
-# A Prometheus configuration that scrapes a cluster and evaluates alerting rules. `inv metrics --prometheus DIRECTORY`
+# A Prometheus configuration that scrapes a cluster and evaluates alerting rules. `nexus metrics --prometheus DIRECTORY`
 # writes the scrape job for your hosts, with its token and CA certificate. Allow the server's address in hosts.yml:
 #   metrics_from: [203.0.113.7]
 global:
