@@ -1,4 +1,4 @@
-"""Generate reference tables and JSON Schemas from the key declarations."""
+"""Generate the key reference and the JSON Schemas from the key declarations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _INTERPOLATED_REF = {"$ref": "#/definitions/interpolated"}
 
 @dataclass(frozen=True, slots=True)
 class ReferenceRow:
-    """One row of a reference table. All fields are Markdown.
+    """The reference entry of one key. All fields are Markdown.
 
     Attributes:
         key: The dotted path of the key.
@@ -47,12 +47,11 @@ def service_rows() -> tuple[ReferenceRow, ...]:
             ReferenceRow(
                 f"`{key.name}.{sub.name}`",
                 sub.doc,
-                sub.default,
+                sub.default or ("required" if sub.missing_message else ""),
                 sub.display_range,
                 "no" if sub.name in UNVERSIONED_KEYS else replaces,
             )
-            for sub in key.keys
-            if sub.default
+            for sub in (*key.keys, *key.entry_keys)
         ]
     return tuple(rows)
 
@@ -77,12 +76,9 @@ def _nested_rows(keys: Iterable[Key], prefix: str) -> Iterator[ReferenceRow]:
         yield from _nested_rows(key.keys, f"{path}.")
 
 
-def render_markdown_table(rows: Iterable[ReferenceRow], replaces: bool) -> str:
-    """Render rows as a Markdown table. `replaces` adds the column that says whether a change replaces instances."""
-    header = ["key", "description", "default", "range", *(["new instance"] if replaces else [])]
-    lines = [header, ["---"] * len(header)]
-    lines += [[r.key, r.doc, r.default, r.range, *([r.replaces] if replaces else [])] for r in rows]
-    return "\n".join("| " + " | ".join(cells) + " |" for cells in lines) + "\n"
+def plain_text(markdown: str) -> str:
+    """Remove the markup from a key's description. A link becomes its text and the path of its page."""
+    return re.sub(r"\[([^][]+)\]\(\.\./([^)]+)\)", r"\1 (docs/\2)", markdown).replace("`", "")
 
 
 def services_json_schema() -> dict[str, Any]:
@@ -162,5 +158,4 @@ def _plain_description(key: Key) -> str:
     """Return the key's description, default and range as plain text."""
     default = f"default: {key.default}" if key.default else ""
     allowed = f"range: {key.display_range}" if key.display_range else ""
-    text = "; ".join(filter(None, (key.doc, default, allowed)))
-    return re.sub(r"\[below\]\(#\w+\)", "see docs/SERVICES.md", text.replace("`", "").replace("\\|", "|"))
+    return plain_text("; ".join(filter(None, (key.doc, default, allowed))))

@@ -30,7 +30,7 @@ _POLL_INTERVAL = 0.2  # seconds between checks of the terminal size
 _KEEPALIVE_INTERVAL = 1.0  # idle seconds before an empty frame checks that the program is still running
 _CHUNK_SIZE = 1 << 15
 _ESCAPE_SEQUENCE = b"\r~."  # as in ssh: Enter, ~ and . disconnect from an unresponsive host
-_DETACHED_EXIT_CODE = 255  # same as ssh
+DETACHED_EXIT_CODE = 255  # same as ssh
 
 
 class AttachedTerminal:
@@ -141,7 +141,7 @@ def run_attached(
         if not terminal.detached:
             raise
         print_message(f"detached from {name}")
-        raise Exit(code=_DETACHED_EXIT_CODE) from None
+        raise Exit(code=DETACHED_EXIT_CODE) from None
     if result.connection_lost:
         raise HostError(name, "the connection was lost", retry_hint)
     for line in result.stderr.splitlines():

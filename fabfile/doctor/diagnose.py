@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from .checks import addresses, certificates, cluster, hosts, mesh, risks, status
-from .model import SEVERITY_DESCRIPTIONS, Check, Diagnosis, Diagnostics, Issue, group_findings
+from .model import Check, Diagnosis, Diagnostics, Issue, group_findings
 
 ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
     *hosts.HOST_CHECKS,
@@ -41,12 +41,3 @@ def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], 
 def _is_relevant(pair: tuple[Check[Diagnostics], Issue], undeployed: set[str]) -> bool:
     check, issue = pair
     return check.name in _CHECKS_OF_UNDEPLOYED_HOSTS or not issue.hosts or not undeployed.issuperset(issue.hosts)
-
-
-def render_checks_table() -> str:
-    """Render the severities and their checks as a Markdown table, which `inv docs` writes into the runbook."""
-    rows = [
-        f"| `{severity.label}` | {meaning} | {'; '.join(c.description for c in ALL_CHECKS if c.severity is severity)} |"
-        for severity, meaning in SEVERITY_DESCRIPTIONS.items()
-    ]
-    return "\n".join(["| severity | meaning | checks |", "|---|---|---|", *rows, ""])

@@ -1,22 +1,35 @@
-"""The `docs` command, which regenerates the generated parts of the documentation."""
+"""The `docs` command, which regenerates the reference and builds the documentation site."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 from invoke.context import Context
 
+from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console.command import command
 from fabfile.console.output import print_message
+from tests.commands.testing import CAN_BUILD_SITE, SITE_STEP
 
 
 @command()
 def docs(c: Context, debug: bool = False) -> None:
-    """Regenerate the reference tables, JSON Schemas and guarantees in the docs."""
+    """Regenerate the reference pages and JSON Schemas, and build the site in build/site. Fails on a broken link."""
     from fabfile.common.atomic_write import write_atomically
     from tests.commands.generated_docs import generated
 
     for path, text in generated().items():
-        unchanged = path.is_file() and path.read_text(encoding="utf-8") == text
-        if not unchanged:
+        if not path.is_file() or path.read_text(encoding="utf-8") != text:
+            path.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(path, text.encode(), 0o644)
-        print_message(f"{path.relative_to(RESOURCES_DIR)}: {'up to date' if unchanged else 'written'}")
+            print_message(f"{path.relative_to(RESOURCES_DIR)}: written")
+    if not CAN_BUILD_SITE:
+        raise NexusError(
+            "the reference is up to date, but building the site requires Python 3.11 or later",
+            "remove .venv, then run NEXUS_PYTHON=python3.11 ./inv docs",
+        )
+    if subprocess.run([sys.executable, "-m", *SITE_STEP.arguments], cwd=RESOURCES_DIR).returncode:
+        raise NexusError("the site failed to build", "fix the problems above, then run ./inv docs again")
+    print_message("The site is in build/site. To preview it: .venv/bin/zensical serve")

@@ -1,37 +1,44 @@
-"""Render the generated parts of the docs for `inv docs`: commands, keys, checks, JSON Schemas and guarantees."""
+"""Collect the generated parts of the docs for `inv docs`: the reference pages, JSON Schemas and guarantees."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 
 from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.config.reference import (
-    hosts_json_schema,
-    inventory_rows,
-    render_markdown_table,
-    service_rows,
-    services_json_schema,
+from fabfile.config.reference import hosts_json_schema, services_json_schema
+from tests.commands.guarantee_docs import render_guarantees, render_invariants
+from tests.commands.reference import commands, drills, environment, keys, monitoring
+
+_DOCS = RESOURCES_DIR / "docs"
+# The generated sections of hand-written pages: (page, marker, renderer).
+_SECTIONS = (
+    ("concepts/guarantees.md", "invariants", render_invariants),
+    ("development/simulation.md", "guarantees", render_guarantees),
 )
-from fabfile.doctor.diagnose import render_checks_table
-from tests.commands.command_docs import render_commands
-from tests.commands.guarantee_docs import render_guarantees
 
 
+@cache
 def generated() -> Mapping[Path, str]:
     """Return the expected content of each generated file. Raises NexusError if a document's markers are missing."""
-    services, hosts, guarantees = (RESOURCES_DIR / f"docs/{name}.md" for name in ("SERVICES", "HOSTS", "PROMISES"))
-    runbook, commands = RESOURCES_DIR / "docs/RUNBOOK.md", RESOURCES_DIR / "docs/COMMANDS.md"
+    reference = {
+        **commands.command_pages(),
+        "hosts.md": keys.hosts_page(),
+        "services.md": keys.services_page(),
+        "metrics.md": monitoring.metrics_page(),
+        "alerts.md": monitoring.alerts_page(),
+        "doctor-checks.md": monitoring.doctor_page(),
+        "drills.md": drills.drills_page(),
+        "environment.md": environment.environment_page(),
+    }
     return {
-        services: _replace_section(services, "keys", render_markdown_table(service_rows(), replaces=True)),
-        hosts: _replace_section(hosts, "keys", render_markdown_table(inventory_rows(), replaces=False)),
-        guarantees: _replace_section(guarantees, "promises", render_guarantees()),
-        runbook: _replace_section(runbook, "checks", render_checks_table()),
-        commands: _replace_section(commands, "commands", render_commands()),
-        RESOURCES_DIR / "docs/schema/services.schema.json": _json(services_json_schema()),
-        RESOURCES_DIR / "docs/schema/hosts.schema.json": _json(hosts_json_schema()),
+        **{_DOCS / "reference" / name: text for name, text in reference.items()},
+        **{_DOCS / name: _replace_section(_DOCS / name, marker, render()) for name, marker, render in _SECTIONS},
+        _DOCS / "schema/services.schema.json": _json(services_json_schema()),
+        _DOCS / "schema/hosts.schema.json": _json(hosts_json_schema()),
     }
 
 

@@ -23,6 +23,7 @@ from fabfile.console.command import command
 from fabfile.console.options import parse_comma_list
 from fabfile.console.output import print_message, print_table
 from fabfile.console.signals import TerminationInterrupt
+from fabfile.lab.requirements import require_linux
 
 SIMULATION = "simulation"
 EXTENDED = "extended"
@@ -67,6 +68,11 @@ class Result:
         return self.code not in (0, _NO_TESTS_SELECTED)
 
 
+# Without --clean, a build could reuse cached pages and miss their broken links.
+SITE_STEP = Step("docs", ("zensical", "build", "--strict", "--clean"))
+CAN_BUILD_SITE = sys.version_info >= (3, 11)  # required by Zensical
+
+
 def parts() -> list[str]:
     """Return the parts of the full tier: one per directory of tests in tests/e2e, and two that need no lab."""
     features = {module.parent.name for module in (RESOURCES_DIR / "tests/e2e").glob("*/test_*.py")}
@@ -76,11 +82,12 @@ def parts() -> list[str]:
 def default_steps(*, unit: bool, only: str) -> list[Step]:
     """Return the steps of the unit tier, followed by the smoke tests unless `unit` is set.
 
-    `only` is a pytest -k expression. With one, the linter and the type checker do not run.
+    `only` is a pytest -k expression. With one, the linter, the site build and the type checker do not run.
     """
     static_checks = [
         Step("lint", ("ruff", "check", ".")),
         Step("format", ("ruff", "format", "--check", ".")),
+        *([SITE_STEP] if CAN_BUILD_SITE else []),
         Step("types", ("mypy",), background=True),
     ]
     steps = [] if only else static_checks
@@ -217,6 +224,8 @@ def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: i
         steps = full_steps(parts() if full == "all" else parse_comma_list("--full", full), only)
     else:
         steps = default_steps(unit=unit, only=only)
+    if any(argument.startswith("tests/e2e") for step in steps for argument in step.arguments):
+        require_linux("run the tests that need no lab: ./inv test --unit")
     if seed < 0:
         _install_test_programs()
     results = run_steps(steps, keep_going=bool(full))

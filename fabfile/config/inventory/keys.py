@@ -1,7 +1,7 @@
 """Declare the keys of hosts.yml.
 
-To add a key, declare it here and add a field in `config.model.cluster`. Then run `inv docs` to regenerate docs/HOSTS.md and
-docs/schema/hosts.schema.json.
+To add a key, declare it here and add a field in `config.model.cluster`. Then run `inv docs` to regenerate
+docs/reference/hosts.md and docs/schema/hosts.schema.json.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ HOST_KEYS = (
     Key(
         "address",
         validators.validate_cluster_address,
-        "the host's own address, at which the other hosts reach its mesh port",
+        "the address of the host's network interface, which the other hosts use for the WireGuard mesh",
         "the address of its default route",
     ),
     Key(
@@ -184,7 +184,12 @@ HOST_KEYS = (
         "prefer this manager as the primary; at most one host may set it",
         "the first manager to acquire the lock",
     ),
-    Key("firewall_coexist", validators.validate_boolean, "overrides the top-level key for this host", "the top-level value"),
+    Key(
+        "firewall_coexist",
+        validators.validate_boolean,
+        "overrides the top-level `firewall_coexist` for this host",
+        "the top-level value",
+    ),
 )
 _BINARY_KEY = Key(
     "binary",
@@ -234,7 +239,7 @@ _DRILL_KEYS = (
 DRILLS_KEY = Key(
     "drills",
     schema_for_keys(_DRILL_KEYS),
-    "enables [scheduled drills](RUNBOOK.md#drills-by-schedule), which the cluster runs unattended",
+    "enables [scheduled drills](../guides/schedule-drills.md), which the cluster runs unattended",
     "disabled",
     keys=_DRILL_KEYS,
 )
@@ -255,7 +260,11 @@ _HTTPS_KEYS = (
     ),
 )
 _HOST_ENTRY_KEY = Key(
-    ANY_NAME, schema_for_keys(HOST_KEYS), "one host", range=validators.validate_host_name.range, keys=HOST_KEYS
+    ANY_NAME,
+    schema_for_keys(HOST_KEYS),
+    "a host; `NAME` is the name that commands and logs use for it",
+    range=validators.validate_host_name.range,
+    keys=HOST_KEYS,
 )
 _GUARANTEE_ENTRY_KEY = Key(
     ANY_NAME,
@@ -284,7 +293,7 @@ INVENTORY_KEYS = (
     Key(
         "domain",
         validators.validate_domain,
-        "a domain that the load balancers serve until the first service is published",
+        "a placeholder domain that the load balancers serve until the first service is deployed",
         "plain HTTP until then",
     ),
     _program_key("consul", MIN_CONSUL_VERSION, "1.22.7"),

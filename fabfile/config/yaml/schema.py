@@ -204,12 +204,13 @@ class Key:
     Attributes:
         name: The key, or `ANY_NAME`.
         validator: A `Validator`, or any other voluptuous schema (which requires `schema` or `keys`).
-        doc: A one-line description in Markdown.
+        doc: A one-line description in Markdown. Links are relative to docs/reference/.
         default: The behavior when the key is absent, in Markdown. Empty if there is nothing to document.
         missing_message: The error when the key is absent. Empty if the key is optional.
         requires: (other key, error message) for each key that must be set together with this one.
         unless: A key that lifts `requires` when it is set.
         keys: The nested keys, if the value is a mapping.
+        entry_keys: Nested keys that only the reference lists, because the validator has its own JSON Schema.
         range: Overrides the range of the validator.
         schema: Overrides the JSON Schema of the validator.
         keep_spelling: Whether numbers are returned as their source text (`1.10`, not 1.1).
@@ -226,6 +227,7 @@ class Key:
     range: str = ""
     schema: JsonSchema = field(default_factory=dict)
     keep_spelling: bool = False
+    entry_keys: tuple[Key, ...] = ()
 
     @property
     def display_range(self) -> str:

@@ -25,7 +25,7 @@ def checkout(tmp_path: Path) -> Path:
     """The top-level files of a checkout, in a directory whose name contains a space."""
     target = tmp_path / "nexus ops"
     target.mkdir()
-    for name in ("inv", "tasks.py", "requirements.lock", "requirements-dev.lock", "hosts.yml"):
+    for name in ("inv", "tasks.py", "requirements.lock", "requirements-dev.lock", "requirements-docs.lock", "hosts.yml"):
         shutil.copy2(RESOURCES_DIR / name, target / name)
     return target
 
@@ -82,7 +82,7 @@ def test_help_and_list_work_from_any_directory(checkout: Path, tmp_path: Path) -
     listed = inv(checkout, "--list", cwd=tmp_path)
     assert (listed.returncode, listed.stderr) == (0, "")
     assert " deploy " in listed.stdout
-    assert inv(checkout, cwd=tmp_path).stdout == listed.stdout
+    assert inv(checkout, cwd=tmp_path).stdout == result.stdout
     assert not (checkout / ".venv.lock").exists()
 
 
@@ -212,8 +212,8 @@ def test_first_run_creates_the_venv_and_later_runs_are_quiet(checkout: Path, min
     assert (second.stdout, second.stderr) == (first.stdout, "")
 
 
-@pytest.mark.parametrize("command", ["test", "bench.timings"])
-def test_test_tools_are_installed_only_to_run_tests(checkout: Path, minimal_path: Path, command: str) -> None:
+@pytest.mark.parametrize("command", ["test", "docs", "bench.timings"])
+def test_development_tools_are_installed_only_when_needed(checkout: Path, minimal_path: Path, command: str) -> None:
     write_program(minimal_path / "python3", FAKE_PYTHON.replace("PIP", 'echo "$*" >>pip.log'))
 
     def installed_after(*args: str) -> list[str]:
@@ -222,8 +222,8 @@ def test_test_tools_are_installed_only_to_run_tests(checkout: Path, minimal_path
 
     assert installed_after("service.logs", command) == ["requirements.lock"]
     assert installed_after(command, "--help") == ["requirements.lock"]
-    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
-    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"]
 
 
 def locked(name: str) -> set[str]:
@@ -247,6 +247,7 @@ def test_runtime_lock_has_only_the_runtime_dependencies() -> None:
             pending += requires(name) or []
     assert locked("requirements.lock") == needed
     assert locked("requirements-dev.lock").isdisjoint(needed)
+    assert locked("requirements-docs.lock").isdisjoint(needed)
 
 
 def test_failed_installation_is_retried_on_the_next_run(checkout: Path, minimal_path: Path) -> None:

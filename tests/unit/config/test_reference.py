@@ -24,7 +24,6 @@ from fabfile.config.services.keys.container_options import CONTAINER_OPTION_KEYS
 from fabfile.config.services.keys.routes import ROUTE_KEYS
 from fabfile.config.services.keys.table import SERVICE_KEYS
 from nexus_agents.protocol.spec import ContainerOptions, ServiceSpec
-from tests.commands.generated_docs import generated
 
 SHIPPED = [
     RESOURCES_DIR / "hosts.yml",
@@ -38,12 +37,6 @@ Validate = Callable[[Any], Any]
 def validator(file_name: str) -> Validate:
     schema = services_json_schema() if file_name == "services.yml" else hosts_json_schema()
     return fastjsonschema.compile(schema)  # type: ignore[no-any-return]
-
-
-@pytest.mark.parametrize("path", generated(), ids=lambda path: str(path.relative_to(RESOURCES_DIR)))
-def test_generated_docs_are_up_to_date(path: Path) -> None:
-    """Run `inv docs` after adding or changing a key or a command."""
-    assert path.read_text() == generated()[path]
 
 
 def test_every_service_key_maps_to_model_field() -> None:

@@ -165,7 +165,7 @@ def validate_slo(value: object) -> Objective:
 CHECK_KEY = Key(
     "check",
     validate_health_check,
-    "the health check for each instance; see [Checks](#checks)",
+    "the [health check](../guides/health-checks.md) of each instance",
     "`tcp` with a port, otherwise `ttl`",
     range="one of `http`, `tcp`, `exec`, `ttl`",
     keys=CHECK_KEYS,
@@ -175,7 +175,7 @@ CHECK_KEY = Key(
 SLO_KEY = Key(
     "slo",
     validate_slo,
-    "service level objectives; a [drill](RUNBOOK.md#drills) fails if its requests do not meet them",
+    "service level objectives; a [drill](../guides/drills.md) fails if its requests do not meet them",
     "not checked",
     keys=SLO_KEYS,
     requires=(("domain", "requires domain: drills send their requests there"),),

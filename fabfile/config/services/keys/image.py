@@ -104,8 +104,9 @@ IMAGE_KEYS = (
     Key(
         "build",
         validate_image_build,
-        "[build the image locally](#images-of-your-own) and upload it to the workers: the directory of its `Dockerfile`, "
-        "or a mapping. With [`source`](#your-own-programs): the command that builds the source, run locally in the "
+        "[build the image locally](../guides/deploy-image.md) and upload it to the workers: the directory of "
+        "its `Dockerfile`, "
+        "or a mapping. With [`source`](../guides/deploy-source.md): the command that builds the source, run locally in the "
         "directory of `services.yml` before each `plan` and `deploy`. With both `source` and `image`, a list is that "
         "command and a mapping describes the image",
         "nothing is built",
@@ -115,7 +116,7 @@ IMAGE_KEYS = (
     Key(
         "local",
         validators.validate_boolean,
-        "upload `image` to the workers from [your local Docker](#images-of-your-own)",
+        "upload `image` to the workers from your local Docker",
         "`false`: the workers pull it",
         requires=_REQUIRES_IMAGE,
     ),

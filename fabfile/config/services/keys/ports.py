@@ -67,7 +67,7 @@ def _validate_sources(value: object) -> tuple[str, ...]:
     return tuple(sorted(set(networks)))
 
 
-@validator({"enum": ["workers", "loadbalancers"]})
+@validator({"enum": ["workers", "loadbalancers"]}, "`workers` or `loadbalancers`")
 def _validate_via(value: object) -> object:
     if value not in ("workers", "loadbalancers"):
         raise Invalid("is not workers or loadbalancers")
@@ -78,12 +78,12 @@ _PUBLISH_ENTRY_KEYS = (
     Key(
         "port",
         lambda value: _validate_port_text(value, public=True),
-        "the port, as in the short form",
+        "the port or range: `[ADDRESS:]PORT[:TARGET][/udp]`",
         missing_message='is required: a port such as 5432 or "2222:22"',
         schema=_ENTRY_JSON_SCHEMA,
     ),
-    Key("allow_from", _validate_sources, "the networks that can connect"),
-    Key("via", _validate_via, "the hosts on which the port is open"),
+    Key("allow_from", _validate_sources, "the networks that can connect", "any address"),
+    Key("via", _validate_via, "the hosts on which the port is open", "`workers`: those that run the service"),
 )
 _PUBLISH_ENTRY_SCHEMA = Schema(schema.schema_for_keys(_PUBLISH_ENTRY_KEYS))
 
@@ -271,7 +271,7 @@ MAIN_PORT_KEYS = (
     Key(
         "target_port",
         validators.validate_port,
-        "the port inside the container to which `port` leads",
+        "the container port to which `port` is forwarded",
         "`port`",
         range="1–65535; requires `image` and `port`",
         requires=(("image", "requires image; a command listens directly on port"),),
@@ -280,6 +280,18 @@ MAIN_PORT_KEYS = (
 
 
 EXTRA_PORT_KEYS = (
-    Key("ports", _validate_ports, "additional ports for `routes`, for `network: host`, or with a different target", "none"),
-    Key("publish", _validate_publish, "[ports of the hosts](#published-ports) that lead to the service", "none"),
+    Key(
+        "ports",
+        _validate_ports,
+        "additional ports. List a port if a route uses it, if it is forwarded to a different target port, "
+        "or if the service has `network: host`",
+        "none",
+    ),
+    Key(
+        "publish",
+        _validate_publish,
+        "[host ports](../guides/publish-ports.md) that are forwarded to the service",
+        "none",
+        entry_keys=_PUBLISH_ENTRY_KEYS,
+    ),
 )

@@ -303,7 +303,7 @@ COMMAND_KEY = Key(
     "command",
     validate_command,
     "the command to run: a list, or a string that is split by shell rules. It is not run by a shell, so unquoted "
-    'shell syntax (`\\|`, `&&`, `>`, `$VAR`) in a string is rejected; for a shell, use `[sh, -c, "…"]`. The program is '
+    'shell syntax (`|`, `&&`, `>`, `$VAR`) in a string is rejected; for a shell, use `[sh, -c, "…"]`. The program is '
     "an absolute path or a name in PATH. Either this or `image` is required; with `image`, it is the same as `args`",
     keep_spelling=True,
 )
@@ -314,7 +314,7 @@ ENV_KEYS = (
         "env",
         {entry_name_validator(validate_env_name): validate_env_value},
         "environment variables: a mapping, or a list of `NAME=value`; in a list, a bare name takes its value from your "
-        "environment. `${secret:NAME}` in a value inserts a [secret](#secrets)",
+        "environment. `${secret:NAME}` in a value inserts a [secret](../guides/secrets.md)",
         "none",
         range=validate_env_value.range,
         schema={
@@ -328,7 +328,7 @@ ENV_KEYS = (
     Key(
         "env_file",
         validate_file_names,
-        "files of `NAME=value` lines; `env` and `secrets` take precedence; see [Variables](#variables)",
+        "files of `NAME=value` lines; `env` and `secrets` take precedence; see [variables](../guides/configuration.md)",
         "none",
     ),
 )
@@ -370,8 +370,8 @@ RELEASE_KEYS = (
     Key(
         "release",
         validate_args,
-        "a [release command](#before-a-version), such as a migration, that runs once before the first instance of a new "
-        "version starts. The old version keeps running until it succeeds",
+        "a [release command](../guides/migrations.md), such as a migration, that runs once before the first "
+        "instance of a new version starts. The old version keeps running until it succeeds",
         "none",
         keep_spelling=True,
         range="like `command`; for an image, like `args`",

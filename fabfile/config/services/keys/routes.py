@@ -233,21 +233,24 @@ ROUTE_OPTION_KEYS = (
     Key(
         "basic_auth",
         validate_basic_auth,
-        "require HTTP basic authentication: maps each user to the [secret](#secrets) with the password",
+        "require HTTP basic authentication: maps each user to the [secret](../guides/secrets.md) with the password",
         "no authentication",
     ),
     Key(
         "forward_auth",
         validate_forward_auth,
-        "an [authentication service](#behind-a-login) in this file, such as Authelia, that authorizes each request",
+        "an [authentication service](../guides/authentication.md) in this file, such as Authelia, that "
+        "authorizes each request",
         "no authentication",
+        entry_keys=_FORWARD_AUTH_KEYS,
     ),
     Key(
         "tls",
         validate_tls,
-        "a [custom certificate](#at-the-load-balancer) for all of the domains: a file next to "
+        "a [custom certificate](../guides/domains.md) for all of the domains: a file next to "
         "`services.yml`, and the secret with its private key",
         "a certificate is obtained automatically",
+        entry_keys=_TLS_KEYS,
     ),
 )
 MAINTENANCE_KEY = Key(
@@ -443,7 +446,7 @@ DOMAIN_KEYS = (
     Key(
         "domain",
         validate_domains,
-        "the DNS name or [wildcard](#at-the-load-balancer) at which the load balancers serve the service, or a list of them",
+        "the DNS name or [wildcard](../guides/domains.md) at which the load balancers serve the service, or a list of them",
         "not exposed",
         range="two or more labels, or `*`; requires `port`, except for a static site",
         unless="static",

@@ -10,8 +10,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Any
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from voluptuous import Invalid, Schema
 
@@ -191,9 +192,16 @@ def validate_time_zone(value: object) -> str:
 
 def _is_known_time_zone(name: str) -> bool:
     try:
-        return ZoneInfo(name).key == name
+        ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         return False
+    # A case-insensitive file system also finds europe/berlin, but the managers would not.
+    return _time_zone_spellings().get(name.lower(), name) == name
+
+
+@cache
+def _time_zone_spellings() -> dict[str, str]:
+    return {name.lower(): name for name in available_timezones()}
 
 
 SCHEDULE_KEYS = (
@@ -242,7 +250,7 @@ def find_schedule_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[str, s
 SCHEDULE_KEY = Key(
     "schedule",
     validate_schedule,
-    "makes the service a [job](#jobs) that runs once at each scheduled time, on one worker",
+    "makes the service a [job](../guides/jobs.md) that runs once at each scheduled time, on one worker",
     "the service runs continuously",
     keys=SCHEDULE_KEYS,
 )

@@ -274,7 +274,8 @@ SECRET_KEYS = (
     Key(
         "secrets",
         validate_secrets,
-        "[secrets](#secrets) from the vault (`inv secrets.set NAME`): a list of names, or `{VARIABLE: NAME}`. Each is "
+        "[secrets](../guides/secrets.md) from the vault (`inv secrets.set NAME`): a list of names, or "
+        "`{VARIABLE: NAME}`. Each is "
         "provided as the file `/run/secrets/NAME` and as an environment variable, so it must be a single line",
         "none",
     ),

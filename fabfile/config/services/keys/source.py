@@ -34,7 +34,7 @@ ASSETS_KEY = Key(
     "assets",
     validate_directory,
     "a directory of the image, such as `/rails/public/assets`, in which every instance also has the files of "
-    "recent versions during a rollout; see [Assets](#assets)",
+    "recent versions during a rollout; see [the guide](../guides/deploy-image.md)",
     "each instance has only the files of its own image",
     requires=(
         ("image", "requires image; for a command, make the build keep the files of the previous version"),
@@ -168,8 +168,8 @@ SOURCE_KEYS = (
     Key(
         "source",
         validate_source,
-        "a directory or tar archive next to `services.yml` that is [uploaded to the workers](#your-own-programs). "
-        "`command` and `working_dir` can be relative to it: `./bin/serve`. [With an image](#a-folder-in-a-container), "
+        "a directory or tar archive next to `services.yml` that is [uploaded to the workers](../guides/deploy-source.md). "
+        "`command` and `working_dir` can be relative to it: `./bin/serve`. With an image, "
         "`./site:/srv/site` sets the mount point in the container",
         "none: the program is already on the hosts or in the image",
         range=f"{validate_source.range}; with an image, optionally followed by `:/PATH`",
@@ -216,7 +216,8 @@ def apply_source_defaults(values: dict[str, Any]) -> dict[str, Any]:
 STATIC_KEY = Key(
     "static",
     validate_source,
-    "a directory or tar archive next to `services.yml` whose [files the load balancers serve](#static-files) at `domain`. "
+    "a directory or tar archive next to `services.yml` whose [files the load balancers "
+    "serve](../guides/static-site.md) at `domain`. "
     "Other requests go to the instances; without `command` or `image`, the service is a static site",
     "none",
     requires=(("domain", "requires domain: the load balancers serve the files there"),),

@@ -1,7 +1,7 @@
 """List every key of a service, in the order of the documentation.
 
 Each key is declared once, in the module for its subject. To add a key, append it to a group in that module, add a field
-to the protocol's `ServiceSpec`, and write the code that uses it. CONTRIBUTING.md has the complete steps.
+to the protocol's `ServiceSpec`, and write the code that uses it. See docs/development/extending.md.
 """
 
 from __future__ import annotations

@@ -332,7 +332,7 @@ def _is_inside(path: str, directory: str) -> bool:
 VOLUMES_KEY = Key(
     "volumes",
     validate_volumes,
-    "persistent [volumes](#volumes) and host directories: `data:/srv/data` mounts a named volume, and "
+    "persistent [volumes](../guides/volumes.md) and host directories: `data:/srv/data` mounts a named volume, and "
     "`/srv/media:/media` a host directory",
     "none: data that an instance writes can be lost with it",
 )

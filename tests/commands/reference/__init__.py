@@ -1,0 +1,1 @@
+"""Render the generated pages of docs/reference/ from the declarations in the code."""
