@@ -80,7 +80,7 @@ def _outdated_programs(diagnostics: Diagnostics, consul_versions: Collection[str
                 next_version = upgrade_steps(installed, newest, consul_versions)[0]
         hint = f"inv upgrade {program} {next_version}"
         if next_version not in (newest, *consul_versions):
-            hint = "docs/SETUP_GUIDE.md, Upgrading Consul and Caddy"
+            hint = "docs/guides/upgrade.md"
         yield OutdatedItem(program, (), f"{installed}; {newest} is available", hint)
 
 

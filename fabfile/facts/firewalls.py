@@ -135,7 +135,7 @@ def firewall_warnings(facts: Mapping[str, Facts], changing: Iterable[str], coexi
             yield (
                 f"{name}: {' and '.join(blocking)} blocks incoming traffic by default, regardless of the managed firewall: "
                 f"allow UDP port {MESH_PORT} and the interface {MESH_DEVICE} there too{alternative}; "
-                "check with inv verify (docs/RUNBOOK.md, Another firewall on a host)"
+                "check with inv verify (docs/guides/firewall.md)"
             )
 
 

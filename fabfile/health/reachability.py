@@ -174,7 +174,7 @@ def _likely_cause(host: HostHealth | None, endpoint: Endpoint, reason: str) -> s
 
 
 def _firewall_hint(firewall: UnmanagedFirewall, endpoint: Endpoint) -> str:
-    """Return example commands that admit the mesh. docs/RUNBOOK.md has the full instructions."""
+    """Return example commands that admit the mesh. docs/guides/firewall.md has the full instructions."""
     name = firewall.name
     if name.startswith("iptables"):
         command = f"{name} -I INPUT -p udp --dport {MESH_PORT} -j ACCEPT; {name} -I INPUT -i {MESH_DEVICE} -j ACCEPT"
@@ -189,4 +189,4 @@ def _firewall_hint(firewall: UnmanagedFirewall, endpoint: Endpoint) -> str:
             f"nft list {table}, then allow UDP port {MESH_PORT}, the interface {MESH_DEVICE} and the mark {ROUTER_MARK}"
         )
     alternative = "" if name == FIREWALLD_NAME else ", or set firewall_coexist: true in hosts.yml"
-    return f"{command} (see docs/RUNBOOK.md, Another firewall on a host){alternative}"
+    return f"{command} (see docs/guides/firewall.md){alternative}"

@@ -93,7 +93,7 @@ def check_removal(removal: Removal) -> None:
         raise RefusedError(
             Refusal.NO_LEADER,
             "the cluster has no Raft leader, so no host can be removed",
-            "inv status; docs/RUNBOOK.md, lost quorum",
+            "inv status; docs/runbook/lost-quorum.md",
         )
     if name in removal.quorum.healthy or name in removal.quorum.unhealthy:
         _check_quorum(removal, removal.quorum)

@@ -167,7 +167,7 @@ def _require_alerts(cluster: Cluster) -> Cluster:
         raise RefusedError(
             Refusal.NOT_CONFIGURED,
             f"{cluster.source.name} has no alerts",
-            "docs/SETUP_GUIDE.md, Be told when something is wrong",
+            "docs/guides/alerts.md",
         )
     return cluster
 

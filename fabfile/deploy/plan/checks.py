@@ -270,7 +270,7 @@ def check_rollback_consul_version(manager: str, previous: Manifest, running: Col
         raise RefusedError(
             Refusal.CONSUL_DOWNGRADE,
             f"{manager}: cannot downgrade Consul servers from {new}: {old} may be unable to read their data",
-            "to downgrade, restore an earlier snapshot: docs/SETUP_GUIDE.md, Back to an older Consul",
+            "to downgrade, restore an earlier snapshot: docs/guides/downgrade.md",
         )
 
 

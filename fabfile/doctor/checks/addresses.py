@@ -39,7 +39,7 @@ ADDRESS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "less than 90 % of the instance and service addresses are taken",
         Severity.SOON,
         "{what} addresses are taken",
-        "docs/RUNBOOK.md, Services cannot reach each other",
+        "docs/runbook/service-connectivity.md",
         _check_free_addresses,
     ),
     Check(

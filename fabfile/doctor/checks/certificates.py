@@ -99,7 +99,7 @@ CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
         "Caddy renews its certificates on time",
         Severity.SOON,
         "the certificate for {what} expires on {when} and has not been renewed",
-        "docs/RUNBOOK.md, Certificate problems",
+        "docs/runbook/certificate-errors.md",
         _check_automatic_certificates,
     ),
     Check(

@@ -209,7 +209,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each host is reachable",
         Severity.BROKEN,
         "{reason}{membership}",
-        "inv detect --hosts {hosts}\ndocs/SETUP_GUIDE.md, When a host dies",
+        "inv detect --hosts {hosts}\ndocs/runbook/host-down.md",
         _check_reachable,
     ),
     Check(
@@ -249,7 +249,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         "no disk is mounted read-only",
         Severity.BROKEN,
         "{mount} is read-only, possibly after a disk error",
-        host_exec_steps("dmesg --level=err") + "\ndocs/SETUP_GUIDE.md, When a host dies",
+        host_exec_steps("dmesg --level=err") + "\ndocs/runbook/host-down.md",
         _check_read_only_disks,
     ),
     Check(

@@ -168,7 +168,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "there are at least two load balancers",
         Severity.RISK,
         "the only load balancer: if it fails, no requests are served",
-        "docs/SETUP_GUIDE.md, Growing",
+        "docs/guides/high-availability.md",
         _check_single_balancer,
     ),
     Check(
@@ -176,7 +176,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "there are at least three managers",
         Severity.RISK,
         "the only manager: if it fails, services are not rescheduled",
-        "docs/SETUP_GUIDE.md, Growing",
+        "docs/guides/high-availability.md",
         _check_single_manager,
     ),
     Check(

@@ -13,7 +13,7 @@ from ..model import AutoFix, Check, Diagnostics, Issue, Severity, host_exec_step
 from .mesh import awaits_migration
 
 DEPLOY_HINT = "inv deploy --hosts {hosts}"
-_ROUTING_GUIDE = "docs/RUNBOOK.md, Services cannot reach each other"
+_ROUTING_GUIDE = "docs/runbook/service-connectivity.md"
 _RESTART_STEPS = "inv host.logs {hosts} --unit {cause}\n" + host_exec_steps("systemctl restart {cause}")
 # Units that `--fix` may start. The firewall is excluded: only a deploy verifies that its rules still allow SSH access.
 _STARTABLE_UNITS = tuple(
@@ -39,7 +39,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "a majority of the managers is up and has a Raft leader",
         Severity.DOWN,
         "{what}",
-        "start managers until a majority is running\ndocs/RUNBOOK.md, Lost quorum",
+        "start managers until a majority is running\ndocs/runbook/lost-quorum.md",
         kind=ProblemKind.NO_QUORUM,
     ),
     Check(
@@ -47,7 +47,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "an orchestrator is primary",
         Severity.DOWN,
         "no orchestrator is primary: services are not placed or rescheduled",
-        "inv deploy --hosts managers\ndocs/RUNBOOK.md, No primary",
+        "inv deploy --hosts managers\ndocs/runbook/no-primary.md",
         kind=ProblemKind.NO_PRIMARY,
     ),
     Check(
@@ -55,7 +55,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each service has a passing instance",
         Severity.DOWN,
         "service {name}: 0 of {expected} instances passing",
-        "inv service.logs {name}\ndocs/RUNBOOK.md, Services do not come back",
+        "inv service.logs {name}\ndocs/runbook/service-not-starting.md",
         kind=ProblemKind.SERVICE_DOWN,
     ),
     Check(
@@ -127,7 +127,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each host is alive in Consul",
         Severity.BROKEN,
         "Consul member is {state}",
-        f"{DEPLOY_HINT}\ndocs/RUNBOOK.md, A worker does not register",
+        f"{DEPLOY_HINT}\ndocs/runbook/worker-not-registered.md",
         kind=ProblemKind.MEMBER_DOWN,
     ),
     Check(
@@ -160,7 +160,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the agents can read from and write to Consul",
         Severity.BROKEN,
         "{agent} {why}",
-        "inv deploy\ndocs/RUNBOOK.md, A worker does not register",
+        "inv deploy\ndocs/runbook/worker-not-registered.md",
         kind=ProblemKind.AGENT_FAILING,
     ),
     Check(
@@ -176,7 +176,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each Consul agent can update its catalog entry",
         Severity.BROKEN,
         "{what}",
-        "docs/RUNBOOK.md, A worker does not register",
+        "docs/runbook/worker-not-registered.md",
         kind=ProblemKind.NODE_ID_CONFLICT,
     ),
     Check(
@@ -184,7 +184,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the Consul API responds on every manager",
         Severity.BROKEN,
         "{what}",
-        "docs/RUNBOOK.md, Consul will not start",
+        "docs/runbook/consul-not-starting.md",
         kind=ProblemKind.API_FAILING,
     ),
     Check(
@@ -200,7 +200,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "load balancers can reach the instances, and all hosts can reach the managers",
         Severity.BROKEN,
         "{what}",
-        "docs/RUNBOOK.md, Another firewall on a host",
+        "docs/runbook/mesh-link-down.md",
         kind=ProblemKind.PORTS_BLOCKED,
     ),
     Check(

@@ -46,7 +46,7 @@ second through the load balancer, from 1 s before the command until 3 s after it
 - *a wiped manager*: as if it had a new disk. The command starts once Consul has detected the failure.
 - *snapshot.restore*: restores a snapshot that was just taken. The command ends when there is a primary again and all
   services are ready.
-- *new managers*: the RUNBOOK's worst case. The time covers both commands. Services on the workers keep running.
+- *new managers*: the runbook's worst case. The time covers both commands. Services on the workers keep running.
 - *failed*: no complete response with a status below 400 within 15 s. A target applies to the median.
 """
 

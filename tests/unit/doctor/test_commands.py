@@ -162,7 +162,7 @@ def test_bundle_is_redacted_private_and_never_overwritten(
     assert run_doctor(leaky, bundle="a.tar.gz") == 1
 
 
-def test_fix_steps_cite_existing_commands_and_headings() -> None:
+def test_fix_steps_cite_existing_commands_and_pages() -> None:
     """Each step must also fit 80 columns after indentation."""
     commands = set(namespace().task_names)
     for check in ALL_CHECKS:
@@ -170,10 +170,8 @@ def test_fix_steps_cite_existing_commands_and_headings() -> None:
             assert len(step) <= 69, step
             for name in re.findall(r"\binv ([a-z][\w.-]*)", step):
                 assert name in commands, f"{check.name}: inv {name}"
-            if match := re.match(r"docs/(\w+\.md), (.*)", step):
-                assert re.search(
-                    rf"^#+ {re.escape(match[2])}", (RESOURCES_DIR / "docs" / match[1]).read_text(), re.MULTILINE
-                ), step
+            if step.startswith("docs/"):
+                assert (RESOURCES_DIR / step).is_file(), step
 
 
 def test_every_auto_fix_action_is_supported() -> None:

@@ -20,7 +20,7 @@ def test_up_to_date_cluster_has_no_outdated_items() -> None:
 
 
 def test_consul_upgrade_suggests_next_supported_version() -> None:
-    """If that version has no pinned checksum, the item refers to the setup guide."""
+    """If that version has no pinned checksum, the item refers to the upgrade guide."""
 
     def next_step(installed: str) -> str:
         [item] = find_outdated(make_diagnostics(versions={"consul": (installed, "1.22.7")}), {}, {}, RELEASED)
@@ -28,7 +28,7 @@ def test_consul_upgrade_suggests_next_supported_version() -> None:
 
     assert next_step("1.21.5") == "inv upgrade consul 1.22.7"
     assert next_step("1.17.3") == "inv upgrade consul 1.19.2"
-    assert next_step("1.8.7").startswith("docs/SETUP_GUIDE.md")
+    assert next_step("1.8.7").startswith("docs/guides/upgrade.md")
 
 
 def test_outdated_agents_packages_and_kernel_are_listed_per_host() -> None:
