@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
+from itertools import pairwise
 from typing import Any
 
 from invoke.collection import Collection
@@ -81,6 +82,7 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         all_commands: Builds the complete command table. The program's own may contain only the commands that were named.
     """
     _move_help_first(program)
+    _join_init_hosts(program)
     _rewrite_optional_positional(program)
     _complete_full_option(program)
     args = list(program.core.unparsed)
@@ -149,11 +151,26 @@ def _move_help_first(program: Program) -> None:
     contexts = {name: context for context in named_contexts(program) for name in (context.name, *context.aliases)}
     command = None
     for word in args:
-        if command and (word == "--help" or (word == "-h" and "-h" not in command.flags)):
+        if command and (word == "--help" or (word == "-h" and ("-h" not in command.flags or len(args) == 2))):
             program.core[0].args["help"].set_value(command.name)
             program.core.unparsed = []
             return
         command = contexts.get(word, command)
+
+
+def _join_init_hosts(program: Program) -> None:
+    """Turn `init a --yes b` into `init "a b" --yes`. Invoke has no variadic positionals."""
+    args: list[str] = program.core.unparsed
+    if args[:1] != ["init"]:
+        return
+    flags = next(context.flags for context in named_contexts(program) if context.name == "init")
+    hosts: list[str] = []
+    options: list[str] = []
+    for previous, word in pairwise(args):
+        is_option = word.startswith("-") or (previous in flags and flags[previous].takes_value)
+        (options if is_option else hosts).append(word)
+    if hosts:
+        args[1:] = [" ".join(hosts), *options]
 
 
 def _rewrite_optional_positional(program: Program) -> None:

@@ -13,26 +13,29 @@ from ..common.formatting import format_local_time
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_json, print_message, substitute_program_name
+from ..console.verbosity import is_verbose
 
 if TYPE_CHECKING:
     from .history import LoggedEvent
 
 
-@command()
-def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Show the primary, Raft leader, hosts, units and services."""
+@command(help={"verbose": "also show every host, the Raft leader and the daily check (or set NEXUS_VERBOSE=1)"})
+def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+    """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
-    from .queries import fetch_cluster_health
-    from .views import show_health
+    from .endpoints import route_urls
+    from .queries import fetch_cluster_health, fetch_routes
 
     with Fleet(load_inventory(inventory_)) as fleet:
         check_vault_present(fleet)
         health = fetch_cluster_health(fleet)
-    if json:
-        print_json(health.json())
-    else:
-        show_health(health)
+        if json:
+            print_json(health.json())
+        else:
+            from .status_view import show_status
+
+            show_status(health, route_urls(health.cluster, fetch_routes(fleet, health.consul)), is_verbose())
     if health.problems:
         raise Exit(code=1)
 

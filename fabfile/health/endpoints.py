@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import PortProtocol
 
+from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.ports import port_ranges_by_protocol
 from ..config.model.service import Service, Services
 from ..facts.addresses import HostAddress
+from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 
 
 def endpoint_lines(cluster: Cluster, services: Services, addresses: Mapping[str, HostAddress]) -> list[str]:
@@ -24,6 +28,20 @@ def endpoint_lines(cluster: Cluster, services: Services, addresses: Mapping[str,
     return [f"{name:<{width}}  {text}" for name, text in rows]
 
 
+def route_urls(cluster: Cluster, routes: Iterable[Route]) -> dict[str, list[str]]:
+    """Return the URLs of deployed routes by service. A route without a domain uses the first load balancer's address."""
+    urls: dict[str, list[str]] = {}
+    for balancer in cluster.hosts_with_role("loadbalancer")[:1]:
+        name = balancer.ssh
+        with suppress(InputError, SshConfigError):  # `status` already reports such a host as unreachable
+            name = resolve_ssh_settings(cluster.ssh, balancer.ssh, balancer.user, balancer.port).hostname
+        address = f"[{name}]" if ":" in name else name
+        for route in routes:
+            url = _url(route.domain, route.path, address, in_maintenance=route.maintenance_page is not None)
+            urls.setdefault(route.service, []).append(url)
+    return urls
+
+
 def _public_address(host: Host, address: HostAddress | None) -> str:
     """Prefer the SSH address, which the operator can reach, unless it is an ssh_config alias or a local tunnel."""
     is_usable = ("." in host.ssh or ":" in host.ssh) and host.ssh != "127.0.0.1"
@@ -33,8 +51,12 @@ def _public_address(host: Host, address: HostAddress | None) -> str:
 
 def _urls(service: Service, balancers: list[str]) -> Iterator[str]:
     for route in service.all_routes if balancers else ():
-        origin = f"http://{balancers[0]}" if route.domain == "*" else f"https://{route.domain}"
-        yield f"{origin}{route.path}{' (in maintenance)' if service.maintenance else ''}"
+        yield _url(route.domain, route.path, balancers[0], in_maintenance=bool(service.maintenance))
+
+
+def _url(domain: str, path: str, balancer: str, *, in_maintenance: bool) -> str:
+    origin = f"http://{balancer}" if domain == "*" else f"https://{domain}"
+    return f"{origin}{path}{' (in maintenance)' if in_maintenance else ''}"
 
 
 def _ports(service: Service, balancers: list[str], workers: list[str]) -> Iterator[str]:

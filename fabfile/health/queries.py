@@ -6,7 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.protocol.keys import CATALOG_NODE, INSTANCE_PREFIX
+from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.keys import CATALOG_NODE, INSTANCE_PREFIX, ROUTES
+from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
@@ -135,6 +137,19 @@ def fetch_services_health(servers: Iterable[Remote]) -> ServicesHealth:
         return parse_services_health(fetch_kv_entries(consul), consul.request("GET", "/v1/health/state/any"))
 
     return query_first_server(servers, query)
+
+
+def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
+    """Fetch the deployed routes from the server that reported `status`. Empty if they cannot be read."""
+    if status.server is None or not status.services_health.services:
+        return ()
+    try:
+        with parsing_host_data(status.server, "the route table"):
+            _, entry = Consul(fleet[status.server]).kv.get(ROUTES, consistency="stale")
+            table = try_decode(RouteTable, entry["Value"]) if entry else None
+    except HostError:
+        return ()
+    return table.routes if table else ()
 
 
 def fetch_consul_versions(servers: Iterable[Remote]) -> dict[str, str]:

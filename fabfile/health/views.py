@@ -1,16 +1,13 @@
-"""Print the health of the cluster, its services and its jobs."""
+"""Print the health of services and jobs."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 
 from nexus_agents.protocol import keys
 
 from ..common.formatting import format_local_time
-from ..console.output import print_message, print_table
-from .drift import summarize_drift_reports
-from .model import ClusterHealth
+from ..console.output import print_table
 from .services import HOST_DOWN_LABEL, JobHealth, ServiceHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
@@ -35,49 +32,13 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
     ]
 
 
-def summarize_units(states: Mapping[str, str]) -> str:
-    """Name the units that are not active and count the rest, as in `consul:failed, 6 active`."""
-    others = [f"{unit.removesuffix('.service')}:{state}" for unit, state in states.items() if state != "active"]
-    active = len(states) - len(others)
-    return ", ".join([*others, f"{active} active"] if active else others)
-
-
-def show_health(health: ClusterHealth) -> None:
-    """Print the output of `inv status`."""
-    status = health.consul
-    voters = f"{len(status.voters)} of {len(health.cluster.hosts_with_role('manager'))} managers vote"
-    primary = f"primary {status.services_health.primary or '-'} (epoch {status.services_health.epoch})"
-    print(f"cluster {health.cluster.name}   {primary}   Raft leader {status.leader or '-'}   {voters}")
-    drained = {host.host for host in status.services_health.drained}
-    print_table(
-        ["host", "roles", "arch", "reachable", "consul", "units"],
-        [
-            [
-                h.host.name,
-                " ".join(h.host.roles) + " (drained)" * (h.host.name in drained),
-                h.arch or "-",
-                "yes" if h.reachable else "no",
-                h.consul,
-                summarize_units(h.units),
-            ]
-            for h in health.hosts
-        ],
-    )
-    if status.services_health.services:
-        print()
-        print_service_table(status.services_health)
-    if status.unmanaged_services:
-        print()
-        print_table(
-            ["unmanaged service", "passing"], [[n, f"{p} of {i}"] for n, (p, i) in sorted(status.unmanaged_services.items())]
-        )
-    if status.leader:
-        print(f"\n{summarize_drift_reports(status.services_health.drift_reports, [h.host.name for h in health.hosts])}")
-    for line in (*placement_backoff_lines(status.services_health), *health.notes):
-        print_message(f"note: {line}")
-    for problem in health.problems:
-        print_message(f"problem: {problem}")
-    print_message("healthy" if not health.problems else "NOT healthy: run inv doctor for suggested fixes")
+def describe_placement(service: ServiceHealth) -> str:
+    """Return where a service runs, or when a job runs next. An instance that is not passing shows its state."""
+    if service.job:
+        return describe_job_schedule(service.job)
+    if service.is_static:
+        return "load balancers"
+    return " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in service.instances)) or "-"
 
 
 def placement_backoff_lines(services_health: ServicesHealth) -> list[str]:
@@ -106,12 +67,10 @@ def print_service_table(services_health: ServicesHealth) -> None:
                 s.name + " (reverted)" * s.is_reverted,
                 "all" if s.desired is None else str(s.desired),
                 str(s.passing),
-                " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in s.instances)) or "-",
+                describe_placement(s),
             ]
             if s.job is None and not s.is_static
-            else [s.name, "job", "-", describe_job_schedule(s.job)]
-            if s.job
-            else [s.name, "files", "-", "load balancers"]
+            else [s.name, "job" if s.job else "files", "-", describe_placement(s)]
             for s in services_health.services
         ],
     )

@@ -286,13 +286,13 @@ def rollback(
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
 def exec_(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a running instance, with a terminal if available."""
+    """Run a command in a running instance, with a terminal if available. Exits with the command's exit code."""
     _run_program("exec", load_inventory(inventory_), name, host)
 
 
 @command(positional=["name"], help=_INSTANCE_HELP)
 def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a temporary instance."""
+    """Run a command in a temporary instance. Exits with the command's exit code."""
     _run_program("run", load_inventory(inventory_), name, host)
 
 

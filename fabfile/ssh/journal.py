@@ -66,7 +66,9 @@ class JournalQuery:
 
     def argv(self, *options: str) -> list[str]:
         output_format = (
-            ["--output=json", f"--output-fields={_OUTPUT_FIELDS}"] if self.as_json else ["--output=short-iso-precise"]
+            ["--output=json", f"--output-fields={_OUTPUT_FIELDS}"]
+            if self.as_json
+            else ["--output=short-iso-precise", "--no-hostname"]
         )
         units = [f"--unit={unit}" for unit in self.units]
         filters = {"grep": self.grep, "priority": self.priority, "until": self.until}
@@ -80,7 +82,7 @@ class JournalLine:
 
     Attributes:
         at: The time in Unix seconds.
-        text: The line as journalctl prints it. Empty for JSON queries.
+        text: The line as journalctl prints it, without the host name. Empty for JSON queries.
         fields: `at` (ISO 8601 in UTC), `host`, `unit` and `message`.
         priority: 0 (emergency) to 7 (debug).
         cursor: The line's position in the host's journal.

@@ -114,10 +114,10 @@ def test_nexus_has_all_commands_except_developer_commands(environment: Path, tmp
         inv, cwd=RESOURCES_DIR, env={**os.environ, "COLUMNS": "100"}, capture_output=True, text=True, check=True
     )
     installed = nexus(environment, tmp_path, "--list", "--list-format=flat")
-    names = [re.findall(r"^  (\S+)", text, re.MULTILINE) for text in (checkout.stdout, installed.stdout)]
+    names = [re.findall(r"^  (\w\S*)", text, re.MULTILINE) for text in (checkout.stdout, installed.stdout)]
     for_developers = [name for name in names[0] if name in ("test", "docs") or name.startswith("bench.")]
     assert {"test", "docs", "bench.deploy"} <= set(for_developers)
-    assert [name for name in names[0] if name not in for_developers] == names[1]
+    assert sorted(name for name in names[0] if name not in for_developers) == sorted(names[1])
     assert len(names[0]) > 40
 
 

@@ -41,7 +41,7 @@ MANUAL_RECOVERY_FAULTS = (
     Fault(
         name="reboot-host",
         summary="Drain and reboot a host",
-        description="Reboots a host with inv host.reboot: drains it first, and returns it to service once healthy.",
+        description="Reboots a host with host.reboot: drains it first, and returns it to service once healthy.",
         measures="Whether any request fails, and how long the whole operation takes.",
         target_kinds=("host", "one", "primary", "raft-leader"),
         default_target="one",

@@ -132,7 +132,11 @@ def _describe(task: Task[Any], entry: Entry, topic: Topic, program: str) -> Comm
         return Parameter(label, substitute_program_name(argument.help or "", program))
 
     declared = {argument.names[0]: argument for argument in task.get_arguments()}
-    arguments = [parameter(name.upper(), argument) for name, argument in declared.items() if argument.positional]
+    arguments = [
+        parameter(entry.values.get(name, name.upper()), argument)
+        for name, argument in declared.items()
+        if argument.positional
+    ]
     if entry.name in OPTIONAL_POSITIONALS:
         option = OPTIONAL_POSITIONALS[entry.name][1]
         optional = declared.pop(option.removeprefix("--"))

@@ -17,7 +17,7 @@ class Entry:
         summary: What the command does, short enough for one line of `--list` at 80 columns.
         examples: The words after the command's name, as typed in a shell. Empty text is the command alone.
         exit_codes: The codes that have a specific meaning for this command.
-        values: The names of option values, by option, where the defaults in `model` do not fit.
+        values: The names of option values or positional arguments, where the defaults in `model` do not fit.
         remainder: How the usage line shows the words after `--`, for a command that passes them to another program.
     """
 
@@ -52,7 +52,7 @@ _SETUP = (
         "init",
         "Create hosts.yml and services.yml for your hosts",
         ["root@203.0.113.10", "deploy@vps1 deploy@vps2 deploy@vps3 --domain app.example.com"],
-        values={"key": "FILE", "name": "CLUSTER"},
+        values={"host": "HOST...", "key": "FILE", "name": "CLUSTER"},
     ),
     Entry("trust", "Pin the hosts' SSH keys", ["", "--hosts w1 --replace"], {1: "a host's key was not pinned"}),
     Entry("detect", "Show each host's OS and hardware", ["", "--hosts workers"]),
@@ -165,7 +165,7 @@ _CLUSTER = (
     Entry("promote", "Make another manager the primary", ["m2"]),
     Entry("snapshot.save", "Save the cluster state to an encrypted file", ["prod.snap"]),
     Entry("snapshot.list", "List the stored snapshots", [""]),
-    Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-hourly.snap prod.snap"]),
+    Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-scheduled.snap prod.snap"]),
     Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap"]),
     Entry("consul", "Run a Consul CLI command", ["-- members -detailed"], remainder="-- COMMAND..."),
     Entry("ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),
@@ -199,7 +199,7 @@ _DEVELOPMENT = (
         ["--unit", "--full volumes,hosts"],
         values={"full": "[PARTS]", "only": "EXPRESSION"},
     ),
-    Entry("docs", "Generate the documentation", [""]),
+    Entry("docs", "Generate the reference and build the site", [""]),
     Entry("bench.balancer", "Measure the load balancer's throughput", ["--runs 5"]),
     Entry("bench.change", "Measure deploys under load", ["--deploys 10"]),
     Entry("bench.deploy", "Measure cold and no-op deploys", ["--runs 3"]),

@@ -104,7 +104,7 @@ def test_missing_files_are_reported_and_restored_by_deploy(static_lab: Lab) -> N
     static_lab.run("lb1", "rm -rf /var/lib/nexus-static/pages")
     expected = "cannot serve the files of pages"
     try:
-        eventually(lambda: expected in static_lab.inv("status").stderr, describe=lambda: static_lab.inv("status").stderr)
+        eventually(lambda: expected in static_lab.inv("status").stdout, describe=lambda: static_lab.inv("status").stdout)
     finally:
         static_lab.deploy()
     wait_until_served(static_lab)

@@ -139,7 +139,7 @@ class BackgroundDrill:
 @pytest.fixture
 def steady_lab(services_lab: Lab) -> Iterator[Lab]:
     """The lab with all services ready. No fault may be left over before or after the test."""
-    eventually(lambda: services_lab.status()["healthy"], describe=lambda: services_lab.inv("status").stderr)
+    eventually(lambda: services_lab.status()["healthy"], describe=lambda: services_lab.inv("status").stdout)
     eventually(
         lambda: services_lab.inv("service.list").returncode == 0, describe=lambda: services_lab.inv("service.list").stdout
     )
@@ -203,7 +203,7 @@ _IDS = ["-".join([s[0], *s[1].values()]) for s in FAULT_CASES]
 @pytest.fixture(scope="module")
 def case_errors(services_lab: Lab) -> dict[str, BaseException | None]:
     """Run every case and return its error, if any. Each fault affects one host, so the hosts are tested in parallel."""
-    eventually(lambda: services_lab.status()["healthy"], 120, lambda: services_lab.inv("status").stderr)
+    eventually(lambda: services_lab.status()["healthy"], 120, lambda: services_lab.inv("status").stdout)
     eventually(lambda: services_lab.inv("service.list").returncode == 0)
     hello_host = service_hosts(services_lab, "hello")[0]
     cases_by_host: dict[str, list[int]] = {}

@@ -61,7 +61,7 @@ def _restore_lab(lab: Lab, before: Mapping[Path, bytes]) -> None:
             file.write_bytes(old)
         nodes.up(print, desired=RELEASES)
     lab.deploy()  # removes the worker from the other hosts' mesh peers
-    eventually(lambda: lab.status()["healthy"], describe=lambda: lab.inv("status").stderr)
+    eventually(lambda: lab.status()["healthy"], describe=lambda: lab.inv("status").stdout)
 
 
 def _add_worker(lab: Lab) -> None:
@@ -91,7 +91,7 @@ def test_debian_13_worker_is_detected_and_healthy(mixed_lab: Lab) -> None:
     assert detected[WORKER]["python"].startswith("3.13")
     assert (detected[WORKER]["systemd"], detected[WORKER]["docker"]) == (257, "ready")
     assert mixed_lab.run("spare", "systemctl list-units --failed --plain --no-legend") == ""
-    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)
+    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stdout)
     assert mixed_lab.inv("plan").returncode == 0
     assert "nexus" in mixed_lab.run("spare", "nft list tables")
 
@@ -144,6 +144,6 @@ def test_debian_13_worker_recovers_from_a_reboot(mixed_lab: Lab) -> None:
     url = instance(mixed_lab, "on13").url()
     eventually(lambda: "Directory listing" in mixed_lab.run("m1", f"curl -sf -m 2 {url}"))
     demo_services.ensure_demo_image([compose.SPARE])  # Docker does not start at boot on a lab node
-    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stderr)
+    eventually(lambda: mixed_lab.status()["healthy"], describe=lambda: mixed_lab.inv("status").stdout)
     eventually(lambda: mixed_lab.inv("service.list").returncode == 0)
     assert mixed_lab.inv("plan").returncode == 0

@@ -112,7 +112,7 @@ def test_status_reports_host_and_inactive_unit(restored_lab: Lab) -> None:
     restored_lab.run("w1", "systemctl stop consul")
     result = restored_lab.inv("status")
     assert result.returncode == 1
-    assert "w1: consul.service is inactive" in result.stderr
+    assert "w1: consul.service is inactive" in result.stdout
 
 
 def test_detect_reports_each_host(lab: Lab) -> None:

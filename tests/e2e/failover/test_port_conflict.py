@@ -46,7 +46,7 @@ def test_instance_moves_when_its_port_is_taken(services_lab: Lab) -> None:
         [backoff] = services(services_lab)["direct"]["kept_off"]
         assert backoff["host"] == host
         assert "in use" in backoff["why"]
-        assert f"direct temporarily avoids {host}" in services_lab.inv("status").stderr
+        assert f"direct temporarily avoids {host}" in services_lab.inv("status").stdout
         services_lab.wait_healthy()
         assert f"remove direct on {host}: the worker cannot run it" in services_lab.inv_ok("events")
     finally:

@@ -45,7 +45,7 @@ def test_manual_changes_are_reported_as_drift(restored_lab: Lab) -> None:
         "the firewall: its rules are not active (/etc/nexus/firewall.nft)",
         f"consul.service is changed by {OVERRIDE}, which sets client_addr",
     ]
-    assert "w1 had drift at " in lab.inv("status").stderr
+    assert "w1 had drift at " in lab.inv("status").stdout
     lab.deploy()
     eventually(lambda: last_drift_report(lab, "w1")["differs"] == [])  # the deploy triggers a check, long before the timer
 

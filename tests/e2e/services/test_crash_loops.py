@@ -33,7 +33,7 @@ def test_crash_loop_is_unhealthy_and_reports_its_cause(services_lab: Lab) -> Non
         eventually(both_are_crash_looping, 90, lambda: services(services_lab))
         status = services_lab.inv("status")
         assert status.returncode == 1
-        assert all(cause in " ".join(status.stderr.split()) for cause in causes.values())
+        assert all(cause in " ".join(status.stdout.split()) for cause in causes.values())
         host = services(services_lab)["exits"]["instances"][0]["host"]
         assert '"exits"' in services_lab.run(host, "cat /run/nexus-worker/restarts.json")
     finally:

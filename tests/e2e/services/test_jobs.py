@@ -56,7 +56,7 @@ def test_manual_run_reports_exit_code_and_output(jobs_lab: Lab) -> None:
         assert (run["result"], run["code"]) == ("failed", 3)
         assert "disk full" in jobs_lab.inv_ok("service.logs", "failing")
         eventually(lambda: "failing failed on" in jobs_lab.inv_ok("events"))
-        assert "failing" in jobs_lab.inv("status").stderr
+        assert "problem: job failing" in jobs_lab.inv("status").stdout
 
 
 def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:

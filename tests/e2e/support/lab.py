@@ -153,7 +153,7 @@ class Lab:
 
     def wait_healthy(self, seconds: float = 120) -> None:
         """Wait until `inv status` reports no problem. Raises AssertionError with its output otherwise."""
-        eventually(lambda: self.status()["healthy"], seconds, lambda: self.inv("status").stderr)
+        eventually(lambda: self.status()["healthy"], seconds, lambda: str(self.inv("status")))
 
     def deploy(self) -> str:
         return self.inv_ok("deploy", "--hosts", "all", "--yes")

@@ -195,6 +195,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
     [
         ("depoly", "depoly: unknown command; did you mean deploy?", "inv --list"),
         ("service.log web", "service.log: unknown command; did you mean service.logs?", "inv --list"),
+        ("service list", "service list: unknown command; did you mean service.list?", "inv --help service.list"),
         ("zzz", "zzz: unknown command", "inv --list"),
         ("deploy --host all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),
         ("deploy --host=all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),

@@ -24,6 +24,7 @@ from fabfile.deploy.plan.planner import DeployPlan
 from fabfile.deploy.views import show_plan
 from fabfile.doctor.model import Diagnostics
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.golden import GOLDEN_DIR, assert_golden
 from tests.support.messages import make_spec
@@ -36,7 +37,7 @@ SNAPSHOTS = GOLDEN_DIR / "commands"
 COLUMNS = 80
 COMMANDS = namespace()
 DRILLS = [f"chaos.{name}" for name in ALL_FAULTS]
-PROGRAM_SNAPSHOT = "inv"  # the global options and the list of commands
+PROGRAM_SNAPSHOT = "inv"  # the overview and the lists of commands
 DRILLS_SNAPSHOT = "chaos.DRILL"  # all generated drill commands
 SNAPSHOT_NAMES = sorted({PROGRAM_SNAPSHOT, DRILLS_SNAPSHOT, *COMMANDS.task_names} - set(DRILLS))
 
@@ -109,9 +110,12 @@ def sample_diagnostics() -> dict[str, Diagnostics]:
 
 
 def record_status(session: Session) -> None:
+    routes = [Route(service="api", domain="shop.example.org", path="/api"), Route(service="web", domain="shop.example.org")]
+    session.stub("health.queries.fetch_routes", routes)
     for case, diagnostics in sample_diagnostics().items():
         session.stub("health.queries.fetch_cluster_health", diagnostics.health)
         session.run("status", case)
+    session.run("status --verbose", case)
 
 
 def record_service_list(session: Session) -> None:
@@ -158,22 +162,23 @@ def record_drills(session: Session) -> None:
     """Record the help of all drills, and two verdicts. An option is shown only where its text first occurs."""
     seen: set[str] = set()
     for drill in DRILLS:
-        header, *options = re.split(r"(?m)^(?=  -)", session.help(f"{drill} --help").rstrip() + "\n")
+        header, *options, footer = re.split(
+            r"(?m)^(?=  -|      --|\nExit codes)", session.help(f"{drill} --help").rstrip() + "\n"
+        )
         new_options = [option for option in options if " ".join(option.split()) not in seen]
         seen.update(" ".join(option.split()) for option in options)
         omitted = len(options) - len(new_options)
-        session.record(f"{drill} --help", "".join([header, *new_options, f"  [{omitted} more, as above]" * bool(omitted)]))
+        session.record(
+            f"{drill} --help", "".join([header, *new_options, f"  [{omitted} more, as above]\n" * bool(omitted), footer])
+        )
     for record in (drill_records.passed(), drill_records.failed()):
         show_record(record, [record], None)
         session.record_view(f"chaos.{record.drill}")
 
 
 def record_program(session: Session) -> None:
-    command_list = session.help("--list")
-    usage, separator, _ = session.help("--help").partition(command_list)
-    assert separator, "--help must end with the list of commands"
-    session.record("--help", f"{usage}[the output of --list]")
-    session.record("--list", command_list)
+    for command_line in ("--help", "--list", "service --help"):
+        session.record(command_line, session.help(command_line))
     session.run("depoly")
 
 

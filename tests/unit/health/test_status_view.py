@@ -1,10 +1,71 @@
-"""The cells of the status table."""
+"""The report of `status`. tests/golden/commands/status.txt pins its wording."""
 
 from __future__ import annotations
 
-from fabfile.health.views import summarize_units
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fabfile.config.inventory.parser import parse_inventory
+from fabfile.console import output
+from fabfile.health.endpoints import route_urls
+from fabfile.health.model import ClusterHealth
+from fabfile.health.services import ServiceHealth
+from fabfile.health.status_view import next_command, show_status, summarize_units
+from nexus_agents.protocol.routes import Route
+from tests.support.samples.dashboard import SIX_HOSTS, healthy_state, one_dead, service
+from tests.support.samples.diagnostics import NOW, make_diagnostics
+
+
+def health_with(*services: ServiceHealth) -> ClusterHealth:
+    return make_diagnostics(SIX_HOSTS, healthy_state(SIX_HOSTS, services, NOW).status).health
+
+
+def next_commands(health: ClusterHealth) -> set[str]:
+    return {next_command(problem, health) for problem in health.typed_problems}
 
 
 def test_only_inactive_units_are_named() -> None:
     assert summarize_units({"caddy.service": "active", "consul.service": "failed"}) == "consul:failed, 1 active"
     assert summarize_units({}) == ""
+
+
+def test_next_command_addresses_the_cause() -> None:
+    dead_host = make_diagnostics(SIX_HOSTS, one_dead(NOW).status, {"w2": None}, {"w2": "closed"}).health
+    assert next_commands(dead_host) == {"inv detect --hosts w2"}
+    assert next_commands(health_with(service("web", "w1", desired=2))) == {"inv service.logs web"}
+    assert next_commands(health_with(ServiceHealth("db", 1, (), waiting_reason="is waiting"))) == {"inv doctor"}
+
+
+@pytest.mark.parametrize(("verbose", "shown"), [(False, 8), (True, 30)])
+def test_only_verbose_lists_every_problem(capsys: pytest.CaptureFixture[str], verbose: bool, shown: int) -> None:
+    show_status(health_with(*(service(f"s{number}", desired=1) for number in range(30))), {}, verbose)
+    text = capsys.readouterr().out
+    assert (text.count("problem: "), "22 more" in text) == (shown, not verbose)
+
+
+@pytest.mark.parametrize("columns", [80, 120])
+@pytest.mark.parametrize("words", range(20, 34, 3))
+def test_long_lines_wrap_without_splitting_a_command(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, columns: int, words: int
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(columns))
+    monkeypatch.setattr(output, "program_name", "nexus")
+    waiting = replace(service("db", "w1", "w2"), waiting_reason="word " * words + "inv volume.move data w1")
+    show_status(health_with(waiting), {"db": ["https://a-rather-long-name.example.org/admin"]}, verbose=True)
+    text = capsys.readouterr().out
+    assert max(map(len, text.splitlines())) <= columns
+    assert "nexus volume.move data w1" in text
+    assert "inv " not in text
+
+
+def test_route_without_a_domain_uses_the_address_behind_an_ssh_alias(tmp_path: Path) -> None:
+    (tmp_path / "config").write_text("Host vps\n  HostName 198.18.0.7\n")
+    text = "cluster: c\ndefaults: {ssh_config: config}\nhosts: {a: {ssh: vps, roles: [manager, loadbalancer]}}\n"
+    cluster, _ = parse_inventory(text, tmp_path / "hosts.yml", state_root=tmp_path, home=tmp_path)
+    routes = [Route(service="web", domain="*"), Route(service="api", domain="example.org", path="/api", maintenance=True)]
+    assert route_urls(cluster, routes) == {
+        "web": ["http://198.18.0.7/"],
+        "api": ["https://example.org/api (in maintenance)"],
+    }

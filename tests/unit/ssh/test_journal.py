@@ -40,6 +40,11 @@ def test_grep_pattern_is_passed_as_one_argument() -> None:
     assert {"--unit=nexus-svc-web.service", "--unit=nexus-release-web.service"} <= set(argv)
 
 
+def test_text_lines_omit_the_host_name() -> None:
+    """Each line is already prefixed with the host's name in hosts.yml."""
+    assert "--no-hostname" in JournalQuery(["web"], 5).argv()
+
+
 def timestamp(second: int, zone: str = "+0000") -> str:
     return f"2026-01-01T{zone[1:3]}:00:{second:02}.000000{zone}"
 

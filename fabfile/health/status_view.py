@@ -1,0 +1,157 @@
+"""Print the report of `inv status`: the verdict, each problem with the next command, and the services."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import textwrap
+from collections.abc import Mapping, Sequence
+
+from rich.text import Text
+
+from ..common.formatting import pluralize, sanitize_line
+from ..console.output import print_table, substitute_program_name
+from ..console.terminal import create_console
+from .drift import summarize_drift_reports
+from .model import ClusterHealth
+from .problems import Problem, ProblemKind
+from .services import ServiceHealth
+from .views import describe_placement, placement_backoff_lines
+
+_MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
+_DOCTOR = "inv doctor"
+_NEXT_COMMANDS = {
+    ProblemKind.HOST_UNREACHABLE: "inv detect --hosts {host}",
+    ProblemKind.NO_PRIMARY: "inv host.logs managers --unit nexus-orchestrator",
+    ProblemKind.UNIT_INACTIVE: "inv deploy --hosts {host}",
+    ProblemKind.MEMBER_DOWN: "inv deploy --hosts {host}",
+    ProblemKind.DRIFT: "inv deploy --hosts {host}",
+    ProblemKind.ACL_DRIFT: "inv deploy",
+    ProblemKind.LEFTOVER_FAULT: "inv chaos.heal",
+    ProblemKind.SERVICE_DOWN: "inv service.logs {name}",
+    ProblemKind.SERVICE_DEGRADED: "inv service.logs {name}",
+    ProblemKind.INSTANCE: "inv service.logs {name}",
+    ProblemKind.JOB_FAILED: "inv service.logs {name}",
+    ProblemKind.VOLUME_LOCKED: "inv volume.list",
+    ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
+}
+
+
+def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbose: bool) -> None:
+    """Print the report to stdout.
+
+    Args:
+        urls: The URLs of each routed service, by name.
+        verbose: List every problem, and add the hosts, the leaders and the daily check.
+    """
+    problems, services = health.typed_problems, health.consul.services_health
+    if problems:
+        _print_verdict(health, "NOT healthy", "bold red", pluralize(len(problems), "problem"))
+        _print_problems(health, problems, limit=len(problems) if verbose else _MAX_PROBLEMS)
+    else:
+        counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(services.services), 'service')}"
+        _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
+    if notes := (*placement_backoff_lines(services), *health.notes):
+        print()
+        for note in notes:
+            _print_wrapped("note: ", note, "yellow")
+    if services.services:
+        print()
+        _print_services(services.services, urls)
+    if verbose:
+        _print_details(health)
+
+
+def next_command(problem: Problem, health: ClusterHealth) -> str:
+    """Return the command that fixes or explains a problem. For the effect of an unreachable host, that is the host's."""
+    hosts = {problem.host}
+    if problem.kind in (ProblemKind.SERVICE_DOWN, ProblemKind.SERVICE_DEGRADED):
+        service = next((s for s in health.consul.services_health.services if s.name == problem.values["name"]), None)
+        if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs
+            return _DOCTOR
+        hosts = {instance.host for instance in service.instances if instance.host_down}
+    unreachable = [host.host.name for host in health.hosts if not host.reachable]
+    if hosts.intersection(unreachable):
+        selector = "all" if len(unreachable) == len(health.hosts) else ",".join(unreachable)
+        return _NEXT_COMMANDS[ProblemKind.HOST_UNREACHABLE].format(host=selector)
+    return _NEXT_COMMANDS.get(problem.kind, _DOCTOR).format(host=problem.host, name=problem.values.get("name"))
+
+
+def summarize_units(states: Mapping[str, str]) -> str:
+    """Name the units that are not active and count the rest, as in `consul:failed, 6 active`."""
+    others = [f"{unit.removesuffix('.service')}:{state}" for unit, state in states.items() if state != "active"]
+    active = len(states) - len(others)
+    return ", ".join([*others, f"{active} active"] if active else others)
+
+
+def _print_verdict(health: ClusterHealth, verdict: str, style: str, details: str) -> None:
+    create_console().print(Text.assemble(f"Cluster {health.cluster.name} is ", (verdict, style), f": {details}"))
+
+
+def _print_problems(health: ClusterHealth, problems: Sequence[Problem], limit: int) -> None:
+    by_command: dict[str, list[Problem]] = {}
+    for problem in problems[:limit]:
+        by_command.setdefault(next_command(problem, health), []).append(problem)
+    print()
+    for command, group in by_command.items():
+        for problem in group:
+            _print_wrapped("problem: ", problem.line.removesuffix(f"; {command}"), "red")
+        _print_wrapped("   hint: ", command, "cyan")
+    if len(problems) > limit:
+        _print_wrapped("", f"To see {len(problems) - limit} more: inv status --verbose")
+    if _DOCTOR not in by_command:
+        _print_wrapped("", f"For a full diagnosis: {_DOCTOR}")
+
+
+def _print_wrapped(label: str, text: str, style: str = "") -> None:
+    """Print text with a hanging indent. A command at its end stays on one line, so that it can be copied."""
+    text = substitute_program_name(sanitize_line(text))
+    text = re.sub(r"\b(inv|nexus)( \S+){1,4}$", lambda command: command[0].replace(" ", "\N{NO-BREAK SPACE}"), text)
+    width = max(shutil.get_terminal_size().columns - len(label) - 1, 30)
+    lines = textwrap.wrap(text, width, break_long_words=False, break_on_hyphens=False)
+    body = f"\n{' ' * len(label)}".join(lines).replace("\N{NO-BREAK SPACE}", " ")
+    create_console().print(Text.assemble((label, style), body), soft_wrap=True)
+
+
+def _print_services(services: Sequence[ServiceHealth], urls: Mapping[str, Sequence[str]]) -> None:
+    columns = ["service", "ready", "hosts", *(["url"] if urls else [])]
+    rows = [
+        [
+            service.name + " (reverted)" * service.is_reverted,
+            "job"
+            if service.job
+            else "files"
+            if service.is_static
+            else f"{service.passing}/{service.expected + service.shortfall}",
+            describe_placement(service),
+            "\n".join(urls.get(service.name, "-")),
+        ][: len(columns)]
+        for service in services
+    ]
+    print_table(columns, rows)
+
+
+def _print_details(health: ClusterHealth) -> None:
+    consul, services = health.consul, health.consul.services_health
+    if unmanaged := sorted(consul.unmanaged_services.items()):
+        print()
+        print_table(["unmanaged service", "ready"], [[name, f"{passing}/{total}"] for name, (passing, total) in unmanaged])
+    drained = {host.host for host in services.drained}
+    rows = [
+        [
+            host.host.name,
+            " ".join(host.host.roles) + " (drained)" * (host.host.name in drained),
+            host.arch or "-",
+            "yes" if host.reachable else "no",
+            host.consul,
+            summarize_units(host.units) if host.reachable else "-",
+        ]
+        for host in health.hosts
+    ]
+    print()
+    print_table(["host", "roles", "arch", "reachable", "consul", "units"], rows)
+    managers = health.cluster.hosts_with_role("manager")
+    print(f"\nprimary: {services.primary or 'none'} (epoch {services.epoch})")
+    print(f"Raft leader: {consul.leader or 'none'} ({len(consul.voters)} of {len(managers)} managers vote)")
+    if consul.leader:
+        _print_wrapped("", summarize_drift_reports(services.drift_reports, [host.host.name for host in health.hosts]))
