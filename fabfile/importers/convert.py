@@ -69,11 +69,28 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     """
     refused: dict[str, str] = {}
     project_files = _record_refused_paths(project_files, refused)
+    project = read_drafts(files, project_files, VariableResolver(environment, project_files.read))
+    return convert_drafts(project, ", ".join(files), project_files, environment, refused)
+
+
+def convert_drafts(
+    project: ProjectDraft,
+    source: str,
+    project_files: ProjectFiles,
+    environment: Mapping[str, str],
+    refused: dict[str, str] | None = None,
+) -> ImportResult:
+    """Complete and validate the drafts in place, and render them. Raises InputError if there are none.
+
+    Args:
+        source: The name of the input, for messages.
+        refused: The reason for each path that `project_files` has refused.
+    """
+    refused = {} if refused is None else refused
     lookup = VariableResolver(environment, project_files.read)
-    project = _read_drafts(files, project_files, lookup)
     if not project.services:
         causes = [note.text for note in project.notes if note.key == "include"]
-        raise InputError([f"{', '.join(files)}: no services found", *causes], SUPPORTED_FORMATS_HINT)
+        raise InputError([f"{source}: no services found", *causes], SUPPORTED_FORMATS_HINT)
     _deduplicate_names(project)
     networks.declare_networks(project)
     ports.convert_ports(project, project_files.read, lookup)
@@ -88,7 +105,6 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     for name, reason in refused.items():
         project.add_note("decide", quote_value(name), reason)
     _merge_common_notes(project)
-    source = ", ".join(files)
     _flag_root_access(project, _prune_until_valid(project, source, project_files, environment, lookup))
     text = "\n".join(render_services_file(project, source).lines) + "\n"
     notes = [*project.notes, *(note for draft in project.services for note in draft.notes)]
@@ -147,7 +163,8 @@ def _check_build_context(draft: ServiceDraft, project_files: ProjectFiles, refus
         refused[context] = str(error.strerror)
 
 
-def _read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: VariableResolver) -> ProjectDraft:
+def read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: VariableResolver) -> ProjectDraft:
+    """Detect the format of the files and read their services. Raises InputError if it is unknown or a file is invalid."""
     name, text = next(iter(files.items()))
     if re.search(r"^\[(Unit|Service|Timer)\]\s*$", text, re.MULTILINE):
         return read_systemd_units(files, project_files.read, lookup)
@@ -174,7 +191,7 @@ def _read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: 
         raise InputError([f"{name}: unknown file format"], SUPPORTED_FORMATS_HINT)
     if not (base := find_base_file(name, tree.value, project_files)):
         return _note_yaml_errors(read_compose([tree], project_files, lookup), {name: tree})
-    project = _read_drafts({base: project_files.read(base).decode(errors="replace"), name: text}, project_files, lookup)
+    project = read_drafts({base: project_files.read(base).decode(errors="replace"), name: text}, project_files, lookup)
     project.add_note("decide", base, f"was read first, because {name} only extends it")
     return project
 

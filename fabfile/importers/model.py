@@ -188,6 +188,8 @@ class ProjectDraft:
     Attributes:
         notes: The notes that do not belong to a single service.
         secrets: A hint about the value of each secret, by its name in the vault.
+        secret_values: The secrets' values in the input, by name, before variables are substituted. Never rendered.
+        secret_paths: The files that contain the other secrets, by name.
         internal_networks: The networks without external access, by their names in the input.
         networks: The top-level `networks` of services.yml.
         from_docker: Whether Docker ran the services, so that its defaults apply.
@@ -197,6 +199,8 @@ class ProjectDraft:
     services: list[ServiceDraft] = field(default_factory=list)
     notes: list[ImportNote] = field(default_factory=list)
     secrets: dict[str, str] = field(default_factory=dict)
+    secret_values: dict[str, str] = field(default_factory=dict, repr=False)
+    secret_paths: dict[str, str] = field(default_factory=dict)
     internal_networks: set[str] = field(default_factory=set)
     networks: dict[str, dict[str, bool]] = field(default_factory=dict)
     from_docker: bool = False

@@ -155,7 +155,8 @@ def _replace_with_references(draft: ServiceDraft, variable: str, value: str, nam
         return f"${{secret:{names.name_for(name, secret, draft.name)}{encoding}}}" if names else _SECRET_MARKER
 
     def replace_variable(match: re.Match[str]) -> str:
-        return reference(match[1], f"${{{match[1]}}}") if _references_secret(match[0]) else match[0]
+        secret = match[0] if single_variable_name(match[0]) else f"${{{match[1]}}}"
+        return reference(match[1], secret) if _references_secret(match[0]) else match[0]
 
     def replace_url_password(match: re.Match[str]) -> str:
         if source_variable := single_variable_name(match[2]):
@@ -165,7 +166,7 @@ def _replace_with_references(draft: ServiceDraft, variable: str, value: str, nam
         password = _percent_decode(match[2])
         suggested_name = re.sub(r"(_?(URL|URI|DSN))?$", "_PASSWORD", re.sub(r"\W+", "_", variable.upper()), count=1)
         encoding = "" if re.fullmatch(r"[\w.~-]+", password, re.ASCII) else ":url"
-        return f"{match[1]}{reference(suggested_name, password, encoding)}{match[3]}"
+        return f"{match[1]}{reference(suggested_name, escape_interpolation(password), encoding)}{match[3]}"
 
     return _URL_WITH_PASSWORD.sub(replace_url_password, _VARIABLE.sub(replace_variable, value))
 
@@ -292,7 +293,7 @@ class _SecretNames:
 
     def name_for(self, variable: str, value: str, service: str) -> str:
         """Return the vault name for `value`, and choose an unused one if the value is new."""
-        source_variable = single_variable_name(value)
+        original, source_variable = value, single_variable_name(value)
         value = f"${{{source_variable}}}" if source_variable else value
         if value not in self._by_value and (other := self._equivalent_name(source_variable or variable, value)):
             self._by_value[value] = other
@@ -304,7 +305,10 @@ class _SecretNames:
                 name += "_2"
             self._by_value[value] = name if re.match("[A-Za-z_]", name) else f"_{name}"
             self._drafts.secrets[self._by_value[value]] = _value_hint(value)
-        return self._by_value[value]
+        name = self._by_value[value]
+        if self._drafts.secret_values.get(name) in (None, f"${{{name}}}"):  # prefer a literal or a default
+            self._drafts.secret_values[name] = original
+        return name
 
     def _equivalent_name(self, name: str, value: str) -> str:
         """Return `name` if it is used for both `${NAME}` and a literal value that may be equal to it."""

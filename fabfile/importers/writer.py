@@ -227,7 +227,7 @@ def _render_comment(text: str, indent: str = "", marker: str = "# ") -> list[str
 
 
 def _ordered_keys(draft: ServiceDraft) -> Iterator[tuple[str, Any]]:
-    """Yield the service's keys and values in the order of docs/SERVICES.md."""
+    """Yield the service's keys and values in the order of `SERVICE_KEYS`."""
     values = {**draft.keys, **({"env": draft.env} if draft.env else {})}
     for key in SERVICE_KEYS:
         if key.name in values:

@@ -407,6 +407,7 @@ def _read_secret_files(top: Mapping[str, Any], project: ProjectDraft, project_fi
             except PathRefusedError as error:
                 project.add_note("decide", "secrets", f"{quote_value(str(file))} {error.strerror}")
             else:
+                project.secret_paths[_secret_name(name, top)] = str(file)
                 # Quoted, so that the shell opens the file that was checked.
                 home = "~/" if str(file).startswith("~/") else ""
                 project.secrets[_secret_name(name, top)] = f"--file {home}{shlex.quote(str(file).removeprefix(home))}"
