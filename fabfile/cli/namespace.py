@@ -14,6 +14,7 @@ from ..console.invoke_hooks import explain_parse_errors, handle_closed_pipe, mak
 
 # command -> "module:function" in fabfile. The chaos commands are generated from the catalog of faults.
 _COMMANDS = {
+    "init": "init.commands:init",
     "detect": "deploy.commands:detect",
     "plan": "deploy.commands:plan",
     "deploy": "deploy.commands:deploy",

@@ -50,11 +50,16 @@ def load_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> tupl
     Raises:
         InputError: The file is missing or invalid. All validation errors are listed.
     """
-    home = home_directory(env)
     source = find_hosts_file(path, env, cwd)
+    return load_hosts_text(read_config_text(source, HOSTS_FILE_HINT), source, env, cwd)
+
+
+def load_hosts_text(text: str, source: Path, env: Mapping[str, str], cwd: Path) -> tuple[Cluster, tuple[str, ...]]:
+    """Like `load_hosts_file`, for the text of a file `source` that need not exist yet."""
+    home = home_directory(env)
     state = env.get("NEXUS_STATE")
     state_root = _expand_path(state, home, cwd) if state else source.parent / ".nexus"
-    return parser.parse_inventory(read_config_text(source, HOSTS_FILE_HINT), source, state_root=state_root, home=home)
+    return parser.parse_inventory(text, source, state_root=state_root, home=home)
 
 
 def find_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> Path:
@@ -66,7 +71,7 @@ def find_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> Path
         (directory / HOSTS_FILE for directory in (cwd, *cwd.parents) if os.path.lexists(directory / HOSTS_FILE)), None
     )
     if nearest is None:
-        hint = "change to the project directory, or use --inventory FILE or NEXUS_HOSTS=FILE"
+        hint = "run inv init USER@HOST, change to the project directory, or use --inventory FILE or NEXUS_HOSTS=FILE"
         raise InputError([f"{HOSTS_FILE}: not found in {cwd} or any parent directory"], hint)
     return nearest
 

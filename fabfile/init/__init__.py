@@ -1,0 +1,1 @@
+"""Create the files of a new project: `init`."""

@@ -1,0 +1,349 @@
+"""Detect the application in a directory, and generate its services.yml.
+
+The importers do the conversion. This module makes the decisions that they leave to the operator: which service gets the
+domain, how a Procfile's dependencies are installed, and the values of the secrets. It reads files and writes none.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from nexus_agents.protocol.spec import PortProtocol
+
+from ..common.errors import InputError
+from ..config.services.keys.image import database_data_directory
+from ..config.services.keys.secrets import all_secret_names, decode_secret
+from ..config.services.parser import parse_services
+from ..config.yaml.document import parse_yaml
+from ..config.yaml.file_reader import describe_read_error
+from ..config.yaml.interpolation import InterpolationError, Interpolator
+from ..config.yaml.variables import DOTENV_FILE, VariableResolver
+from ..importers.convert import convert_drafts, read_drafts
+from ..importers.files import open_project_files
+from ..importers.formats.compose_merge import BASE_FILE_NAMES
+from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
+from ..importers.ports import read_nginx_domains
+from ..importers.values import as_list, try_interpolate
+from ..importers.writer import list_required_variables, render_services_file, render_value, secret_names
+from .dockerfiles import MANIFESTS, generate_dockerfile, is_http_port, parse_dockerfile
+from .model import Application, to_name
+
+SERVICES_FILE = "services.yml"
+ANY_DOMAIN = "*"
+_DEFAULT_PORT = 8080
+_SITE_DIRECTORIES = ("dist", "_site", "build", "public", "site")
+_SITE_ARCHIVE = ".nexus-site.tar"
+_WEB_FILE = re.compile(
+    r".*\.(html?|css|m?js|wasm|png|jpe?g|gif|svg|webp|avif|ico|woff2?|[ot]tf|mp[34]|webm|webmanifest)|robots\.txt|sitemap\.xml",
+    re.IGNORECASE,
+)
+_PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
+_LOCAL_FILES = (".env", ".env.local", ".venv", "venv", "node_modules")
+_WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
+# Variables whose value only the application itself must know, unlike the key of an external service.
+_SIGNING_KEYS = ("SECRET_KEY", "DJANGO_SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET")
+_DATABASE_PASSWORD = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO_INITDB)(_ROOT)?_PASSWORD")
+_HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
+
+
+def describe_application(
+    directory: Path, environment: Mapping[str, str], *, domain: str = "", build_labels: Mapping[str, str] | None = None
+) -> Application:
+    """Return the files and secrets that the application in `directory` needs.
+
+    Args:
+        domain: The web service's domain. Without one, it serves every domain and address over HTTP.
+        build_labels: The labels of the workers that can run locally built images.
+
+    Raises:
+        InputError: The application's files are invalid or cannot be converted.
+    """
+    detector = _Detector(directory, environment, domain)
+    return detector.review() if os.path.lexists(directory / SERVICES_FILE) else detector.describe(build_labels or {})
+
+
+class _Detector:
+    """One inspection of a project directory."""
+
+    def __init__(self, directory: Path, environment: Mapping[str, str], domain: str) -> None:
+        self._directory, self._environment, self._domain = directory, environment, domain or ANY_DOMAIN
+        self._names = sorted(os.listdir(directory))
+        self._files = open_project_files(directory)
+        self._lookup = VariableResolver(environment, self._files.read)
+        self._app = Application("")
+
+    def review(self) -> Application:
+        """Return what an existing services.yml still needs."""
+        app, text = self._app, self._read(SERVICES_FILE)
+        app.found = SERVICES_FILE
+        entries = as_mapping(as_mapping(parse_yaml(text, merges=True).value).get("services"))
+        for name, keys in entries.items():
+            draft = ServiceDraft(name, dict(as_mapping(keys)))
+            self._exclude_private_files(draft)
+            app.builds_image |= _builds_image(draft)
+        try:
+            services = parse_services(text, Path(SERVICES_FILE), self._files.read, self._environment)
+        except InputError as error:
+            app.steps += [f"Fix {problem}" for problem in error.problems]
+            return app
+        app.missing_secrets = list(dict.fromkeys(name for service in services for name in all_secret_names(service)))
+        app.domains = [name for keys in entries.values() for name in self._domains_of(as_mapping(keys))]
+        if self._domain not in (ANY_DOMAIN, *app.domains):
+            app.steps.append(f"Set domain: {self._domain} in {SERVICES_FILE}, which init does not change")
+        return app
+
+    def describe(self, build_labels: Mapping[str, str]) -> Application:
+        """Return a new services.yml and what it needs."""
+        app = self._app
+        app.found, project = self._detect()
+        for draft in project.services:
+            self._exclude_private_files(draft)
+            if build_labels and _builds_image(draft):
+                draft.keys["labels"] = {**build_labels, **draft.keys.get("labels", {})}
+                draft.note_decision("labels", "an image is built for one architecture, and the hosts have several")
+        result = convert_drafts(project, app.found, self._files, self._environment)
+        app.notes += [
+            f"{' '.join(filter(None, (note.service, note.key)))}: {note.text}"
+            for note in result.notes
+            if note.kind == "lost"
+        ]
+        if not project.services:
+            raise InputError(
+                [f"{app.found}: no service can be converted", *app.notes], "fix it, then run this command again"
+            )
+        origin = f" from {app.found}" if app.found else ""
+        title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
+        app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
+        self._collect_secrets(project)
+        self._summarize(project)
+        if any(note.kind == "decide" and note.key != "domain" for note in result.notes):
+            app.notes.append(f"review the comments in {SERVICES_FILE}: they list the differences from {app.found}")
+        return app
+
+    def _read(self, name: str) -> str:
+        try:
+            return self._files.read(name).decode("utf-8-sig", "replace")
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
+
+    def _domains_of(self, keys: Mapping[str, object]) -> list[str]:
+        return [str(try_interpolate(name, self._lookup)) for name in as_list(keys.get("domain"))]
+
+    def _detect(self) -> tuple[str, ProjectDraft]:
+        for name in BASE_FILE_NAMES:
+            if name in self._names:
+                return name, self._compose(name)
+        if "Procfile" in self._names and not parse_dockerfile(self._read("Dockerfile")).command:
+            return "Procfile", self._procfile()
+        if "Dockerfile" in self._names:
+            return "Dockerfile", self._dockerfile()
+        if "index.html" in self._names:
+            return "index.html", self._root_site()
+        for name in _SITE_DIRECTORIES:
+            if os.path.isfile(self._directory / name / "index.html"):
+                return f"{name}/index.html", self._single("web", static=f"./{name}")
+        return "", self._hello()
+
+    def _single(self, name: str, **keys: object) -> ProjectDraft:
+        return ProjectDraft([ServiceDraft(name, {**keys, "domain": self._domain})])
+
+    def _compose(self, name: str) -> ProjectDraft:
+        project = read_drafts({name: self._read(name)}, self._files, self._lookup)
+        for other in self._names:
+            if other != name and re.fullmatch(r"(docker-)?compose[.-].+\.ya?ml", other):
+                command = f"inv service.import {name},{other} --output {SERVICES_FILE} --yes"
+                self._app.notes.append(f"{other} was not read; to include it: {command}")
+        if routed := [draft for draft in project.services if "domain" in draft.keys]:
+            self._replace_domain(routed)
+        elif web := _find_web_service(project, include_private=self._domain != ANY_DOMAIN):
+            draft, draft.listen_port = web
+            names, with_tls = read_nginx_domains(draft, self._files.read)
+            draft.keys["domain"] = names if names and self._domain == ANY_DOMAIN else self._domain
+            if with_tls and draft.listen_port != 443:
+                self._app.steps.append(
+                    f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both"
+                )
+        return project
+
+    def _replace_domain(self, routed: list[ServiceDraft]) -> None:
+        """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""
+        names = [name for draft in routed for name in self._domains_of(draft.keys)]
+        if self._domain in names or (self._domain == ANY_DOMAIN and not names[0].endswith("localhost")):
+            return
+        old = min(routed, key=_web_rank).keys["domain"]
+        for route in (route for draft in routed for route in (draft.keys, *draft.keys.get("routes", ()))):
+            if route.get("domain") == old:
+                route["domain"] = self._domain
+
+    def _dockerfile(self) -> ProjectDraft:
+        stage = parse_dockerfile(self._read("Dockerfile"))
+        project = self._single("web", build=".", port=stage.http_port or _DEFAULT_PORT)
+        project.from_docker = True
+        if stage.volumes:
+            project.services[0].keys["volumes"] = [f"web-{to_name(path)}:{path}" for path in dict.fromkeys(stage.volumes)]
+        if not stage.http_port:
+            self._app.steps.append(
+                f"Change port in {SERVICES_FILE} unless the program listens on $PORT or {_DEFAULT_PORT} (no EXPOSE found)"
+            )
+        if DOTENV_FILE in self._names:
+            self._app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
+        return project
+
+    def _procfile(self) -> ProjectDraft:
+        text, has_image = self._read("Procfile"), "Dockerfile" in self._names
+        if not has_image and (dockerfile := generate_dockerfile(self._names, self._read)):
+            self._app.files["Dockerfile"], has_image = dockerfile, True
+        if not has_image:
+            text = re.sub(r"(?<=[\s:])python(?=\s)", "python3", text)  # Debian and Ubuntu have no `python`
+            for program in dict.fromkeys(re.findall(r"(?m)^[\w-]+:\s*(node|ruby|php|java|gunicorn|uvicorn)\s", text)):
+                self._app.steps.append(f"Install {program} on every worker: there is no requirements.txt or package.json")
+        project = read_drafts({"Procfile": text}, self._files, self._lookup)
+        project.notes = [note for note in project.notes if note.key not in ("source", DOTENV_FILE)]
+        for draft in project.services:
+            if has_image:
+                draft.keys |= {"build": draft.keys.pop("source"), "args": draft.keys.pop("command")}
+            if draft.name == "web":
+                draft.keys["domain"] = self._domain
+                draft.notes = [note for note in draft.notes if note.key != "domain"]
+        if re.search(r'(?i)psycopg|mysql|redis|mongo|"pg"', self._read("requirements.txt") + self._read("package.json")):
+            self._app.notes.append("a Procfile does not describe databases; to add one, see docs/guides/volumes.md")
+        return project
+
+    def _root_site(self) -> ProjectDraft:
+        """Publish an explicit list of files, because the project directory also has private ones."""
+        if '"vite"' in self._read("package.json"):  # its index.html is an input of the build
+            if "node_modules" not in self._names:
+                self._app.steps.append("Run: npm install")
+            return self._single("web", static="./dist", build=["npm", "run", "build"])
+        public = [
+            name
+            for name in self._names
+            if re.fullmatch(r"\w[^$]*|\.well-known", name)
+            and name not in _LOCAL_FILES
+            and _has_web_files(self._directory / name)
+        ]
+        self._app.ignore[".gitignore"] = (_SITE_ARCHIVE,)
+        self._app.notes.append(f"these become public: {', '.join(public)}; the list is under build in {SERVICES_FILE}")
+        return self._single("web", static=_SITE_ARCHIVE, build=["tar", "-cf", _SITE_ARCHIVE, *public])
+
+    def _hello(self) -> ProjectDraft:
+        name = "hello"
+        while os.path.lexists(self._directory / name):  # never publish an existing directory
+            name += "-example"
+        self._app.files[f"{name}/index.html"] = _HELLO_PAGE
+        if any(manifest in self._names for manifest in MANIFESTS):
+            self._app.notes.append(
+                f"to deploy your own code, add a Dockerfile or a Procfile (web: COMMAND), delete {SERVICES_FILE}, "
+                "and run this command again"
+            )
+        return self._single(
+            "hello", source=f"./{name}", command=["python3", "-m", "http.server", str(_DEFAULT_PORT)], port=_DEFAULT_PORT
+        )
+
+    def _exclude_private_files(self, draft: ServiceDraft) -> None:
+        """Keep the state, secrets and locally installed packages out of a service that contains the whole directory."""
+        if draft.keys.get("source") == ".":
+            self._app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_LOCAL_FILES)
+        build = draft.keys.get("build")
+        context = build if isinstance(build, str) else as_mapping(build).get("context", ".")
+        if not _builds_image(draft) or posixpath.normpath(str(context)) != ".":
+            return
+        dockerfile = str(as_mapping(build).get("dockerfile", "Dockerfile"))
+        required = (".nexus", *_PROJECT_FILES)
+        # An existing .dockerignore, or a COPY that names a file, shows what the image is meant to contain.
+        copied = " ".join(re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from)(.*)", self._read(dockerfile)))
+        optional = [] if ".dockerignore" in self._names else [name for name in (".git", *_LOCAL_FILES) if name not in copied]
+        patterns = (*required, *optional)
+        self._app.ignore[".dockerignore"] = tuple(
+            p for p in self._app.ignore.get(".dockerignore", patterns) if p in patterns
+        )
+        if f"{dockerfile}.dockerignore" in self._names:
+            self._app.ignore[f"{dockerfile}.dockerignore"] = required
+
+    def _collect_secrets(self, project: ProjectDraft) -> None:
+        internal = {
+            name
+            for draft in project.services
+            for variable, name in draft.keys.get("secrets", {}).items()
+            if variable in _SIGNING_KEYS or (_is_database(draft) and _DATABASE_PASSWORD.fullmatch(variable))
+        }
+        for name in secret_names(project):
+            if value := self._secret_value(project, name):
+                self._app.secrets[name] = value
+            elif name in internal:
+                self._app.random_secrets.append(name)
+            else:
+                self._app.missing_secrets.append(name)
+
+    def _secret_value(self, project: ProjectDraft, name: str) -> str:
+        """Return the value that the secret has in the project, or an empty string if it has no valid one."""
+        with suppress(OSError, ValueError, InterpolationError):
+            if name in project.secret_paths:
+                return decode_secret(self._files.read(project.secret_paths[name]))
+            return decode_secret(Interpolator(self._lookup).interpolate(project.secret_values.get(name, "")).encode())
+        return ""
+
+    def _summarize(self, project: ProjectDraft) -> None:
+        app = self._app
+        app.builds_image = any(map(_builds_image, project.services))
+        if unset := [name for name in list_required_variables(project) if not self._lookup(name)]:
+            app.steps.append(f"Set {', '.join(unset)} in {DOTENV_FILE}")
+        for draft in project.services:
+            app.domains += self._domains_of(draft.keys)
+            if public := [str(entry) for entry in draft.keys.get("publish", ()) if not str(entry).startswith("127.")]:
+                app.notes.append(
+                    f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
+                )
+        if not app.domains:
+            domain = render_value(self._domain)
+            app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")
+
+
+def _has_web_files(path: Path) -> bool:
+    return any(_WEB_FILE.fullmatch(file.name) for file in (path.rglob("*") if path.is_dir() else [path]))
+
+
+def _builds_image(draft: ServiceDraft) -> bool:
+    return (
+        "build" in draft.keys and not isinstance(draft.keys["build"], list) and not {"static", "command"} & draft.keys.keys()
+    )
+
+
+def _is_database(draft: ServiceDraft) -> bool:
+    return bool(database_data_directory(str(draft.keys.get("image", ""))))
+
+
+def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
+    """Sort the application before tools such as a database's web interface."""
+    return (*_WEB_NAMES, draft.name).index(draft.name), not _builds_image(draft)
+
+
+def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[ServiceDraft, int] | None:
+    """Return the service and container port that visitors most likely use.
+
+    Args:
+        include_private: Also consider the application's ports that were unpublished or limited to one address.
+    """
+    candidates = [
+        (draft, port)
+        for draft in project.services
+        if not (_is_database(draft) or draft.is_disabled or "schedule" in draft.keys)
+        for port in draft.exposed_ports
+        if port.protocol == PortProtocol.TCP
+        if port.public
+        or (include_private and (draft.name in _WEB_NAMES or _builds_image(draft) or len(project.services) == 1))
+        if port.host == 443 or is_http_port(port.host or 0) or is_http_port(port.container) or draft.name == "web"
+    ]
+    if not candidates:
+        return None
+    draft, port = min(
+        candidates, key=lambda c: (c[1].host != 80, c[1].host != 443, _web_rank(c[0]), not is_http_port(c[1].container))
+    )
+    return draft, port.container

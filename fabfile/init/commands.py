@@ -1,0 +1,60 @@
+"""The `init` command."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from invoke.context import Context
+
+from ..console.command import command
+from ..console.options import parse_comma_list
+from ..console.output import confirm, print_json
+
+
+@command(
+    positional=["host"],
+    help={
+        "host": "one or more servers, as [user@]host[:port] or an ssh_config alias; the first becomes the load balancer",
+        "domain": "serve the application at this domain, with HTTPS (default: plain HTTP at the first host's address)",
+        "key": "SSH private key (default: your SSH agent and ssh_config)",
+        "name": "name of the cluster (default: the name of this directory)",
+        "fingerprint": "the expected host keys (SHA256:…), comma-separated in the order of the hosts, for scripts",
+    },
+)
+def init(
+    c: Context,
+    host: str,
+    domain: str = "",
+    key: str = "",
+    name: str = "",
+    fingerprint: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Check your servers, and write hosts.yml and services.yml for the application in this directory.
+
+    Never overwrites a file, and changes nothing on the servers.
+    """
+    from . import operations, views
+    from .model import parse_request
+
+    request = parse_request(
+        host.split(),
+        Path.cwd(),
+        domain=domain,
+        key=key,
+        name=name,
+        fingerprints=parse_comma_list("--fingerprint", fingerprint),
+    )
+    proposal = operations.propose(request, os.environ, yes=yes)
+    if not json:
+        views.print_hosts(proposal)
+    views.print_proposal(proposal)
+    if proposal.changes:
+        confirm("Write these files?", yes, recorded=False)
+        operations.apply(proposal)
+    views.print_next_steps(proposal)
+    if json:
+        print_json(views.to_json(proposal))

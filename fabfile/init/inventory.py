@@ -1,0 +1,172 @@
+"""Propose the names, roles and addresses of the hosts, and render hosts.yml. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+
+from ..common.errors import InputError, RefusedError
+from ..common.refusals import Refusal
+from ..config.inventory.parser import RESERVED_HOST_NAMES
+from ..config.model.cluster import Host, Role
+from ..config.model.network import MESH_PORT
+from ..config.yaml.validators import normalize_ip
+from ..facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
+from ..facts.identity import read_identities
+from ..facts.model import Facts
+from ..importers.writer import render_value
+from .model import Target, to_name
+
+_WEB_PORTS = {80, 443}
+_MIN_MEMORY_KB = 850_000  # what the kernel reports for a 1 GB server, with a margin
+_MIN_DISK_KB = 2 << 20
+
+
+def name_hosts(targets: Sequence[Target]) -> list[Host]:
+    """Name the hosts after their aliases or DNS names if those are distinct, or else host1, host2, …
+
+    The roles are placeholders until `propose_hosts` has the facts.
+    """
+    numbered = [f"host{n}" for n in range(1, len(targets) + 1)]
+    labels = ["" if normalize_ip(target.ssh) else to_name(target.ssh.partition(".")[0]) for target in targets]
+    names = [
+        label
+        if label[:1].isalpha() and labels.count(label) == 1 and label not in (*RESERVED_HOST_NAMES, *numbered)
+        else number
+        for label, number in zip(labels, numbered, strict=True)
+    ]
+    return [Host(name, t.ssh, ("manager",), user=t.user, port=t.port) for name, t in zip(names, targets, strict=True)]
+
+
+def propose_roles(memory_kb: Sequence[int]) -> list[tuple[Role, ...]]:
+    """Return the roles of hosts with these memory sizes.
+
+    Every host is a worker, and the first is the load balancer, so that one DNS record is enough. The largest hosts are the
+    managers: three if possible, or else one, because two would lose the quorum if either failed.
+    """
+    # Servers of the same size report slightly different values, which must not change the operator's order.
+    by_size = sorted(range(len(memory_kb)), key=lambda n: -round(memory_kb[n] / (1 << 20)))
+    holders: dict[Role, Collection[int]] = {
+        "manager": by_size[: 3 if len(by_size) >= 3 else 1],
+        "worker": by_size,
+        "loadbalancer": [0],
+    }
+    return [tuple(role for role in holders if n in holders[role]) for n in range(len(memory_kb))]
+
+
+def propose_hosts(hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: Mapping[str, str]) -> list[Host]:
+    """Complete the hosts' entries. `addresses` has the IP address that SSH connects to, for directly reachable hosts."""
+    is_mixed = len({fact.arch for fact in facts.values()}) > 1
+    proposed = []
+    for host, roles in zip(hosts, propose_roles([facts[host.name].memory_kb for host in hosts]), strict=True):
+        fact = facts[host.name]
+        blocking = blocking_firewalls(fact.unmanaged_firewalls)
+        proposed.append(
+            replace(
+                host,
+                roles=roles,
+                advertise=_nat_address(host, fact, addresses),
+                labels={"arch": str(fact.arch)} if is_mixed else {},
+                firewall_coexist=bool(blocking) and FIREWALLD_NAME not in blocking,
+            )
+        )
+    return proposed
+
+
+def _nat_address(host: Host, facts: Facts, addresses: Mapping[str, str]) -> str | None:
+    """Return the host's own public address if a deploy would find it neither in `ssh` nor on an interface."""
+    address = addresses.get(host.name)
+    if not address or address in (host.ssh, *facts.external_addresses()) or list(addresses.values()).count(address) > 1:
+        return None
+    return address if ip_address(address).is_global else None
+
+
+def check_distinct(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
+    """Raise InputError if two destinations lead to one machine.
+
+    Containers share a boot ID, and hosts at different clouds can share a private address, so both must match.
+    """
+    seen: dict[object, Host] = {}
+    for host in hosts:
+        first = seen.setdefault((facts[host.name].boot_id, facts[host.name].addresses), host)
+        if first is not host:
+            raise InputError(
+                [f"{first.name} ({first.ssh}) and {host.name} ({host.ssh}) are the same machine"],
+                "list each server once; one server is enough for a cluster",
+            )
+
+
+def check_unused(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
+    """Raise RefusedError if a host belongs to a cluster."""
+    identities = read_identities(facts)
+    for host in hosts:
+        if identity := identities.get(host.name):
+            raise RefusedError(
+                Refusal.OTHER_CLUSTER,
+                f"{host.ssh} already belongs to the cluster {identity.cluster}",
+                "add your application to that cluster's services.yml; to reuse the host, "
+                "first run inv host.remove or inv destroy in that cluster's directory",
+            )
+
+
+def parse_listening_ports(text: str) -> set[int]:
+    """Return the ports in the output of `ss -Hltn` that are not limited to loopback."""
+    sockets = [fields[3].rpartition(":") for line in text.splitlines() if len(fields := line.split()) > 3]
+    local = ("127.", "[::1]", "[::ffff:127.")
+    return {int(port[:5]) for address, _, port in sockets if port.isdecimal() and not address.startswith(local)}
+
+
+def host_notes(hosts: Sequence[Host], facts: Mapping[str, Facts], listening: Mapping[str, set[int]]) -> Iterator[str]:
+    """Yield what the operator should know before the first deploy to these hosts."""
+    for host in hosts:
+        fact = facts[host.name]
+        if fact.os_id not in ("debian", "ubuntu"):
+            yield f"{host.name} is not Debian or Ubuntu, so you may have to install packages yourself: docs/install.md"
+        if fact.memory_kb < _MIN_MEMORY_KB or fact.disk_kb < _MIN_DISK_KB:
+            yield f"{host.name} has less than the recommended 1 GB of memory and 2 GB of free disk space"
+        if host.firewall_coexist:
+            yield f"{host.name} has its own firewall rules; the deploy opens the cluster's ports there (firewall_coexist)"
+        others = listening.get(host.name, set()) - {
+            fact.ssh_port or 22,
+            *(_WEB_PORTS if host.has_role("loadbalancer") else ()),
+        }
+        if others and not fact.ufw:
+            yield f"{host.name} listens on TCP {_join(others)}, which the deploy's firewall blocks: docs/guides/firewall.md"
+    if len(hosts) == 2:
+        yield "two hosts have one manager; tolerating the loss of a manager takes three hosts"
+    if hosts:
+        mesh = f", and UDP {MESH_PORT} between the hosts" if len(hosts) > 1 else ""
+        yield f"if your provider has a firewall, allow TCP 80 and 443{mesh}"
+
+
+def host_steps(hosts: Sequence[Host], facts: Mapping[str, Facts], listening: Mapping[str, set[int]]) -> Iterator[str]:
+    """Yield what the operator must change on these hosts before the first deploy."""
+    for host in hosts:
+        is_balancer = host.has_role("loadbalancer")
+        if is_balancer and (used := listening.get(host.name, set()) & _WEB_PORTS):
+            yield f"On {host.name}, free TCP {_join(used)} for the load balancer; `ss -ltnp` shows the program to stop"
+        if FIREWALLD_NAME in blocking_firewalls(facts[host.name].unmanaged_firewalls):
+            web = "firewall-cmd --permanent --add-service=http --add-service=https; " if is_balancer else ""
+            yield f"On {host.name}, run: {firewalld_commands()}; {web}firewall-cmd --reload"
+
+
+def _join(ports: Collection[int]) -> str:
+    return ", ".join(map(str, sorted(ports)))
+
+
+def render_hosts_file(name: str, hosts: Sequence[Host], key: str) -> str:
+    """Render hosts.yml. `key` is the path of the SSH key, or an empty string."""
+    lines = ["# The servers of this cluster. `nexus host.keys` lists all settings.", f"cluster: {render_value(name)}", ""]
+    if key:
+        lines += ["defaults:", f"  key: {render_value(key)}", ""]
+    lines += [
+        "# Managers coordinate the cluster: use one, or three to tolerate a failure.",
+        "# Workers run the services. Load balancers accept HTTP and HTTPS.",
+        "hosts:",
+    ]
+    for host in hosts:
+        keys = ("ssh", "user", "port", "roles", "advertise", "labels", "firewall_coexist")
+        entry = {key: value for key in keys if (value := getattr(host, key))}
+        lines.append(f"  {render_value(host.name)}: {render_value(entry)}")
+    return "\n".join(lines) + "\n"

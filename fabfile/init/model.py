@@ -1,0 +1,150 @@
+"""Validate the arguments of `init`, and define what it proposes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from voluptuous import Invalid
+
+from ..common.errors import InputError
+from ..common.formatting import quote_value
+from ..config.inventory.ssh import validate_ssh_destination
+from ..config.model.cluster import Cluster
+from ..config.yaml import validators
+from ..facts.model import Facts
+from ..ssh.settings import parse_jump_host
+
+_USAGE_HINT = "for example: inv init root@203.0.113.10 --domain app.example.org"
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A server as the command line names it. A user or port of None comes from ssh_config."""
+
+    ssh: str
+    user: str | None = None
+    port: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The validated arguments. `fingerprints` has one item per target. An empty string is an omitted option."""
+
+    targets: tuple[Target, ...]
+    fingerprints: tuple[str, ...]
+    directory: Path
+    name: str
+    domain: str
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class FileChange:
+    """A file to create, or text to append to an ignore file. `name` is relative to the project directory."""
+
+    name: str
+    text: str
+    append: bool = False
+
+
+@dataclass(slots=True)
+class Application:
+    """What is needed to deploy the application in a directory.
+
+    Attributes:
+        found: The name of the file that describes it, or an empty string for the example service.
+        files: The content of each file to create, by name.
+        ignore: The patterns that each ignore file must have, by name.
+        secrets: The values to store in the vault, by name.
+        random_secrets: The names of the secrets to generate.
+        missing_secrets: The names of the secrets that the operator must set.
+        domains: The domains that it serves. `*` is any domain or address.
+        builds_image: Whether a deploy needs Docker on the operator's machine.
+        notes: What the operator should know.
+        steps: What the operator must do before the first deploy.
+    """
+
+    found: str
+    files: dict[str, str] = field(default_factory=dict)
+    ignore: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    secrets: dict[str, str] = field(default_factory=dict, repr=False)
+    random_secrets: list[str] = field(default_factory=list)
+    missing_secrets: list[str] = field(default_factory=list)
+    domains: list[str] = field(default_factory=list)
+    builds_image: bool = False
+    notes: list[str] = field(default_factory=list)
+    steps: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """Everything that `init` would write. `notes` and `steps` cover both the hosts and the application."""
+
+    cluster: Cluster
+    facts: Mapping[str, Facts]
+    application: Application
+    changes: tuple[FileChange, ...]
+    urls: tuple[str, ...]
+    notes: tuple[str, ...]
+    steps: tuple[str, ...]
+
+
+def parse_request(
+    hosts: Sequence[str],
+    directory: Path,
+    *,
+    domain: str = "",
+    key: str = "",
+    name: str = "",
+    fingerprints: Sequence[str] = (),
+) -> Request:
+    """Validate the arguments. Raises InputError with every problem."""
+    problems = [] if hosts else ["init: HOST is required"]
+
+    def option(flag: str, value: str, validate: Callable[[object], object]) -> str:
+        try:
+            return value and str(validate(value))
+        except Invalid as error:
+            problems.append(f"{flag} {quote_value(value)}: {error.msg}")
+            return ""
+
+    targets: list[Target] = []
+    for text in hosts:
+        try:
+            target = _parse_target(text)
+        except (Invalid, ValueError):
+            problems.append(f"{quote_value(text)}: is not [user@]host[:port] or an ssh_config alias")
+            continue
+        if any((other.ssh.lower(), other.port or 22) == (target.ssh.lower(), target.port or 22) for other in targets):
+            problems.append(f"{quote_value(text)}: is listed twice")
+        targets.append(target)
+    if fingerprints and len(fingerprints) != len(hosts):
+        problems.append(f"--fingerprint: needs one value per host ({len(hosts)}), separated by commas")
+    request = Request(
+        targets=tuple(targets),
+        fingerprints=tuple(fingerprints or [""] * len(hosts)),
+        directory=directory,
+        name=option("--name", name, validators.validate_identifier) or to_name(directory.name) or "prod",
+        domain=option("--domain", domain, validators.validate_domain),
+        key=option("--key", key, validators.validate_local_path),
+    )
+    if problems:
+        raise InputError(problems, _USAGE_HINT)
+    return request
+
+
+def _parse_target(text: str) -> Target:
+    user, host, port = parse_jump_host(text)
+    return Target(
+        validate_ssh_destination(host),
+        None if user is None else validators.validate_user_name(user),
+        None if port is None else validators.validate_port(port),
+    )
+
+
+def to_name(text: str) -> str:
+    """Reduce text to a valid host, cluster or volume name, which may be empty."""
+    return re.sub(r"[^a-z0-9]+", "-", text.lower())[:32].strip("-")

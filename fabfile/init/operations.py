@@ -1,0 +1,190 @@
+"""Inspect the hosts and the project directory, and write the project."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import socket
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError
+from ..common.paths import display_path, home_directory
+from ..common.refusals import Refusal
+from ..config.model.cluster import Cluster, Host
+from ..deploy.plan.checks import check_host_requirements, require_reachable
+from ..facts.identity import read_identities, resolve_cluster_id
+from ..facts.model import Facts
+from ..hosts.trust import trust_host
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.openssh import resolve_ssh_settings
+from ..ssh.remote import Remote
+from ..workspace.hosts_file import HOSTS_FILE, load_hosts_file, load_hosts_text
+from ..workspace.state import StateDirectory
+from ..workspace.vault.service_secrets import load_service_secrets, set_secret
+from . import inventory
+from .application import ANY_DOMAIN, describe_application
+from .files import plan_ignore_files, writing
+from .model import Application, FileChange, Proposal, Request
+
+# The usual hints of these refusals name `trust`, which needs a hosts.yml.
+_TRUST_HINTS = {
+    Refusal.HOST_KEY_CHANGED: "if it was reinstalled, remove the old key with `ssh-keygen -R HOST` and try again",
+    Refusal.JUMP_HOST_UNKNOWN: "run this command without --yes to confirm its key",
+    Refusal.TERMINAL_REQUIRED: "add --yes and --fingerprint SHA256:…, with one fingerprint per host",
+}
+
+
+def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
+    """Pin the host keys after confirmation, probe the hosts, and return what to write. Changes only known_hosts.
+
+    Raises:
+        NexusError: The application cannot be converted, or a host is unreachable, unconfirmed or unsuitable.
+    """
+    directory = request.directory
+    application = describe_application(directory, env, domain=request.domain)  # fails before any prompt
+    is_new = not os.path.lexists(directory / HOSTS_FILE)
+    cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)
+    try:
+        for host, fingerprint in zip(hosts, request.fingerprints, strict=True):
+            trust_host(cluster, host, fingerprint=fingerprint, yes=yes)
+        facts, listening = _probe(cluster, hosts)
+    except NexusError as error:
+        if is_new:
+            _adapt_hints(error)
+        raise
+    files = {}
+    if is_new:
+        inventory.check_unused(hosts, facts)
+        files[HOSTS_FILE], cluster = _render(request, inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster)), env)
+    else:
+        resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
+    if arch := cluster.hosts[0].labels.get("arch"):
+        application = describe_application(directory, env, domain=request.domain, build_labels={"arch": arch})
+    _drop_stored_secrets(cluster, application)
+
+    patterns = {**application.ignore, ".gitignore": (".nexus/", ".env", *application.ignore.get(".gitignore", ()))}
+    ignore_changes, steps = plan_ignore_files(directory, patterns)
+    undeployed = [host for host in cluster.hosts if host.name in facts and not facts[host.name].current]
+    steps += [*inventory.host_steps(undeployed, facts, listening), *application.steps]
+    steps += [f"Run: inv secrets.set {name}" for name in application.missing_secrets]
+    if application.builds_image and not shutil.which("docker"):
+        steps.append("Install Docker on this machine: the deploy builds the image here")
+    if env.get("NEXUS_HOSTS") and (directory / env["NEXUS_HOSTS"]).resolve() != cluster.source.resolve():
+        steps.append("Unset NEXUS_HOSTS, which selects another inventory")
+    urls, dns_steps = _entry_points(cluster, application.domains)
+    return Proposal(
+        cluster=cluster,
+        facts=facts,
+        application=application,
+        changes=(*(FileChange(name, text) for name, text in (files | application.files).items()), *ignore_changes),
+        urls=tuple(urls),
+        notes=(*application.notes, *inventory.host_notes(undeployed, facts, listening)),
+        steps=(*steps, *dns_steps),
+    )
+
+
+def apply(proposal: Proposal) -> None:
+    """Write the files and store the secrets. On any error, the files and a new state directory are removed again."""
+    cluster, application = proposal.cluster, proposal.application
+    values = application.secrets | {name: secrets.token_hex(32) for name in application.random_secrets}
+    with writing(cluster.source.parent, proposal.changes), ExitStack() as undo:
+        if not os.path.lexists(cluster.state):
+            undo.callback(shutil.rmtree, cluster.state, ignore_errors=True)
+        for name, value in values.items():
+            set_secret(cluster, name, value, int(time.time()))
+        undo.pop_all()
+
+
+def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str]) -> tuple[str, Cluster]:
+    key, home = request.key, home_directory(env)
+    if Path(key).is_relative_to(home):  # undo the shell's expansion, so that the file also works on other machines
+        key = f"~/{Path(key).relative_to(home)}"
+    text = inventory.render_hosts_file(request.name, hosts, key)
+    return text, load_hosts_text(text, request.directory / HOSTS_FILE, env, request.directory)[0]
+
+
+def _new_cluster(request: Request, env: Mapping[str, str]) -> tuple[Cluster, Sequence[Host]]:
+    _, cluster = _render(request, inventory.name_hosts(request.targets), env)
+    if StateDirectory(cluster.state).verified_at():
+        raise RefusedError(
+            Refusal.OTHER_CLUSTER,
+            f"{display_path(cluster.state)} has the state of a deployed cluster named {cluster.name}",
+            f"restore its {HOSTS_FILE}, or choose another name with --name",
+        )
+    return cluster, cluster.hosts
+
+
+def _existing_cluster(request: Request, env: Mapping[str, str]) -> tuple[Cluster, Sequence[Host]]:
+    cluster, _ = load_hosts_file(HOSTS_FILE, env, request.directory)
+    listed = {(host.ssh, host.port or 22): host for host in cluster.hosts}
+    for target in request.targets:
+        if (target.ssh, target.port or 22) not in listed:
+            raise RefusedError(
+                Refusal.FILE_EXISTS,
+                f"{HOSTS_FILE} already exists, and does not list {target.ssh}"
+                + (f" with port {target.port}" if target.port else ""),
+                f"to grow a running cluster, use inv host.add; to start again before the first deploy, delete {HOSTS_FILE}",
+            )
+    return cluster, [listed[target.ssh, target.port or 22] for target in request.targets]
+
+
+def _adapt_hints(error: NexusError) -> None:
+    """Make hints that assume a hosts.yml usable without one."""
+    for item in error.errors if isinstance(error, MultipleErrors) else [error]:
+        if isinstance(item, RefusedError):
+            item.hint = _TRUST_HINTS.get(item.reason, item.hint)
+        elif isinstance(item, HostError):
+            item.hint = f"{item.hint} (login settings for init: USER@HOST:PORT --key FILE)".lstrip()
+
+
+def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], dict[str, set[int]]]:
+    """Return the facts and the listening TCP ports of each host, after checking that the hosts are suitable."""
+
+    def list_ports(remote: Remote) -> set[int]:
+        return inventory.parse_listening_ports(remote.run(["ss", "-Hltn"]).stdout.decode(errors="replace"))
+
+    with Fleet(cluster, hosts) as fleet:
+        facts, errors = fleet.probe()
+        require_reachable(errors)
+        inventory.check_distinct(hosts, facts)
+        check_host_requirements(facts)
+        return facts, for_each_host(fleet, list_ports)[0]  # only for advice, so a host may lack ss
+
+
+def _ssh_addresses(cluster: Cluster) -> dict[str, str]:
+    """Return the IP address of each host that SSH reaches directly. IPv4 is preferred."""
+    addresses = {}
+    for host in cluster.hosts:
+        settings = resolve_ssh_settings(cluster.ssh, host.ssh, host.user, host.port)
+        if not (settings.jumps or settings.proxy_command):
+            with suppress(OSError):
+                found = socket.getaddrinfo(settings.hostname, None)
+                addresses[host.name] = str(min(found, key=lambda item: item[0] != socket.AF_INET)[4][0])
+    return addresses
+
+
+def _drop_stored_secrets(cluster: Cluster, application: Application) -> None:
+    """Keep the values in the vault: a database may have been created with them."""
+    stored = load_service_secrets(cluster).values
+    for name in sorted(application.secrets.keys() & stored.keys()):
+        if application.secrets.pop(name) != stored[name].value:
+            application.notes.append(f"the vault keeps its own value of {name}; to change it: inv secrets.set {name}")
+    application.missing_secrets = [name for name in application.missing_secrets if name not in stored]
+    application.random_secrets = [name for name in application.random_secrets if name not in stored]
+
+
+def _entry_points(cluster: Cluster, domains: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the application's URLs, and the steps that make them work."""
+    balancer = next(iter(cluster.hosts_with_role("loadbalancer")), None)
+    if balancer is None:
+        return [], [f"Give a host the role loadbalancer in {HOSTS_FILE}"] if domains else []
+    address = resolve_ssh_settings(cluster.ssh, balancer.ssh, balancer.user, balancer.port).hostname
+    names = [name for name in dict.fromkeys(domains) if name != ANY_DOMAIN]
+    urls = [f"https://{name}/" for name in names]
+    if ANY_DOMAIN in domains:
+        urls.append(f"http://[{address}]/" if ":" in address else f"http://{address}/")
+    return urls, [f"Point the DNS record of {name} at {address}" for name in names if name != address]

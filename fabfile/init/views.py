@@ -1,0 +1,61 @@
+"""Print what `init` proposes, and what to do next."""
+
+from __future__ import annotations
+
+from ..common.paths import display_path
+from ..console.output import print_message, print_table, substitute_program_name
+from .model import Proposal
+
+
+def print_hosts(proposal: Proposal) -> None:
+    """Print a table of the probed hosts and their roles."""
+    rows = [
+        [
+            name,
+            f"{fact.os_id} {fact.os_version}, {fact.arch}",
+            f"{fact.cpus} CPU, {fact.memory_kb / (1 << 20):.1f} GB",
+            ", ".join(proposal.cluster.host(name).roles),
+        ]
+        for name, fact in proposal.facts.items()
+    ]
+    print_message("")
+    print_table(["host", "system", "size", "roles"], rows)
+
+
+def print_proposal(proposal: Proposal) -> None:
+    """Print the files and the names of the secrets to write, and the notes."""
+    application = proposal.application
+    print_message(f"\nFound {application.found or 'no application, so services.yml gets an example service'}.")
+    for change in proposal.changes:
+        added = ", ".join(change.text.strip().splitlines()[1:])
+        print_message(f"  append    {change.name}: {added}" if change.append else f"  create    {change.name}")
+    for verb, names in (("store", list(application.secrets)), ("generate", application.random_secrets)):
+        if names:
+            print_message(f"  {verb:<10}{', '.join(names)} (in the vault, {display_path(proposal.cluster.state)})")
+    if not proposal.changes:
+        print_message("All files exist already, and were not changed.")
+    for note in proposal.notes:
+        print_message(f"note: {note}")
+
+
+def print_next_steps(proposal: Proposal) -> None:
+    """Print the numbered steps that lead to a running application."""
+    steps = [*proposal.steps, "Run: inv deploy", *(f"Open {url}" for url in proposal.urls[:1])]
+    print_message("\nNext:")
+    for number, step in enumerate(steps, 1):
+        print_message(f"  {number}. {step}")
+
+
+def to_json(proposal: Proposal) -> dict[str, object]:
+    """Return the result for --json. It has the names of secrets, never their values."""
+    return {
+        "cluster": proposal.cluster.name,
+        "hosts": [{"name": host.name, "ssh": host.ssh, "roles": host.roles} for host in proposal.cluster.hosts],
+        "found": proposal.application.found or None,
+        "created": [change.name for change in proposal.changes if not change.append],
+        "appended": [change.name for change in proposal.changes if change.append],
+        "secrets": [*proposal.application.secrets, *proposal.application.random_secrets],
+        "urls": proposal.urls,
+        "notes": list(map(substitute_program_name, proposal.notes)),
+        "steps": list(map(substitute_program_name, proposal.steps)),
+    }

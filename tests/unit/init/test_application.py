@@ -1,0 +1,150 @@
+"""The services that `init` generates for different projects."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from fabfile.common.errors import InputError
+from fabfile.init.application import describe_application
+from fabfile.init.dockerfiles import parse_dockerfile
+from fabfile.init.model import Application
+
+
+def describe(directory: Path, files: dict[str, str], **options: Any) -> tuple[Application, dict[str, Any]]:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).write_text(text)
+    app = describe_application(directory, {}, **options)
+    return app, yaml.safe_load(app.files.get("services.yml", "services: {}"))["services"]
+
+
+@pytest.mark.parametrize("domain", ["", "example.org"])
+@pytest.mark.parametrize(
+    ("compose", "port"),
+    [
+        ("shop: {image: nginx, ports: ['443:443', '80:80']}, web: {build: ., ports: ['8000:8000']}", 80),
+        ("admin: {image: adminer, ports: ['8080:8080']}, shop: {build: ., ports: ['3000:3000']}", 3000),
+        ("shop: {image: nginx, labels: ['traefik.http.routers.a.rule=Host(`shop.localhost`)']}", 80),
+    ],
+)
+def test_web_service_gets_the_domain(tmp_path: Path, compose: str, port: int, domain: str) -> None:
+    app, services = describe(tmp_path, {"compose.yml": f"services: {{{compose}}}"}, domain=domain)
+    assert (services["shop"]["domain"], services["shop"]["port"]) == (domain or "*", port)
+    assert "publish" not in services["shop"]
+    assert (app.domains, app.steps) == ([domain or "*"], [])
+
+
+def test_loopback_port_becomes_public_only_with_a_domain(tmp_path: Path) -> None:
+    files = {"compose.yml": "services: {web: {build: ., ports: ['127.0.0.1:8000:8000']}}"}
+    assert describe(tmp_path, files)[0].domains == []
+    assert describe(tmp_path, files, domain="example.org")[0].domains == ["example.org"]
+
+
+def test_secrets_have_the_values_that_compose_would_use(tmp_path: Path) -> None:
+    compose = """
+    secrets: {license: {file: ./license}}
+    services:
+      web:
+        image: shop
+        secrets: [license]
+        environment:
+          A_PASSWORD: pa$$word
+          B_PASSWORD: ${B_PASSWORD}
+          C_OPTIONS: user:${C_PASSWORD:-fallback}
+          D_URL: postgres://app:p%40%24%24@db/app
+          SECRET_KEY: ${SECRET_KEY}
+          STRIPE_SECRET_KEY: ${STRIPE_SECRET_KEY}
+    """
+    app, _ = describe(tmp_path, {"compose.yml": compose, ".env": "B_PASSWORD='a$b'", "license": "abc"})
+    assert app.secrets == {
+        "A_PASSWORD": "pa$word",
+        "B_PASSWORD": "a$b",
+        "C_PASSWORD": "fallback",
+        "D_PASSWORD": "p@$$",
+        "license": "abc",
+    }
+    assert (app.random_secrets, app.missing_secrets) == (["SECRET_KEY"], ["STRIPE_SECRET_KEY"])
+
+
+@pytest.mark.parametrize(
+    ("text", "port"),
+    [
+        ("FROM a\nexpose 22 53/udp \\\n# comment\n  3000/tcp", 3000),
+        ("FROM a\nARG P=9100\nENV PORT $P\nEXPOSE ${PORT}", 9100),
+        ("FROM a AS base\nEXPOSE 81\nFROM b\nEXPOSE 82\nFROM --platform=x base", 81),
+        ("FROM node AS build\nEXPOSE 3000\nFROM nginx:alpine", 80),
+        ('FROM a\nCMD ["uvicorn", "--port", "8001"]', 8001),
+        ("FROM\nEXPOSE $UNSET", None),
+    ],
+)
+def test_dockerfile_port(text: str, port: int | None) -> None:
+    assert parse_dockerfile(text).http_port == port
+
+
+def test_dockerfile(tmp_path: Path) -> None:
+    files = {"Dockerfile": 'FROM a\nCOPY node_modules .\nVOLUME ["/data"]\nCMD run', "Procfile": "web: other"}
+    app, services = describe(tmp_path, files, build_labels={"arch": "arm64"})
+    assert (services["web"]["volumes"], services["web"]["labels"]) == (["web-data:/data"], {"arch": "arm64"})
+    assert {".nexus", "hosts.yml", ".env"} <= set(app.ignore[".dockerignore"])
+    assert "node_modules" not in app.ignore[".dockerignore"]
+    assert "EXPOSE" in app.steps[0]
+
+
+@pytest.mark.parametrize(
+    ("files", "base"),
+    [
+        ({"requirements.txt": "psycopg2-binary", "runtime.txt": "python-3.12.1"}, "python:3.12-slim"),
+        ({"requirements.txt": "psycopg2==2.9"}, "python:3.13"),
+        ({"package.json": '{"engines": {"node": "20.x"}}'}, "node:20-slim"),
+    ],
+)
+def test_procfile_with_dependencies_runs_in_an_image(tmp_path: Path, files: dict[str, str], base: str) -> None:
+    app, services = describe(tmp_path, {**files, "Procfile": "web: serve $PORT\nrelease: migrate up\nqueue: work hard"})
+    assert parse_dockerfile(app.files["Dockerfile"]).base == base
+    assert services == {
+        "web": {
+            "build": ".",
+            "args": ["sh", "-c", "exec serve $PORT"],
+            "release": ["migrate", "up"],
+            "port": 5000,
+            "domain": "*",
+        },
+        "queue": {"build": ".", "args": ["work", "hard"]},
+    }
+    assert describe(tmp_path, {"Dockerfile": app.files["Dockerfile"]})[1] == services
+
+
+def test_procfile_without_dependencies_needs_no_docker(tmp_path: Path) -> None:
+    app, services = describe(tmp_path, {"Procfile": "web: python app.py"})
+    assert services["web"]["command"] == ["python3", "app.py"]
+    assert "/hosts.yml" in app.ignore[".nexusignore"]
+    assert not app.builds_image
+
+
+def test_procfile_in_another_language_needs_a_dockerfile(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match="Gemfile"):
+        describe(tmp_path, {"Procfile": "web: bin/rails server", "Gemfile": "", "package.json": "{}"})
+
+
+def test_site_in_the_project_directory_publishes_only_web_files(tmp_path: Path) -> None:
+    names = ("index.html", "css/a.css", "hosts.yml", "notes.txt", "backup/db.sql", ".git/a.html", "--to-command=x.js")
+    assert describe(tmp_path, dict.fromkeys(names, ""))[1]["web"]["build"][3:] == ["css", "index.html"]
+
+
+def test_site_directory(tmp_path: Path) -> None:
+    assert describe(tmp_path, {"public/index.html": ""})[1] == {"web": {"static": "./public", "domain": "*"}}
+
+
+def test_example_does_not_publish_an_existing_directory(tmp_path: Path) -> None:
+    assert describe(tmp_path, {"hello/private.py": ""})[1]["hello"]["source"] == "./hello-example"
+
+
+def test_existing_services_file_is_only_reviewed(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, {"services.yml": "services: {web: {build: ., secrets: [TOKEN]}}"}, domain="example.org")
+    assert (app.files, app.missing_secrets) == ({}, ["TOKEN"])
+    assert ".nexus" in app.ignore[".dockerignore"]
+    assert "example.org" in app.steps[0]
