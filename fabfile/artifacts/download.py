@@ -90,8 +90,10 @@ def _open_url(source: VendorRelease) -> HTTPResponse:
     from urllib.error import HTTPError, URLError
     from urllib.request import urlopen
 
+    from ..common.tls import verifying_context
+
     try:
-        response: HTTPResponse = urlopen(source.url, timeout=READ_TIMEOUT)  # noqa: S310 - the URL comes from pins.json
+        response: HTTPResponse = urlopen(source.url, timeout=READ_TIMEOUT, context=verifying_context())  # noqa: S310 - the URL comes from pins.json
         return response
     except (OSError, HTTPException) as error:
         cause = error.reason if isinstance(error, URLError) and not isinstance(error, HTTPError) else error

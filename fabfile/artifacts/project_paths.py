@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO
 
-from ..common.paths import display_path
+from ..common.paths import canonical_path, display_path
 from ..common.secret_detection import has_private_key, is_archive, looks_secret
 from ..config.yaml.document import MAX_YAML_BYTES
 from ..config.yaml.file_reader import PathRefusedError
@@ -36,7 +36,7 @@ class ProjectPaths:
     """
 
     def __init__(self, directory: Path, state: Path | None = None, env: Mapping[str, str] = os.environ) -> None:
-        self.directory = _real_path(directory)
+        self.directory = canonical_path(directory)
         roots = [self.directory / _STATE_NAME]
         if configured := env.get("NEXUS_STATE"):
             roots.append(Path(os.path.expanduser(configured)))
@@ -47,7 +47,7 @@ class ProjectPaths:
     def state_directories(self) -> tuple[Path, ...]:
         """The resolved state directories of all clusters, and the directories that group them."""
         clusters = [file.parent for root in self._state_roots for file in root.glob("*/secrets.json")]
-        directories = dict.fromkeys(map(_real_path, (*self._state_roots, *self._state, *clusters)))
+        directories = dict.fromkeys(map(canonical_path, (*self._state_roots, *self._state, *clusters)))
         # With NEXUS_STATE=. the project is inside the state root, and only the clusters' own directories are state.
         return tuple(path for path in directories if not self.directory.is_relative_to(path))
 
@@ -62,7 +62,7 @@ class ProjectPaths:
         """
         if "\0" in str(name):
             raise PathRefusedError(name, "is not a valid path")
-        path = _real_path(self.directory / name)
+        path = canonical_path(self.directory / name)
         if self.is_state(path):
             raise PathRefusedError(
                 name, f"resolves to {display_path(path)}: a state directory contains the cluster's secrets"
@@ -72,7 +72,8 @@ class ProjectPaths:
             raise PathRefusedError(
                 name, f"resolves into {min(vcs_parts)}, a version control directory; use a path outside it"
             )
-        if path != Path(os.path.normpath(self.directory / name)) and not path.is_relative_to(self._project):
+        follows_link = os.path.realpath(self.directory / name) != os.path.normpath(self.directory / name)
+        if follows_link and not path.is_relative_to(self._project):
             reason = f"follows a symbolic link out of the project, to {display_path(path)}; copy the target into the project"
             raise PathRefusedError(name, reason)
         self.check_hard_link(name, path)
@@ -104,7 +105,7 @@ class ProjectPaths:
 
     @cached_property
     def _project(self) -> Path:
-        home = _real_path(Path(os.path.expanduser("~")))
+        home = canonical_path(Path(os.path.expanduser("~")))
         # A home directory under version control is not a project: it contains ~/.ssh and ~/.aws.
         candidates = (path for path in (self.directory, *self.directory.parents) if not home.is_relative_to(path))
         return next((path for path in candidates if os.path.lexists(path / ".git")), self.directory)
@@ -139,10 +140,6 @@ def scan_chunks(name: str, path: Path, chunks: Iterator[bytes], reopen: Callable
             if scan_archive(name, file):
                 return True
     return looks_secret(path.as_posix(), start)
-
-
-def _real_path(path: Path) -> Path:
-    return Path(os.path.realpath(path))  # unlike Path.resolve, it does not raise on a link loop
 
 
 def _stat_files(root: Path) -> Iterator[os.stat_result]:

@@ -16,12 +16,14 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 from fnmatch import translate
+from unicodedata import normalize
 
 from nexus_agents.protocol.source_manifest import DIRECTORY, EXECUTABLE, LINK, Entry
 
 IGNORE_FILE = ".nexusignore"
 # `.nexus` contains the cluster's secrets, and Python bytecode changes from run to run.
-ALWAYS_IGNORED = (".git", ".hg", ".svn", ".nexus", ".DS_Store", "__pycache__", IGNORE_FILE)
+# macOS stores extended attributes in `._*` files, for example when its tar creates an archive.
+ALWAYS_IGNORED = (".git", ".hg", ".svn", ".nexus", ".DS_Store", "._*", "__pycache__", IGNORE_FILE)
 _WELL_KNOWN_DIRECTORY = ".well-known"  # the only dot directory that is meant to be public (RFC 8615)
 # Unix times from 1978 to 2012. They have equal length in base 36, which matters because Caddy's ETag appends the size
 # without a separator.
@@ -37,6 +39,7 @@ class IgnoreRules:
 
     def matches(self, path: str) -> bool:
         """Return whether the path itself is excluded. Its parent directories are not checked."""
+        path = normalize("NFC", path)  # Finder stores accents as separate characters, and editors do not
         return bool(self._names.match(path, path.rfind("/") + 1) or self._paths.match(path))
 
     def matches_path_or_parent(self, path: str) -> bool:
@@ -46,7 +49,7 @@ class IgnoreRules:
 
 
 def _compile_globs(patterns: Iterable[str]) -> re.Pattern[str]:
-    return re.compile("|".join(map(translate, patterns)) or "(?!)")
+    return re.compile("|".join(translate(normalize("NFC", pattern)) for pattern in patterns) or "(?!)")
 
 
 def parse_ignore_file(text: str) -> IgnoreRules:

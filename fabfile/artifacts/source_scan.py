@@ -36,6 +36,7 @@ from nexus_agents.protocol.source_manifest import (
 )
 
 from ..common.atomic_write import write_atomically
+from ..common.paths import canonical_path
 from ..common.version import VERSION
 from ..config.yaml import variables
 from .project_paths import ProjectPaths, scan_chunks
@@ -241,9 +242,10 @@ def _chunks(path: str, size: int, opener: _Opener) -> Iterator[bytes]:
 def _walk(root: Path, paths: ProjectPaths, store: SourceStore) -> Iterator[tuple[str, os.DirEntry[str]]]:
     """Yield everything below a resolved directory that is neither ignored nor private, with its relative path."""
     ignored, pending = IgnoreRules(), [""]
-    private = set(
-        map(os.path.realpath, (*paths.state_directories, paths.directory / variables.DOTENV_FILE, store.directory))
-    )
+    private = {
+        str(canonical_path(path))
+        for path in (*paths.state_directories, paths.directory / variables.DOTENV_FILE, store.directory)
+    }
     if (root / IGNORE_FILE).exists():
         if not (root / IGNORE_FILE).is_file():  # reading a pipe would block forever
             raise ValueError(f"{IGNORE_FILE} must be a regular file")

@@ -119,7 +119,7 @@ class SourceStore:
             for path in (*self._pins.iterdir(), *self.indexes.iterdir(), *self.directory.glob("*.tar.gz")):
                 if now - path.stat().st_mtime > UNUSED_LIFETIME:
                     path.unlink()
-            pinned = {version for path in self._pins.iterdir() for version in self.pinned(path.name)}
+            pinned = {version for path in self._pins.glob("[!.]*") for version in self.pinned(path.name)}
             unneeded = [
                 path
                 for path in self._manifests.iterdir()

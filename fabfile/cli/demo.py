@@ -16,6 +16,7 @@ from ..console.activity import collapsed_output, print_line
 from ..console.command import command
 from ..console.inputs import load_with_services, select_hosts
 from ..console.output import print_message
+from ..lab.requirements import require_linux
 
 if TYPE_CHECKING:
     from ..config.model.service import Services
@@ -31,6 +32,7 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     from ..health.commands import status
     from ..lab import demo_services, nodes, paths
 
+    require_linux()
     nodes.up(lambda text: print_message(f"lab: {text}"))
     demo_services.ensure_demo_image(demo_services.worker_nodes())
     demo_services.ensure_demo_secret()

@@ -23,6 +23,29 @@ def file_sha256(path: Path) -> str:
     return sha256.hexdigest()
 
 
+def canonical_path(path: str | Path) -> Path:
+    """Resolve links, and spell each existing component as it is stored, so that paths can be compared.
+
+    On a case-insensitive file system, the default on macOS, `.NEXUS` opens `.nexus`, but `realpath` retains the spelling.
+    """
+    result = Path("/")
+    for name in Path(os.path.realpath(path)).parts[1:]:  # unlike Path.resolve, it does not raise on a link loop
+        result /= _stored_name(result, name)
+    return result
+
+
+def _stored_name(directory: Path, name: str) -> str:
+    with suppress(OSError):
+        if name.isascii():
+            os.lstat(directory / name.swapcase())  # fails on a case-sensitive file system, which saves the listing
+        status, names = os.lstat(directory / name), os.listdir(directory)
+        for candidate in () if name in names else names:
+            with suppress(OSError):
+                if os.path.samestat(status, os.lstat(directory / candidate)):
+                    return candidate
+    return name
+
+
 def display_path(path: str | Path) -> str:
     """Format a path for a message: relative if it is inside the working directory, and quoted if necessary."""
     text = str(path)

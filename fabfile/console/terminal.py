@@ -52,8 +52,9 @@ def _is_reader_gone(stream: TextIO) -> bool:
     poll = select.poll()
     if original is None or original.closed:  # closed before the program started
         return False
-    poll.register(original, 0)
-    if any(event & select.POLLERR for _, event in poll.poll(0)):  # on the write end of a pipe: no reader is left
+    poll.register(original, select.POLLOUT)
+    # A pipe without a reader reports POLLERR on Linux, and POLLHUP on macOS.
+    if any(event & (select.POLLERR | select.POLLHUP) for _, event in poll.poll(0)):
         discard_stream(original)
         return True
     return False

@@ -11,10 +11,13 @@ import os
 import re
 import secrets
 import socket
+import subprocess
+import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from threading import Event, Thread
 
@@ -167,11 +170,18 @@ def is_lock_stale(lock: LockFact) -> bool:
 
 
 def _machine_id() -> str:
-    try:
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        boot = ""
-    return f"{socket.gethostname()}:{boot}"
+    return f"{socket.gethostname()}:{_boot_id()}"
+
+
+@cache
+def _boot_id() -> str:
+    """Return an ID that no other machine has. Host names are not unique: many laptops are called MacBook-Pro.local."""
+    with suppress(OSError, subprocess.SubprocessError):
+        if sys.platform == "darwin":
+            argv = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
+            return subprocess.check_output(argv, stderr=subprocess.DEVNULL, text=True, timeout=5).strip()
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return secrets.token_hex(16)  # no other process's lock is then considered stale
 
 
 def _run_lock_script(remote: Remote, *args: str) -> LockFact | None:

@@ -114,7 +114,7 @@ class CommandRunner:
         """Send SIGINT to the running command, as Ctrl-C does."""
         process = self._process
         if process and process.poll() is None:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError, PermissionError):  # macOS reports EPERM if the group has just exited
                 os.killpg(process.pid, signal.SIGINT)
 
     def shut_down(self) -> None:

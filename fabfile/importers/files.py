@@ -41,7 +41,7 @@ def open_project_files(directory: Path) -> ProjectFiles:
 
     def list_files(name: str) -> list[str]:
         resolved = paths.resolve(name)
-        files = (path for path in sorted(resolved.rglob("*")) if path.is_file())
+        files = (path for path in sorted(resolved.rglob("*")) if path.is_file() and path.name != ".DS_Store")
         return [path.relative_to(resolved).as_posix() for path in islice(files, 100)]
 
     def check_path(name: str) -> None:

@@ -13,6 +13,7 @@ from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import confirm, print_errors, print_json, print_table, substitute_program_name
+from .requirements import require_linux
 
 
 def _log(text: str) -> None:
@@ -40,6 +41,7 @@ def up(
     from . import apt, compose, demo_services, nodes, os_releases
     from . import vm as lab_vm
 
+    require_linux()
     if vm:
         lab_vm.check_supported()  # refuse before anything is started
     os_releases.validate_os_release("--debian", debian)
@@ -96,6 +98,7 @@ def down(c: Context, debug: bool = False) -> None:
     from . import nodes
     from . import vm as lab_vm
 
+    require_linux()
     lab_vm.down(_log)
     nodes.down(_log)
     # The state of the lab's cluster is useless without its hosts.
@@ -109,6 +112,7 @@ def status(c: Context, json: bool = False, debug: bool = False) -> None:
     from . import nodes
     from . import vm as lab_vm
 
+    require_linux()
     node_list = list(nodes.status())
     if machine := lab_vm.status():
         node_list.append(machine)

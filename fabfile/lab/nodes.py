@@ -218,7 +218,7 @@ def _check_addresses(states: dict[str, str]) -> None:
 
 def _explain_bind_error(error: OSError, node: Node, port: int) -> None:
     if error.errno == errno.EADDRNOTAVAIL:
-        hint = f"on macOS, add each loopback address: sudo ifconfig lo0 alias {node.ssh} (127.0.7.1-7)"
+        hint = "the loopback interface must be up and have 127.0.0.1/8: ip address show lo"
         raise NexusError(f"this machine has no address {node.ssh}", hint) from error
     if error.errno == errno.EADDRINUSE:
         hint = "find the listener with ss -ltnp; configure a server on 0.0.0.0 to bind a specific address"

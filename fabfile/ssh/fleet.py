@@ -112,7 +112,7 @@ class Fleet:
     def __init__(self, cluster: Cluster, hosts: Iterable[Host] | None = None) -> None:
         self.cluster = cluster
         self.remotes = {h.name: Remote(cluster, h) for h in (cluster.hosts if hosts is None else hosts)}
-        _raise_open_file_limit(256 + 4 * len(self.remotes))
+        _raise_open_file_limit(max(1024, 256 + 4 * len(self.remotes)))  # a drill's load exceeds macOS's 256
         self.reload_tokens()
 
     def __enter__(self) -> Fleet:

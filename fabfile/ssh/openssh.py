@@ -16,6 +16,7 @@ import signal
 import socket
 import stat
 import subprocess
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
@@ -151,7 +152,8 @@ def _run_ssh(argv: list[str], name: str) -> tuple[int, str, str]:
         try:
             out, err = process.communicate(timeout=RESOLVE_TIMEOUT)
         except BaseException as error:
-            os.killpg(process.pid, signal.SIGKILL)
+            with suppress(ProcessLookupError, PermissionError):  # macOS reports EPERM if the group has just exited
+                os.killpg(process.pid, signal.SIGKILL)
             if isinstance(error, subprocess.TimeoutExpired):
                 message = f"`ssh -G {name}` timed out after {RESOLVE_TIMEOUT:.0f} s"
                 raise SshConfigError(message, "check whether a `Match exec` command in ssh_config hangs") from None

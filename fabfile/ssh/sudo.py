@@ -19,6 +19,7 @@ from ..common.errors import InputError
 from ..common.paths import display_path, explain_read_error
 
 PASSWORD_FILE_VARIABLE = "NEXUS_SUDO_PASSWORD_FILE"
+_MAX_FILE_BYTES = 1 << 16
 _PASSWORD_END_MARKER = "nexus: end of the sudo password"
 # Use an absolute path and set PATH explicitly, because secure_path in sudoers can have any value or be unset.
 _ENV_COMMAND = (
@@ -89,7 +90,10 @@ def _read_password_file(name: str) -> str | None:
                 [f"{PASSWORD_FILE_VARIABLE}: {display_path(file)} is accessible by other users"],
                 f"chmod 600 {display_path(file)}",
             )
-        lines = file.read_text(encoding="utf-8").splitlines()
+        with file.open("rb") as stream:
+            # On macOS, all threads that open /dev/fd/N share one offset, so only the first `read` would get the password.
+            content = os.pread(stream.fileno(), _MAX_FILE_BYTES, 0) if stream.seekable() else stream.read()
+        lines = content.decode().splitlines()
     except (OSError, UnicodeError, RuntimeError) as error:
         reason = explain_read_error(file, error)[0] if isinstance(error, OSError) else "is not a readable text file"
         raise InputError(

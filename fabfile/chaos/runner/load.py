@@ -15,6 +15,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 
+from ...common.tls import verifying_context
 from ...config.model.service import Objective
 
 __all__ = ["DEFAULT_RATE", "MAX_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
@@ -45,7 +46,7 @@ class LoadTarget:
 def make_tls_context(target: LoadTarget) -> ssl.SSLContext:
     """Return a TLS context that verifies certificates only if the target requires it."""
     if target.verify_tls:
-        return ssl.create_default_context()
+        return verifying_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # skips the system's CA certificates, which are slow to load
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context

@@ -18,6 +18,7 @@ from ...artifacts.source_scan import SourceVersion, scan_source
 from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, sanitize_line
+from ...common.paths import canonical_path
 from ...common.precompute import precomputed
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
@@ -124,7 +125,7 @@ class _Packer:
 
     def _pack(self, key: str, path: str) -> SourceVersion:
         # If services.yml is a link, both its directory and that of its target are private.
-        for file in (self._file.resolve(), self._paths.directory / self._file.name) if key == "static" else ():
+        for file in (canonical_path(self._file), self._paths.directory / self._file.name) if key == "static" else ():
             if problem := check_static_directory(str(self._paths.resolve(path)), str(file)):
                 raise ValueError(problem)
         return scan_source(Path(path), SourceStore(cache_dir(os.environ)), self._paths, served=key == "static")

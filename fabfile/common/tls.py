@@ -1,0 +1,16 @@
+"""Verify the certificates of public servers."""
+
+from __future__ import annotations
+
+import ssl
+
+import certifi
+
+
+def verifying_context() -> ssl.SSLContext:
+    """Return a client context that trusts the system's CAs, or Mozilla's if Python finds none.
+
+    The Python from python.org does not read the macOS keychain, and has no CA file until the user installs one.
+    """
+    system = ssl.get_default_verify_paths()
+    return ssl.create_default_context(cafile=None if system.cafile or system.capath else certifi.where())
