@@ -140,7 +140,8 @@ class SummaryProgress(ConsoleProgress):
                 self._update_activity()
 
     def notice(self, host: str, text: str) -> None:
-        print_message(f"! {host}: {text}")
+        verb, _, path = text.partition(" ")
+        print_message(f"! {host}: saved a copy as {path}" if verb == "keep" else f"! {host}: {text}")
 
     def done(self, host: str, text: str) -> None:  # noqa: ARG002  the plan has already shown it
         with self._lock:

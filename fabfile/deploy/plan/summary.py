@@ -25,18 +25,20 @@ _EVERYONE = ""
 
 
 def host_summaries(plan: DeployPlan) -> Iterator[str]:
-    """Yield a line for each host whose configuration changes: `~ w1  update consul.hcl; restart consul`."""
+    """Yield a line for each host that changes. Equal changes share one: `~ w1, w2  update consul.hcl; restart consul`."""
     changing = {name: host_plan for name, host_plan in plan.host_plans.items() if not host_plan.is_empty}
     width = max(map(len, changing), default=0)
     for name, host_plan in changing.items():
         if host_plan.is_new_host:
             identity = f"new {', '.join(plan.cluster.host(name).roles)} at {plan.addresses[name].advertise}"
-            parts = [f"{identity}: {count_additions(host_plan)}", *_unit_parts(host_plan.without_additions())]
-        else:
-            parts = [*_file_parts(host_plan), *_unit_parts(host_plan)]
-        if host_plan.interrupted:
-            parts.append("finish the interrupted change")
-        yield f"{'+' if host_plan.is_new_host else '~'} {name:<{width}}  {'; '.join(parts) or 'record the generation'}"
+            yield "; ".join([f"+ {name:<{width}}  {identity}", *_unit_parts(host_plan.without_additions())])
+    changes = {name: [_describe_changes(host_plan)] for name, host_plan in changing.items() if not host_plan.is_new_host}
+    yield from (f"~ {hosts:<{width}}  {text}" for text, hosts in group_hosts(changes).items())
+
+
+def _describe_changes(plan: HostPlan) -> str:
+    parts = [*_file_parts(plan), *_unit_parts(plan), *(["finish the interrupted change"] if plan.interrupted else [])]
+    return "; ".join(parts) or "record the generation"
 
 
 def count_additions(plan: HostPlan) -> str:
@@ -58,7 +60,7 @@ def _file_parts(plan: HostPlan) -> Iterator[str]:
 
 
 def _version_note(change: FileChange) -> str:
-    return f" {change.desired.note}" if change.desired and change.desired.note else ""
+    return f" ({change.desired.note})" if change.desired and change.desired.note else ""
 
 
 def _unit_parts(plan: HostPlan) -> Iterator[str]:

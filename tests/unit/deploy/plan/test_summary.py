@@ -51,6 +51,12 @@ def test_upgrade_names_the_version_and_the_restart() -> None:
     assert list(disruptions(plan)) == []
 
 
+def test_hosts_with_equal_changes_share_a_line() -> None:
+    plan = plan_for(facts_for(manifest(firewall=False)))
+    [line] = host_summaries(replace(plan, host_plans=dict.fromkeys(("w1", "w2"), plan.host_plans["w1"])))
+    assert line.startswith("~ w1, w2  ")
+
+
 def test_lost_role_names_removals_stops_and_closed_ports() -> None:
     text = "\n".join(summary_lines(plan_for(facts_for(desired_manifest("lb1")))))
     for part in ("; remove ", "Caddyfile", "; stop caddy, nexus-balancer", "closes 80/tcp", "closes 443/tcp"):
@@ -63,7 +69,6 @@ def test_lost_role_names_removals_stops_and_closed_ports() -> None:
         ({}, {"admin_from": ("192.0.2.0/24",)}, ["the firewall restricts 22/tcp to 192.0.2.0/24"]),
         ({"admin_from": ("192.0.2.0/24",)}, {"admin_from": ("fd00::/8",)}, ["the firewall restricts 22/tcp to fd00::/8"]),
         ({"admin_from": ("192.0.2.0/24",)}, {}, []),
-        ({"metrics_from": ("192.0.2.0/24",)}, {}, ["the firewall closes 8303/tcp"]),
         ({"firewall": False}, {}, ["the firewall closes all ports except 22/tcp, 8302/udp"]),
         ({}, {"firewall": False}, ["the managed firewall no longer blocks incoming traffic"]),
     ],

@@ -101,7 +101,7 @@ def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     plans: dict[str, HostPlan] = {"w1": diff_host("w1", desired_manifest("w1"), bare_facts())}
     plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False)
     messages: list[str] = []
-    progress: Any = SimpleNamespace(notice=lambda name, text: messages.append(f"{name}: {text}"))
+    progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
     WaveGates(fleet, plan, lambda _: None, progress).after(Wave("workers", ("w1",)))
     assert messages == [
         "m1: its Consul is unreachable from its peers; already unhealthy before the deploy, so not waiting for it"
@@ -122,7 +122,7 @@ def test_new_manager_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> Non
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts} | {"m2": bare_facts()}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m2", "m3")}
     plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False)
-    progress: Any = SimpleNamespace(notice=lambda *_: None)
+    progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda _: None, progress)
     wave_gates.after(Wave("manager", ("m2",)))
     wave_gates.after(Wave("manager", ("m3",)))
@@ -141,7 +141,7 @@ def test_acl_sync_includes_managers_deployed_before_election() -> None:
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in names if n != "m1"}
     plan = DeployPlan(five, facts, (), {}, plans, {}, SECRETS, {}, (), False)
     synced: list[list[str]] = []
-    progress: Any = SimpleNamespace(notice=lambda *_: None)
+    progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda hosts: synced.append(list(hosts)), progress)
     wave_gates.after(Wave("manager", ("m2",)))
     assert synced == []
@@ -170,7 +170,7 @@ def test_acl_sync_is_deferred_until_first_leader_can_be_elected(
     facts = {n: bare_facts(units={"consul.service": active()}) for n in ("m1", "m2")}
     plans = {new: diff_host(new, desired_manifest("m1"), bare_facts())}
     plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {"m1": 3, "m2": 3}, (), True)
-    progress: Any = SimpleNamespace(notice=lambda *_: None)
+    progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     with suppress(InterruptedError):
         execute.AclSync(fleet, plan, progress).before_waves()
     assert bool(sync_calls) == synced
@@ -183,7 +183,7 @@ def test_gate_passes_before_first_election_with_missing_manager(running: tuple[s
     facts = {n: bare_facts(units={"consul.service": active()}) for n in running}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m1", "m2") if n not in running}
     messages: list[str] = []
-    progress: Any = SimpleNamespace(notice=lambda name, text: messages.append(f"{name}: {text}"))
+    progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
     wave_gates = WaveGates(
         fleet, DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False), lambda _: None, progress
     )
@@ -210,7 +210,7 @@ def test_restart_that_loses_quorum_is_reported(voters: str, expected: list[str])
         )
     }
     messages: list[str] = []
-    progress: Any = SimpleNamespace(notice=lambda _, text: messages.append(text))
+    progress: Any = SimpleNamespace(step=print, notice=lambda _, text: messages.append(text))
     fleet: Any = FakeFleet({"m1": server("m1", responses)})
     plan = DeployPlan(CLUSTER, {"m1": running}, (), {}, changed, {}, SECRETS, {}, (), False)
     WaveGates(fleet, plan, lambda _: None, progress).before(Wave("manager", ("m1",)))
