@@ -115,12 +115,17 @@ def final_screen(output: str) -> str:
     return "\n".join(lines).rstrip("\n")
 
 
-def excerpt(command: str, screen: str, head: int, tail: int) -> list[Text]:
-    """Return a prompt with `command`, then the first `head` and last `tail` lines of `screen`, marking any gap."""
+def excerpt(command: str, screen: str, start: str, end: str = "") -> list[Text]:
+    """Return a prompt with `command`, then `screen` from the first match of `start` to the last of `end`, marking gaps."""
+
+    def gap(omitted: list[Text]) -> list[Text]:
+        return [Text(f"[… {len(omitted)} lines omitted …]", "dim italic")] if len(omitted) > 1 else omitted
+
     lines = list(Text.from_ansi(screen).split(allow_blank=True))
-    if (omitted := len(lines) - head - tail) > 1:
-        lines[head : head + omitted] = [Text(f"[… {omitted} lines omitted …]", "dim italic")]
-    return [Text.assemble(("$ ", "bold green"), (command, "bold")), *lines]
+    first = min(n for n, line in enumerate(lines) if re.search(start, line.plain))
+    stop = max(n for n, line in enumerate(lines) if re.search(end, line.plain)) + 1
+    prompt = Text.assemble(("$ ", "bold green"), (command, "bold"))
+    return [prompt, *gap(lines[:first]), *lines[first:stop], *gap(lines[stop:])]
 
 
 def render_svg(lines: Sequence[Text]) -> str:

@@ -57,10 +57,10 @@ with Live("status\\nlines", transient=True) as live:
         live.refresh()
 """
     code, screen = run_in_terminal([sys.executable, "-c", program], {}, tmp_path, timeout=60)
-    lines = excerpt("count", screen, head=1, tail=2)
+    lines = excerpt("count", screen, start="line 7")
     assert code == 0
-    assert [line.plain for line in lines] == ["$ count", "line 0", "[… 6 lines omitted …]", "line 7", "line 8"]
-    assert lines[1].spans
+    assert [line.plain for line in lines] == ["$ count", "[… 7 lines omitted …]", "line 7", "line 8"]
+    assert lines[2].spans
     svg = render_svg(lines)
     assert "line\xa08" in "".join(ElementTree.fromstring(svg).itertext())  # noqa: S314  generated above
     assert re.findall(r"\w+://[^\"]+", svg) == ["http://www.w3.org/2000/svg"]

@@ -1,11 +1,9 @@
-"""The README's example service on new hosts, followed by a drill. With NEXUS_DRAWINGS set, this records demo.svg."""
+"""The README's example on new hosts: init, deploy and a host failure. With NEXUS_DRAWINGS set, this records demo.svg."""
 
 from __future__ import annotations
 
 import os
-import shutil
-import socket
-import tempfile
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,23 +11,23 @@ import pytest
 from rich.text import Text
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from tests.e2e.support.lab import ROOT, Lab, eventually, service_hosts
-from tests.support.readme import code_blocks
+from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.new_user import BALANCER_ADDRESS, DOMAIN, NewUser, new_user
 from tests.support.terminal_recording import excerpt, render_svg, run_in_terminal
 
-SITE = LoadTarget("127.0.7.6", "www.lab.test")
+SITE = LoadTarget(BALANCER_ADDRESS, DOMAIN)
 
 
 @pytest.fixture
-def example_lab(fresh_lab: Lab) -> Iterator[Lab]:
-    """New hosts with the README's services.yml, in a directory whose path is short enough not to wrap in the output."""
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name).resolve()
-        shutil.copytree(fresh_lab.inventory.parent, directory, dirs_exist_ok=True)
-        (directory / "services.yml").write_text(code_blocks("yaml")[1].replace("www.example.org", "www.lab.test"))
-        (directory / "site").mkdir()
-        (directory / "site/index.html").write_text("<h1>Hello</h1>\n")
-        yield Lab(directory / "hosts.yml")
+def user(fresh_lab: Lab, tmp_path: Path) -> Iterator[NewUser]:
+    """A user in an application's directory, who has logged in to the servers before."""
+    with new_user(fresh_lab, tmp_path) as created:
+        (tmp_path / ".ssh/known_hosts").write_text(fresh_lab.inventory.with_name("known_hosts").read_text())
+        created.directory = tmp_path / "shop"
+        (created.directory / "pages").mkdir(parents=True)
+        (created.directory / "pages/index.html").write_text("<h1>Hello</h1>\n")
+        (created.directory / "Procfile").write_text("web: python3 -m http.server --directory pages $PORT\n")
+        yield created
 
 
 def site_is_served() -> bool:
@@ -39,27 +37,28 @@ def site_is_served() -> bool:
         return False
 
 
-def test_first_deploy_and_drill_in_a_terminal(example_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    local_names = {
-        f"{example_lab.inventory.parent}/": "",
-        f"{tmp_path_factory.getbasetemp()}/": "",
-        f"{ROOT}/": "",
-        f"{Path.home()}/": "~/",
-        f"@{socket.gethostname()}": "@laptop",
-    }
+def record(user: NewUser, command: str, start: str = "", end: str = "") -> list[Text]:
+    """Run a command. Return its output from the first line that matches `start` to the last one that matches `end`."""
+    code, screen = run_in_terminal(command.split(), user.env, user.directory, timeout=400, confirm=True)
+    print(f"$ {command}\n{screen}", flush=True)
+    assert code == 0
+    return excerpt(command, screen.replace(f"{user.directory}/", "").replace(f"{user.home}/", "~/"), start, end)
 
-    def record(command: str, head: int, tail: int) -> list[Text]:
-        code, screen = run_in_terminal(example_lab.argv(*command.split()), example_lab.env(), ROOT, timeout=400)
-        assert code == 0, screen
-        for name, replacement in local_names.items():
-            screen = screen.replace(name, replacement)
-        return excerpt(f"./inv {command}", screen, head, tail)
 
-    deploy = record("deploy --hosts all --yes", head=0, tail=14)
-    example_lab.wait_healthy()
-    eventually(lambda: len(service_hosts(example_lab, "web")) == 2)
+def test_init_deploy_and_host_failure_in_a_terminal(user: NewUser) -> None:
+    init = record(
+        user,
+        f"nexus init root@{BALANCER_ADDRESS} root@127.0.7.2 root@127.0.7.3 --domain {DOMAIN}",
+        "^host +system",
+        "^Write",
+    )
+    deploy = record(user, "nexus deploy", "^cluster shop")
+    assert f"  web  https://{DOMAIN}/" in [line.plain for line in deploy]
+    scale = record(user, "nexus service.scale web 2 --yes", "^deployed")
     eventually(site_is_served)
-    drill = record("chaos.kill-primary --yes", head=2, tail=22)
-    assert any("PASS" in line.plain for line in drill)
+    victim = re.findall(r"(?m)^web .*(host[23])", user.run("nexus status"))[0]  # host1 is the only load balancer
+    drill = record(user, f"nexus chaos.stop-host --target {victim} --yes", "PASS", "^requests")
+    assert any(" sent, 0 failed" in line.plain for line in drill)
     if directory := os.environ.get("NEXUS_DRAWINGS"):
-        (Path(directory) / "demo.svg").write_text(render_svg([*deploy, Text(), *drill]), encoding="utf-8")
+        lines = [*init, Text(), *deploy, Text(), *scale, Text(), *drill]
+        (Path(directory) / "demo.svg").write_text(render_svg(lines), encoding="utf-8")
