@@ -13,12 +13,13 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
+from markdown_it import MarkdownIt
 from selenium.webdriver import ActionChains
 
 from fabfile.common.resources import RESOURCES_DIR
 from tests.commands.testing import CAN_BUILD_SITE, SITE_STEP, default_steps
 from tests.support.browser import open_browser, wait_until
-from tests.support.markdown import DOCS_DIR
+from tests.support.markdown import DOCS_DIR, page_id
 
 pytestmark = pytest.mark.skipif(not CAN_BUILD_SITE, reason="the site generator requires Python 3.11")
 
@@ -35,6 +36,18 @@ def build(project: Path, config: str) -> subprocess.CompletedProcess[str]:
 def test_navigation_lists_every_page_once() -> None:
     pages = (str(page.relative_to(DOCS_DIR)) for page in DOCS_DIR.rglob("*.md"))
     assert sorted(re.findall(r'"(\S+\.md)"', CONFIG)) == sorted(pages)
+
+
+@pytest.mark.parametrize("page", sorted(DOCS_DIR.rglob("*.md")), ids=page_id)
+def test_page_has_the_same_structure_as_on_github(page: Path) -> None:
+    """The site's parser needs a blank line before a list, and four spaces before a block in a list item."""
+    from markdown import markdown
+
+    text = page.read_text(encoding="utf-8")
+    options = {"pymdownx.highlight": {"use_pygments": False}}
+    site = markdown(text, extensions=["tables", "pymdownx.superfences", *options], extension_configs=options)
+    block = re.compile(r"<(/?(?:[ou]l|li|pre|table|h\d))\b")
+    assert block.findall(site) == block.findall(MarkdownIt().enable("table").render(text))
 
 
 def test_default_tier_builds_the_site() -> None:
