@@ -83,7 +83,7 @@ def _exit_codes(commands: Sequence[CommandHelp]) -> Iterator[str]:
     )
     yield "## Remote programs"
     yield "A command that runs a program on a single host, such as `service.exec`, exits with that program's code, except:"
-    yield _code_table({DETACHED_EXIT_CODE: "you disconnected from an interactive session"})
+    yield _code_table({DETACHED_EXIT_CODE: "you detached from an interactive session"})
 
 
 def _code_table(codes: Mapping[int, str]) -> str:

@@ -84,12 +84,18 @@ def _usage(noun: str, example: str) -> Iterator[str]:
 
 
 def _sections(rows: Iterable[ReferenceRow], level: int) -> Iterator[str]:
+    parent_effect = ""
     for row in rows:
-        yield f"{'#' * (level + ('.' in row.key))} {row.key}"
+        is_nested, effect = "." in row.key, _EFFECTS[row.replaces]
+        if not is_nested:
+            parent_effect = effect
+        elif effect == parent_effect:
+            effect = ""
+        yield f"{'#' * (level + is_nested)} {row.key}"
         yield paragraph(sentence(row.doc))
         default = {"Required": "yes"} if row.default == "required" else {"Default": row.default}
         requires = {"Requires": _requirements(row)} if row.replaces and "requires" not in row.range else {}
-        yield facts({**default, "Values": row.range, **requires, "On change": _EFFECTS[row.replaces]})
+        yield facts({**default, "Values": row.range, **requires, "On change": effect})
 
 
 def _requirements(row: ReferenceRow) -> str:

@@ -135,7 +135,8 @@ def validate_volume(value: object) -> VolumeMount:
 
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
-    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only; at most {MAX_VOLUMES}",
+    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared}}`, "
+    f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
     """Validate a list of volumes with distinct targets."""
