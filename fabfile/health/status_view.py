@@ -63,8 +63,12 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
 
 
 def next_command(problem: Problem, health: ClusterHealth) -> str:
-    """Return the command that fixes or explains a problem. For the effect of an unreachable host, that is the host's."""
+    """Return the command that fixes or explains a problem, or its cause if a host is unreachable or Consul is stopped."""
     hosts = {problem.host}
+    if problem.kind is ProblemKind.AGENT_FAILING and any(
+        host.host.name == problem.host and host.units.get("consul.service") != "active" for host in health.hosts
+    ):
+        return _NEXT_COMMANDS[ProblemKind.UNIT_INACTIVE].format(host=problem.host)
     if problem.kind in (ProblemKind.SERVICE_DOWN, ProblemKind.SERVICE_DEGRADED):
         service = next((s for s in health.consul.services_health.services if s.name == problem.values["name"]), None)
         if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs

@@ -38,6 +38,12 @@ def test_next_command_addresses_the_cause() -> None:
     assert next_commands(health_with(ServiceHealth("db", 1, (), waiting_reason="is waiting"))) == {"inv doctor"}
 
 
+def test_agents_without_a_local_consul_share_its_next_command() -> None:
+    health = health_with()
+    host = replace(health.hosts[0], units={"consul.service": "inactive"}, agent_errors={"nexus-router.service": "fails"})
+    assert next_commands(replace(health, hosts=(host,))) == {"inv deploy --hosts m1"}
+
+
 @pytest.mark.parametrize(("verbose", "shown"), [(False, 8), (True, 30)])
 def test_only_verbose_lists_every_problem(capsys: pytest.CaptureFixture[str], verbose: bool, shown: int) -> None:
     show_status(health_with(*(service(f"s{number}", desired=1) for number in range(30))), {}, verbose)
