@@ -78,6 +78,8 @@ def new_user(lab: Lab, home: Path, **variables: str) -> Iterator[NewUser]:
     assert docker is not None
     (home / ".ssh").mkdir(mode=0o700)
     shutil.copy(key_file(nodes.STATE_DIRECTORY), home / ".ssh/id_ed25519")
+    # OpenSSH expands ~ from the password database, so it would use the real user's files.
+    (home / ".ssh/config").write_text(f"IdentityFile {home}/.ssh/id_ed25519\nUserKnownHostsFile {home}/.ssh/known_hosts\n")
     (home / ".curlrc").write_text(f'resolve = {DOMAIN}:443:{BALANCER_ADDRESS}\ncacert = "{home}/ca.crt"\nnoproxy = *\n')
     start = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from fabfile.cli.start import main; main()"
     program = home / "bin/nexus"
