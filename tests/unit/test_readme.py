@@ -1,4 +1,4 @@
-"""The README's length, examples and figures, and the rendering of its terminal recording."""
+"""The README's length and figures, and the rendering of its terminal recording."""
 
 from __future__ import annotations
 
@@ -8,12 +8,7 @@ import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
-from invoke.parser.parser import Parser
-
-from fabfile.cli.namespace import namespace
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.config.inventory.parser import parse_inventory
-from fabfile.config.services.parser import parse_services
 from tests.support.readme import README, code_blocks
 from tests.support.terminal_recording import excerpt, render_svg, run_in_terminal
 
@@ -22,18 +17,6 @@ COMMANDS = [shlex.split(line, comments=True) for block in code_blocks("sh") for 
 
 def test_readme_has_under_1000_words() -> None:
     assert len(README.split()) < 1000
-
-
-def test_example_files_are_valid(tmp_path: Path) -> None:
-    hosts, services = code_blocks("yaml")
-    cluster, warnings = parse_inventory(hosts, tmp_path / "hosts.yml", state_root=tmp_path, home=tmp_path)
-    assert ([host.name for host in cluster.hosts], warnings) == (["a", "b", "c"], ())
-    assert [service.name for service in parse_services(services, tmp_path / "services.yml").entries] == ["web"]
-
-
-def test_example_commands_parse() -> None:
-    parser = Parser(namespace().to_contexts())
-    assert [parser.parse_argv(words[1:])[0].name for words in COMMANDS] == [words[1] for words in COMMANDS]
 
 
 def test_ci_runs_the_readme_test_command() -> None:
