@@ -20,12 +20,13 @@ from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.secrets import all_secret_names, decode_secret
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
-from ..config.yaml.file_reader import describe_read_error
+from ..config.yaml.file_reader import describe_read_error, null_reader
 from ..config.yaml.interpolation import InterpolationError, Interpolator
 from ..config.yaml.variables import DOTENV_FILE, VariableResolver
 from ..importers.convert import convert_drafts, read_drafts
 from ..importers.files import open_project_files
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
+from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.values import as_list, try_interpolate
@@ -48,6 +49,8 @@ _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer
 # Variables whose value only the application itself must know, unlike the key of an external service.
 _SIGNING_KEYS = ("SECRET_KEY", "DJANGO_SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET")
 _DATABASE_PASSWORD = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO_INITDB)(_ROOT)?_PASSWORD")
+# Data stores, brokers, mail catchers and debuggers. Compose files publish them for development, often without a password.
+_DEVELOPMENT_PORTS = (1025, 1433, 3306, 5005, 5432, 5672, 6379, 8025, 9092, 9200, 9229, 9230, 11211, 15672, 27017)
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -116,6 +119,8 @@ class _Detector:
             raise InputError(
                 [f"{app.found}: no service can be converted", *app.notes], "fix it, then run this command again"
             )
+        if app.found in ("Dockerfile", "Procfile") and DOTENV_FILE in self._names:
+            app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
         origin = f" from {app.found}" if app.found else ""
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
@@ -160,13 +165,16 @@ class _Detector:
             if other != name and re.fullmatch(r"(docker-)?compose[.-].+\.ya?ml", other):
                 command = f"inv service.import {name},{other} --output {SERVICES_FILE} --yes"
                 self._app.notes.append(f"{other} was not read; to include it: {command}")
+        for draft in project.services:
+            _unpublish_development_ports(draft)
         if routed := [draft for draft in project.services if "domain" in draft.keys]:
             self._replace_domain(routed)
         elif web := _find_web_service(project, include_private=self._domain != ANY_DOMAIN):
-            draft, draft.listen_port = web
+            draft, port = web
+            draft.listen_port = port
             names, with_tls = read_nginx_domains(draft, self._files.read)
             draft.keys["domain"] = names if names and self._domain == ANY_DOMAIN else self._domain
-            if with_tls and draft.listen_port != 443:
+            if with_tls and port != 443:
                 self._app.steps.append(
                     f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both"
                 )
@@ -192,8 +200,6 @@ class _Detector:
             self._app.steps.append(
                 f"Change port in {SERVICES_FILE} unless the program listens on $PORT or {_DEFAULT_PORT} (no EXPOSE found)"
             )
-        if DOTENV_FILE in self._names:
-            self._app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
         return project
 
     def _procfile(self) -> ProjectDraft:
@@ -204,8 +210,9 @@ class _Detector:
             text = re.sub(r"(?<=[\s:])python(?=\s)", "python3", text)  # Debian and Ubuntu have no `python`
             for program in dict.fromkeys(re.findall(r"(?m)^[\w-]+:\s*(node|ruby|php|java|gunicorn|uvicorn)\s", text)):
                 self._app.steps.append(f"Install {program} on every worker: there is no requirements.txt or package.json")
-        project = read_drafts({"Procfile": text}, self._files, self._lookup)
-        project.notes = [note for note in project.notes if note.key not in ("source", DOTENV_FILE)]
+        # Next to a Procfile, .env is for local development, and could turn on a debug mode.
+        project = read_procfile(text, null_reader, self._lookup)
+        project.notes = [note for note in project.notes if note.key != "source"]
         for draft in project.services:
             if has_image:
                 draft.keys |= {"build": draft.keys.pop("source"), "args": draft.keys.pop("command")}
@@ -304,6 +311,15 @@ class _Detector:
         if not app.domains:
             domain = render_value(self._domain)
             app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")
+
+
+def _unpublish_development_ports(draft: ServiceDraft) -> None:
+    for n, port in enumerate(draft.exposed_ports):
+        if port.public and port.container in _DEVELOPMENT_PORTS and port.host not in (80, 443):
+            draft.exposed_ports[n] = port.unpublished()
+            draft.note_decision(
+                "ports", f"{port.container} is now reachable only within the cluster; publish opens it again"
+            )
 
 
 def _has_web_files(path: Path) -> bool:

@@ -57,17 +57,14 @@ def serve(user: NewUser, files: dict[str, str], hosts: str = FIRST_HOST) -> str:
 
 
 def test_projects_without_images_on_three_hosts(user: NewUser) -> None:
-    (user.home / ".ssh/config").write_text(
-        f"UserKnownHostsFile {user.home}/.ssh/known_hosts\nHost other\nHostName 127.0.7.4\nUser root\n"
-    )
-    assert "Hello" in serve(user, {}, f"{FIRST_HOST} other ops@127.0.7.5:22")
+    assert "Hello" in serve(user, {}, f"{FIRST_HOST} root@127.0.7.4 ops@127.0.7.5:22")
 
     assert serve(user, {"index.html": "static"}) == "static"
     with pytest.raises(OSError, match="404"):
         get("/hosts.yml")
 
     page = json.loads(serve(user, {"Procfile": "web: python app.py", "app.py": APP, ".env": "API_TOKEN=correct-horse"}))
-    assert page["token"] == "correct-horse"
+    assert page["token"] is None
     assert not PRIVATE & set(page["files"])
 
     code, output = user.attempt(f"mkdir ../second && cd ../second && nexus init {FIRST_HOST}")
@@ -79,7 +76,7 @@ def test_projects_with_images_on_a_host_without_docker_or_nftables(user: NewUser
     user.lab.run(BALANCER, "dpkg --remove docker.io nftables")
     compose = "services: {web: {build: ., ports: ['80:80'], environment: {API_TOKEN: pa$$word}}}"
     page = json.loads(
-        serve(user, {"compose.yml": compose, "Dockerfile": DOCKERFILE, "app.py": APP, ".dockerignore": "*.pyc"})
+        serve(user, {"compose.yml": compose, "Dockerfile": DOCKERFILE, "app.py": APP, ".dockerignore": ".git"})
     )
     assert page["token"] == "pa$word"
     assert not PRIVATE & set(page["files"])

@@ -44,6 +44,16 @@ def test_loopback_port_becomes_public_only_with_a_domain(tmp_path: Path) -> None
     assert describe(tmp_path, files, domain="example.org")[0].domains == ["example.org"]
 
 
+def test_development_ports_are_not_published(tmp_path: Path) -> None:
+    compose = "services: {web: {build: ., ports: ['80:80', '9229:9229', '16379:6379', '2222:22']}}"
+    assert describe(tmp_path, {"compose.yml": compose})[1]["web"]["publish"] == ["2222:22"]
+
+
+def test_procfile_does_not_deploy_development_settings(tmp_path: Path) -> None:
+    _, services = describe(tmp_path, {"Procfile": "web: python app.py", ".env": "DEBUG=1\nSECRET_KEY=dev"})
+    assert not {"env", "env_file", "secrets"} & services["web"].keys()
+
+
 def test_secrets_have_the_values_that_compose_would_use(tmp_path: Path) -> None:
     compose = """
     secrets: {license: {file: ./license}}

@@ -25,7 +25,7 @@ services:
   web: {build: ., ports: ["80:80"], environment: {API_TOKEN: correct-horse}}
   db: {image: postgres:16, environment: [POSTGRES_PASSWORD=$DB_PASSWORD]}
 """
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the probe reads /proc")
+pytestmark = pytest.mark.linux  # the probe reads /proc
 
 
 class Terminal(io.StringIO):
