@@ -15,6 +15,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.support import platforms
+
 pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is shown as a diff
 pytest_plugins = ["tests.e2e.support.timings"]
 
@@ -59,6 +61,7 @@ REMOVED_VARIABLES = (
     "PYTHONDONTWRITEBYTECODE",
 )
 FIXED_VARIABLES = {"LANG": "C.UTF-8", "TERM": "xterm", "TZ": "UTC"}
+LINUX_DIRECTORIES = ("tests/shell/", "tests/e2e/")
 RAM_DISK = "/dev/shm"
 RAM_DISK_BYTES = 4 << 30  # the unit tier writes about 1 GiB; the rest is a margin for the memory that the tests need
 
@@ -69,7 +72,9 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     The scripts under test create many small files and sync the file system. To inspect the files of a failed test, run
     it without -n.
     """
-    if getattr(config.option, "numprocesses", None) and not config.option.basetemp and ram_disk_is_usable():
+    if not platforms.IS_LINUX:
+        platforms.prepare_macos()
+    elif getattr(config.option, "numprocesses", None) and not config.option.basetemp and ram_disk_is_usable():
         directory = tempfile.TemporaryDirectory(prefix="pytest-", dir=RAM_DISK, ignore_cleanup_errors=True)
         config.add_cleanup(directory.cleanup)
         config.option.basetemp = directory.name
@@ -77,7 +82,7 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 def ram_disk_is_usable() -> bool:
     """Return false in a default Docker container, for example, where /dev/shm is small and mounted noexec."""
-    if not os.access(RAM_DISK, os.W_OK):
+    if not platforms.IS_LINUX or not os.access(RAM_DISK, os.W_OK):
         return False
     disk = os.statvfs(RAM_DISK)
     return not disk.f_flag & os.ST_NOEXEC and disk.f_bavail * disk.f_frsize >= RAM_DISK_BYTES
@@ -115,9 +120,11 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, p
 
 @pytest.hookimpl(tryfirst=True)  # before -m deselects tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark all but the first case of each `slow_variants` test as slow."""
+    """Mark all but the first case of each `slow_variants` test as slow, and skip `linux` tests on other systems."""
     seen = set()
     for item in items:
+        if not platforms.IS_LINUX and (item.get_closest_marker("linux") or item.nodeid.startswith(LINUX_DIRECTORIES)):
+            item.add_marker(pytest.mark.skip(reason=platforms.SKIP_REASON))
         if item.get_closest_marker("slow_variants") and not item.get_closest_marker("slow"):
             name = item.nodeid.partition("[")[0]
             if name in seen:

@@ -37,3 +37,17 @@ jobs:
       # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
       - name: Run the tests
         run: sudo env CI=true NEXUS_TEST_RELEASED=1 NEXUS_TEST_DEBIAN=12 ./inv test
+
+  # Untested: nothing has run on macOS yet. Once this job passes, remove "untested" here and in docs/install.md,
+  # and remove continue-on-error.
+  unit-tier-macos:
+    name: unit tier (macOS, untested)
+    runs-on: macos-15
+    timeout-minutes: 30
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with:
+          persist-credentials: false
+      - name: Run the tests
+        run: ./inv test --unit

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.resources import RESOURCES_DIR
+from tests.support.platforms import IS_LINUX
 
 from . import simulation
 from .simulation import RunResult
@@ -78,7 +79,8 @@ def interpreters(processes: int) -> Iterator[ProcessPoolExecutor]:
 
 def _end_with_parent() -> None:
     """Have the kernel kill this worker when the test process dies."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if IS_LINUX:
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def run_batch(seconds: float, processes: int) -> Iterator[RunResult]:

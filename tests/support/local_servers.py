@@ -15,6 +15,7 @@ from pathlib import Path
 
 from fabfile.artifacts.binaries import cache_dir
 from fabfile.artifacts.model import Artifact
+from tests.support.platforms import IS_LINUX
 
 TIMEOUT = 60.0  # seconds; only a failing test waits this long
 # Below Linux's ephemeral range, so the kernel never assigns one of these to another socket before the server binds it.
@@ -42,9 +43,10 @@ def free_ports(count: int) -> list[int]:
 
 
 def _reserve(port: int) -> bool:
-    lock = socket.socket(socket.AF_UNIX)
+    lock = socket.socket(socket.AF_UNIX) if IS_LINUX else socket.socket(type=socket.SOCK_DGRAM)
     try:
-        lock.bind(f"\0nexus-test-port-{port}")  # an abstract name is exclusive and disappears with its process
+        # An abstract name is exclusive and disappears with its process. macOS has none, so a UDP port is the lock there.
+        lock.bind(f"\0nexus-test-port-{port}" if IS_LINUX else ("127.0.0.1", port + len(_PORTS)))
         with socket.socket() as probe:
             probe.bind(("", port))
     except OSError:

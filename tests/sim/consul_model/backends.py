@@ -21,6 +21,7 @@ from fabfile.config.model.cluster import Arch, BinarySource
 from tests.sim.cluster import Cluster
 from tests.sim.scheduler import Process
 from tests.support.local_servers import free_ports, unpack_binary, wait
+from tests.support.platforms import skip_unless_linux
 
 VERSION = "1.8.7"  # Debian's version, available from any Debian mirror
 ARCHES: dict[str, Arch] = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -52,6 +53,7 @@ class ConsulBackend(Protocol):
 
 def consul_binary(directory: Path) -> Path:
     """Unpack Consul from the download cache or a Debian mirror. Skip the test if it is unavailable."""
+    skip_unless_linux()
     try:
         arch = ARCHES[platform.machine()]
         binary = binaries.resolve_binary(

@@ -18,6 +18,7 @@ from fabfile.artifacts.model import Artifact, common_candidate_sources
 from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
 from tests.support.local_servers import free_ports, unpack_binary
+from tests.support.platforms import skip_unless_linux
 
 __all__ = ["ARCH", "caddy_binary", "count_listeners", "free_ports", "newest_in_cache"]
 
@@ -27,6 +28,7 @@ ARCH: Arch = _ARCHES.get(platform.machine(), "armv7")
 
 def newest_in_cache(directory: Path) -> str:
     """Return the newest Caddy in the cache. If the cache is empty, download the one that a deploy would install."""
+    skip_unless_linux()
     cache = cache_dir(os.environ)
     for by_arch in common_candidate_sources("caddy", BinarySource(), (ARCH,), load_pins("caddy")):
         for source in by_arch[ARCH]:
@@ -37,6 +39,7 @@ def newest_in_cache(directory: Path) -> str:
 
 def caddy_binary(version: str | None, directory: Path) -> str:
     """Return the path of this Caddy version (None: the default). Skip the test if no source is reachable."""
+    skip_unless_linux()
     artifact = _download(version)
     if isinstance(artifact, ArtifactUnavailableError):
         return _install_from_conda(version or load_pins("caddy").default) or pytest.skip(artifact.message)

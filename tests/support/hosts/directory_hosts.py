@@ -12,10 +12,12 @@ from fabfile.config.model.cluster import Cluster, Host
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import Remote
 from tests.support.hosts.script_host import make_root
+from tests.support.platforms import skip_unless_linux
 
 
 def make_host_dir(directory: Path) -> Path:
     """Like `make_root`, plus the mount table that the clean script reads."""
+    skip_unless_linux()
     root = make_root(directory)
     (root / "proc/self").mkdir(parents=True)
     (root / "proc/self/mountinfo").touch()

@@ -9,6 +9,7 @@ import shlex
 from pathlib import Path
 
 from fabfile.common.scripts import load_shell_script
+from tests.support.platforms import skip_unless_linux
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PATH_LINE = f"PATH={PATH}"
@@ -16,6 +17,7 @@ PATH_LINE = f"PATH={PATH}"
 
 def script_with_fakes(name: str, programs: Path, *, alone: bool = False) -> str:
     """Return the script with the directory `programs` first in its PATH, or as the only entry if `alone` is set."""
+    skip_unless_linux()
     lines = load_shell_script(name).splitlines(keepends=True)
     assert lines.count(f"{PATH_LINE}\n") == 1
     value = str(programs) if alone else f"{programs}:{PATH}"

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from tests.support.hosts.fake_programs import script_file
 from tests.support.hosts.script_host import ScriptResult, call, make_root, state_dir
+from tests.support.platforms import skip_unless_linux
 
 _SYSTEMCTL = """#!/bin/sh
 echo "systemctl $*" >>"$FAKE/log"
@@ -137,6 +138,7 @@ class FaultyHost:
     """
 
     def __init__(self, shell: str, directory: Path) -> None:
+        skip_unless_linux()
         self.shell, self.root, self.fake = shell, make_root(directory / "root"), directory / "fake"
         state_dir(self.root).mkdir(mode=0o700, parents=True)
         for name in ("bin", "units", "timers", "enabled", "others", "up"):

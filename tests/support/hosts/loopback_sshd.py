@@ -199,7 +199,8 @@ def sshd() -> Iterator[Sshd]:
     try:
         yield server
     finally:
-        listener.shutdown(socket.SHUT_RDWR)  # wakes accept()
+        with suppress(OSError):  # macOS refuses it, and wakes accept() on close
+            listener.shutdown(socket.SHUT_RDWR)  # wakes accept()
         listener.close()
         server.drop()
 

@@ -7,6 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.platforms import skip_unless_linux
+
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # /run holds wireguard-go's socket, and /sys must list the interfaces of the new namespace.
 _NAMESPACE = "mount -t tmpfs tmpfs /run && mount -t sysfs sysfs /sys && ip link set lo up && echo ready && exec cat"
@@ -16,6 +18,7 @@ class Namespace:
     """Private network and mount namespaces, which end with `stack`."""
 
     def __init__(self, stack: ExitStack) -> None:
+        skip_unless_linux()
         argv = ["unshare", "--net", "--mount", "sh", "-c", _NAMESPACE]
         holder = stack.enter_context(
             subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env={"PATH": PATH})

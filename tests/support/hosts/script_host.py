@@ -29,6 +29,7 @@ from fabfile.facts.manifest import File, Manifest
 from fabfile.facts.model import Facts
 from fabfile.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import script_with_fakes
+from tests.support.platforms import skip_unless_linux
 
 SCRIPTS = RESOURCES_DIR / "remote_agents" / "scripts"
 USER = pwd.getpwuid(os.getuid()).pw_name
@@ -59,6 +60,7 @@ def copy_root(source: Path, target: Path) -> Path:
 
     The copy has new inodes, so the checksum ledger no longer matches. Tests of the ledger need a real deploy.
     """
+    skip_unless_linux()
     subprocess.run(["cp", "-aT", "--remove-destination", source, target], check=True)
     return target
 
@@ -114,6 +116,7 @@ class ScriptResult:
 
 
 def call(shell: str, *args: object, env: Mapping[str, str] | None = None) -> ScriptResult:
+    skip_unless_linux()
     result = subprocess.run(
         [shell, *map(str, args)],
         capture_output=True,
@@ -130,6 +133,7 @@ def probe_output(
     shell: str, root: Path, *paths: str, previous: bool = False, units: str = "", programs: Path | None = None
 ) -> bytes:
     """Return the raw output of the probe. `programs` is a directory of fake programs that take precedence."""
+    skip_unless_linux()
     args = [*(["--previous"] if previous else []), *paths]
     text = script_with_fakes("probe", programs) if programs else load_shell_script("probe")
     result = subprocess.run(

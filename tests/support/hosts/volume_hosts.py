@@ -25,6 +25,7 @@ from fabfile.volumes.operations import VolumeContext
 from fabfile.volumes.store import survey_volumes
 from nexus_agents.protocol import keys
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
+from tests.support.platforms import IS_LINUX, skip_unless_linux
 
 NAMES = ("m1", "w1", "w2")
 _UNSHARE = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -34,7 +35,7 @@ _MOUNT_SCRIPT = 'mount --bind "$1" /var/lib && exec sh -c "$2"'
 def can_mount() -> bool:
     """Return whether this process can create a mount namespace."""
     argv = [*_UNSHARE, "mount", "--bind", "/tmp", "/mnt"]
-    return os.geteuid() == 0 and subprocess.run(argv, capture_output=True, check=False).returncode == 0
+    return IS_LINUX and os.geteuid() == 0 and subprocess.run(argv, capture_output=True, check=False).returncode == 0
 
 
 @dataclass
@@ -123,6 +124,7 @@ class VolumeHosts:
 
 @contextmanager
 def volume_hosts(directory: Path) -> Iterator[VolumeHosts]:
+    skip_unless_linux()
     with ExitStack() as stack:
         servers = {name: stack.enter_context(sshd()) for name in NAMES}
         (directory / "known_hosts").write_text("".join(server.known_hosts_line for server in servers.values()))

@@ -463,6 +463,7 @@ def test_missing_local_file_does_not_fall_back(server: Server, tmp_path: Path) -
         fetch(server.pins(amd64=ZIP), tmp_path, BinarySource(file=tmp_path))
 
 
+@pytest.mark.linux
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the binary is only executed on an amd64 machine")
 def test_version_is_detected_by_running_native_binary(tmp_path: Path) -> None:
     """Output that belongs to a different program is rejected."""

@@ -24,6 +24,7 @@ from fabfile.deploy.uploads.build_sources import build_and_pack_sources
 from fabfile.importers.files import import_files
 from fabfile.workspace.services_file import load_services_file
 from fabfile.workspace.vault.store import Vault
+from tests.support.platforms import TRUE
 from tests.support.samples.cluster import CLUSTER
 
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -84,7 +85,7 @@ class Project:
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     (tmp_path / "project").mkdir()
-    (tmp_path / "docker").symlink_to("/bin/true")  # the checks run before Docker does
+    (tmp_path / "docker").symlink_to(TRUE)  # the checks run before Docker does
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("NEXUS_CACHE", str(tmp_path / "cache"))
     return Project(tmp_path / "project")

@@ -72,6 +72,7 @@ def bytes_read() -> int:
     return int(counters["rchar"])
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(("name", "age", "reads"), [("dist", 60, 0), ("dist.tar", 60, 0), ("dist", -60, 1)])
 def test_unchanged_file_is_read_again_only_if_it_was_recent(tmp_path: Path, name: str, age: float, reads: int) -> None:
     """A second write within the same timestamp tick would not have changed its status."""

@@ -265,6 +265,7 @@ def test_identity_file_is_rewritten_as_a_worker() -> None:
     assert (json.loads(rewritten)["roles"], len(rewritten)) == (["worker"], len(identity))
 
 
+@pytest.mark.linux
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems have only one loopback address")
 def test_forwarder_routes_by_address_and_adds_latency(tmp_path: Path) -> None:
     """The first address leads to the node, and the second to the lightweight SSH server."""

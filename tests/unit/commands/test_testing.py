@@ -54,6 +54,7 @@ def test_invalid_options_are_refused(run_cli: RunCli, args: tuple[str, ...], exp
     assert expected in err
 
 
+@pytest.mark.linux
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("args", "expected"),
@@ -80,6 +81,7 @@ def test_exit_code_is_zero_only_if_tests_ran_and_none_failed(
     assert "deploy" in out
 
 
+@pytest.mark.linux
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("source", "outcome", "expected"),

@@ -126,4 +126,4 @@ def test_escape_sequence_detaches_from_an_unresponsive_program(tmp_path: Path) -
         terminal.send(key)
         time.sleep(0.1)
     assert terminal.driver.wait(30) == 255
-    wait_for(lambda: not Path(f"/proc/{int(pid_file.read_text())}").exists())
+    wait_for(lambda: has_exited(int(pid_file.read_text())))

@@ -87,6 +87,7 @@ def test_closed_pipe_overrides_the_exit_code_of_a_command(word_count: str, chann
 @pytest.mark.parametrize("entry", ENTRY_POINTS)
 @pytest.mark.parametrize("unbuffered", ["1", ""])
 @pytest.mark.parametrize("args", [("chaos.list", "--json"), ("service.keys",)])
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="requires /dev/full")
 def test_full_disk_is_reported_once(entry: list[str], args: tuple[str, ...], unbuffered: str) -> None:
     """With buffering, Python may only notice at the final flush."""
     with open("/dev/full", "wb") as full:

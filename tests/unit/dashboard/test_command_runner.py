@@ -15,6 +15,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.dashboard.command_runner import CommandRun, CommandRunner
 from fabfile.ssh import sudo
+from tests.support.platforms import IS_LINUX, TRUE
 from tests.support.polling import wait_for
 from tests.support.refusals import refused
 
@@ -89,7 +90,7 @@ def test_shutdown_interrupts_the_command_like_ctrl_c() -> None:
 def open_files() -> set[str]:
     """List this process's open pipes and memory files, but not the sockets that threads of earlier tests may open."""
     targets = set()
-    for descriptor in os.listdir("/proc/self/fd"):
+    for descriptor in os.listdir("/proc/self/fd") if IS_LINUX else ():  # macOS does not name them
         with suppress(FileNotFoundError):
             targets.add(os.readlink(f"/proc/self/fd/{descriptor}"))
     return {target for target in targets if target.startswith(("pipe:", "/memfd:"))}
@@ -114,6 +115,6 @@ def test_command_that_fails_to_start_does_not_block_the_next(tmp_path: Path) -> 
     runner = CommandRunner([str(program)], "inv", (), lambda: None)
     failed = runner.start(["status"])
     assert (failed.code, failed.output) == (126, "inv status cannot be started: No such file or directory\n")
-    program.symlink_to("/bin/true")
+    program.symlink_to(TRUE)
     runner.start(["status"])
     assert wait_for_run(runner, lambda run: run.code is not None).code == 0

@@ -27,6 +27,7 @@ def server() -> Iterator[Sshd]:
         yield ssh_server
 
 
+@pytest.mark.linux
 def test_query_vitals_returns_vitals_and_clock_in_one_command(server: Sshd, tmp_path: Path) -> None:
     """The host is this machine, so the clock offset must be within the round-trip margin."""
     remote = make_remote(server, tmp_path)

@@ -190,6 +190,7 @@ def test_compressed_archive_is_refused(compress: object) -> None:
         parse_probe_output("m1", probe_output(tail=compress(tar_of((entry("a"), b"\0" * 5_000_000)))))  # type: ignore[operator]
 
 
+@pytest.mark.linux
 def test_sparse_file_is_not_expanded(tmp_path: Path) -> None:
     """A few hundred bytes of archive can describe a 2 GB file."""
     with (tmp_path / "holes").open("wb") as file:
@@ -199,6 +200,7 @@ def test_sparse_file_is_not_expanded(tmp_path: Path) -> None:
     assert read_tar_files(result.stdout) == {"/small": b"x"}
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("options", [[], ["--format=gnu"], ["--format=ustar"]])
 def test_gnu_tar_output_is_read(tmp_path: Path, options: list[str]) -> None:
     """Covers names longer than the header field, and sizes around the block size."""

@@ -48,6 +48,7 @@ def test_instances_are_probed_at_their_own_address_and_target_port() -> None:
     assert [(e.host, e.address, e.port) for e in endpoints] == [("w1", "198.19.1.2", 8080), ("w1", "198.19.1.3", 8080)]
 
 
+@pytest.mark.linux
 def test_loopback_listeners_are_told_from_others() -> None:
     with socket.create_server(("127.0.0.1", 0)) as local, socket.create_server(("", 0)) as public:
         ports = check_routing.listening_ports(Path(f"/proc/{os.getpid()}"))

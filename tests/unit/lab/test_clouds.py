@@ -72,6 +72,7 @@ def stub_lab(monkeypatch: pytest.MonkeyPatch, existing: str) -> list[bool]:
     return calls
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(
     ("existing", "option", "expected"),
     [("absent", False, False), ("absent", True, True), ("flat", False, False), ("clouds", False, True)],
@@ -85,6 +86,7 @@ def test_up_keeps_the_topology_of_an_existing_lab(
     assert ("firewall_coexist: true" in capsys.readouterr().err) == expected
 
 
+@pytest.mark.linux
 def test_up_refuses_to_split_an_existing_lab(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     calls = stub_lab(monkeypatch, "flat")
     with pytest.raises(Exit):

@@ -152,6 +152,7 @@ def up_calls(monkeypatch: pytest.MonkeyPatch, image_uploads: list[list[str]]) ->
     return calls
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -171,6 +172,7 @@ def test_up_refuses_to_replace_existing_nodes(
     assert up_calls == []
 
 
+@pytest.mark.linux
 def test_up_with_yes_replaces_only_the_spare(
     up_calls: list[OsReleases], image_uploads: list[list[str]], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -98,6 +98,7 @@ def process(root: Path, request: pytest.FixtureRequest) -> Iterator[subprocess.P
         child.kill()
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(("process", "state"), [("qemu.pid", "running"), ("other.pid", "exited")], indirect=["process"])
 def test_down_stops_only_its_own_qemu(root: Path, process: subprocess.Popen[bytes], state: str) -> None:
     status = vm.status(root)
@@ -112,6 +113,7 @@ def test_down_stops_only_its_own_qemu(root: Path, process: subprocess.Popen[byte
     assert vm.status(root) is None
 
 
+@pytest.mark.linux
 def test_a_failed_build_is_not_cached_and_a_complete_one_is_reused(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     programs = root.parent / "bin"
     programs.mkdir()

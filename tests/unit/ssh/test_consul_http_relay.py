@@ -76,6 +76,7 @@ def test_the_relay_imports_no_slow_module() -> None:
     assert imported & {"_socket", "socket", "enum", "collections", "subprocess"} == {"_socket"}
 
 
+@pytest.mark.linux
 @linux_only
 @pytest.mark.usefixtures("tcp_listener")
 def test_an_impostor_on_the_tcp_port_is_not_used(server: Sshd, remote: Remote, tmp_path: Path) -> None:
@@ -85,6 +86,7 @@ def test_an_impostor_on_the_tcp_port_is_not_used(server: Sshd, remote: Remote, t
             path_echoed(remote, "/v1/x")
 
 
+@pytest.mark.linux
 @linux_only
 @pytest.mark.usefixtures("tcp_listener")
 def test_the_tcp_port_is_used_while_consul_itself_listens_on_it(server: Sshd, remote: Remote, tmp_path: Path) -> None:
@@ -93,6 +95,7 @@ def test_the_tcp_port_is_used_while_consul_itself_listens_on_it(server: Sshd, re
     assert path_echoed(remote, "/v1/x") == "/v1/x"
 
 
+@pytest.mark.linux
 @linux_only
 @pytest.mark.usefixtures("tcp_listener")
 def test_the_tcp_port_is_not_used_if_consul_stops_during_the_connect(server: Sshd, remote: Remote, tmp_path: Path) -> None:

@@ -75,7 +75,8 @@ def test_missing_banner_hints_at_sshd_penalties(tmp_path: Path) -> None:
         port = listener.getsockname()[1]
         with pytest.raises(HostError) as caught:
             Remote(cluster_with_config(tmp_path), Host("w1", "127.0.0.1", ("worker",), port=port)).open()
-        listener.shutdown(socket.SHUT_RDWR)
+        with suppress(OSError):  # macOS refuses it, and wakes accept() on close
+            listener.shutdown(socket.SHUT_RDWR)
     assert caught.value.message == f"w1: 127.0.0.1:{port} accepts connections but sent no SSH banner"
     assert "After failed logins, recent sshd versions (Debian 13) block your address" in caught.value.hint
 

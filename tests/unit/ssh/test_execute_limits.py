@@ -142,7 +142,7 @@ with Fleet(cluster) as fleet:
 
 def test_slow_consumer_applies_backpressure(remote: Remote) -> None:
     """The remote command blocks while the consumer is busy."""
-    received, script = bytearray(), "head -c 30000000 /dev/zero; date +%s%N >&2"
+    received, script = bytearray(), "head -c 30000000 /dev/zero; \"$0\" -c 'import time; print(time.time_ns())' >&2"
     started = time.time_ns()
 
     def consume(chunk: bytes) -> None:
@@ -150,6 +150,6 @@ def test_slow_consumer_applies_backpressure(remote: Remote) -> None:
             time.sleep(1)
         received.extend(chunk)
 
-    result = remote.run(["sh", "-c", script], on_chunk=consume, limit=INTERACTIVE_LIMITS)
+    result = remote.run(["sh", "-c", script, sys.executable], on_chunk=consume, limit=INTERACTIVE_LIMITS)
     assert (result.code, result.stdout, len(received)) == (0, b"", 30_000_000)
     assert int(result.stderr) - started > 1e9

@@ -77,6 +77,7 @@ def hosts_at(port: int, *addresses: str, gateway: str | None = None) -> list[Hos
     ]
 
 
+@pytest.mark.linux
 def test_hosts_at_different_addresses_are_not_throttled(tmp_path: Path) -> None:
     """They share no sshd."""
     with slow_port(MAX_CONCURRENT_LOGINS) as listener:
@@ -89,13 +90,13 @@ def test_hosts_at_different_addresses_are_not_throttled(tmp_path: Path) -> None:
 def test_logins_to_one_address_are_throttled(tmp_path: Path) -> None:
     """Hosts behind one NAT router share an address."""
     with slow_port() as listener:
-        assert connect_all(hosts_at(listener.port, "127.0.9.101"), tmp_path) == HOST_COUNT
+        assert connect_all(hosts_at(listener.port, "127.0.0.1"), tmp_path) == HOST_COUNT
     assert MAX_CONCURRENT_LOGINS / 2 < listener.peak <= MAX_CONCURRENT_LOGINS
 
 
 def test_logins_through_one_jump_host_are_throttled(tmp_path: Path) -> None:
     with slow_port() as listener:
-        gateway = f"root@127.0.9.102:{listener.port}"
+        gateway = f"root@127.0.0.1:{listener.port}"
         assert (
             connect_all(hosts_at(22, *(f"192.0.2.{n}" for n in range(1, HOST_COUNT + 1)), gateway=gateway), tmp_path)
             == HOST_COUNT
@@ -148,4 +149,4 @@ soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 print(soft >= min(4000, hard))
 """
     result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert result.stdout.split() == ["276", "True"]
+    assert result.stdout.split() == ["1024", "True"]

@@ -199,6 +199,7 @@ def test_no_alert_before_the_agent_has_joined_a_cluster(
     assert receiver.requests == []
 
 
+@pytest.mark.linux
 def test_disk_usage_of_the_local_root_filesystem() -> None:
     """The percentage is computed like that of `df`."""
     with open("/proc/self/mountinfo") as mounts:

@@ -80,6 +80,7 @@ def all_metrics() -> str:
     )
 
 
+@pytest.mark.linux
 def test_single_and_merged_output_is_valid_openmetrics() -> None:
     assert len(list(text_string_to_metric_families(all_metrics()))) > 25
     merged = list(text_string_to_metric_families(merge_metrics({"w1": all_metrics(), "w2": all_metrics()})))
@@ -96,6 +97,7 @@ def test_samples_match_declared_units_and_labels() -> None:
         assert (sample.suffix or SUFFIXES[family.kind][0]) in SUFFIXES[family.kind]
 
 
+@pytest.mark.linux
 def test_host_samples_are_read_from_local_kernel() -> None:
     samples = parse_metrics(render(host_samples()))
     assert samples["nexus_host_memory_size_bytes"][0]["value"] > samples["nexus_host_memory_available_bytes"][0]["value"] > 0

@@ -58,6 +58,7 @@ def transfer(sender: socket.socket, receiver: socket.socket) -> None:
     receiver.recv(1)
 
 
+@pytest.mark.linux
 def test_silent_stream_of_a_balancer_counts_until_it_closes(server: Server) -> None:
     client, _ = server.connect(BALANCER), server.accept()
     assert (server.open_requests(), server.open_requests(routed=False)) == (1, 0)
@@ -65,11 +66,13 @@ def test_silent_stream_of_a_balancer_counts_until_it_closes(server: Server) -> N
     assert server.open_requests() == 0
 
 
+@pytest.mark.linux
 def test_unaccepted_connection_counts(server: Server) -> None:
     server.connect(SERVICE)
     assert server.open_requests() == 1
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("messages", [1, 2, 3, 4])
 def test_pooled_connection_counts_only_until_the_response(server: Server, messages: int) -> None:
     """The messages usually fall into one tick of the kernel's clock, like a slow query directly after BEGIN."""
@@ -81,6 +84,7 @@ def test_pooled_connection_counts_only_until_the_response(server: Server, messag
     assert server.open_requests() == messages % 2
 
 
+@pytest.mark.linux
 def test_response_counts_until_it_is_delivered(server: Server) -> None:
     server.connect(SERVICE)
     with server.accept() as connection:

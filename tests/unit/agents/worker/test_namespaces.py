@@ -18,6 +18,7 @@ PRINT_IDENTITY = "id -u; id -G; pwd; grep -E 'NoNewPrivs|CapEff' /proc/self/stat
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
 
 
+@pytest.mark.linux
 def test_instance_environment_comes_from_unit_env_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A process may overwrite its own environment, for example when it sets its title."""
     env = {f"V{n}": value for n, value in enumerate(HOSTILE)}
@@ -49,6 +50,7 @@ def run_in(pid: int, script: str) -> str:
     return subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.linux
 @needs_root
 @pytest.mark.parametrize("uid", [65534, 0])
 def test_symlink_replacing_working_directory_grants_no_access(tmp_path: Path, uid: int) -> None:
@@ -64,6 +66,7 @@ def test_symlink_replacing_working_directory_grants_no_access(tmp_path: Path, ui
         assert run_in(pid, "cat PASSWORD; pwd") == "/\n"
 
 
+@pytest.mark.linux
 def test_process_that_is_still_privileged_is_not_entered() -> None:
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():
         pytest.skip("every process here inherits no_new_privs")
@@ -71,6 +74,7 @@ def test_process_that_is_still_privileged_is_not_entered() -> None:
         namespaces.make_enter_hook(os.getpid())
 
 
+@pytest.mark.linux
 @needs_root
 def test_command_has_instance_credentials_and_no_capabilities() -> None:
     with instance(Path("/usr"), "--reuid=65534", "--regid=65533", "--groups=65532") as pid:
@@ -80,6 +84,7 @@ def test_command_has_instance_credentials_and_no_capabilities() -> None:
     assert (int(capabilities.split()[1], 16), no_new_privileges.split()[1]) == (0, "1")
 
 
+@pytest.mark.linux
 @needs_root
 def test_command_has_open_file_limit_of_instance() -> None:
     with instance(Path("/usr"), "--reuid=65534", "prlimit", "--nofile=300:400") as pid:

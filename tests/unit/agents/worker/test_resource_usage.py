@@ -70,6 +70,7 @@ def test_cpu_total_includes_exited_processes_exactly_once() -> None:
     assert totals.update({parent: ProcessTimes("u", 3, 0), (7, 7): ProcessTimes("v", 1, 0)}) == {"u": 3, "v": 1}
 
 
+@pytest.mark.linux
 def test_cpu_time_of_real_process_is_read_from_proc(tmp_path: Path) -> None:
     code = "import time; exec('while time.process_time() < 0.5: pass'); print(flush=True); time.sleep(60)"
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as busy:

@@ -304,6 +304,7 @@ def nft_errors(rule_set: str) -> str:
     return result.stderr if result.returncode else ""
 
 
+@pytest.mark.linux
 @each_host
 @pytest.mark.parametrize("old_ports_open", [True, False])
 @pytest.mark.parametrize("admin", [(), V4, V6, V4 + V6, ("0.0.0.0/0", "::/0")])
@@ -312,6 +313,7 @@ def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...], old_ports
     assert nft_errors(file_text(manifest, FIREWALL_RULES_FILE)) == ""
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("admin", [("10.0.0.0/8", "10.1.2.3/32"), ("2001:db8::/32", "2001:db8:1::/48")])
 def test_nft_accepts_overlapping_admin_networks(admin: tuple[str, ...]) -> None:
     assert nft_errors(file_text(firewall("w1", admin=admin), FIREWALL_RULES_FILE)) == ""

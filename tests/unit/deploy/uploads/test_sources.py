@@ -166,6 +166,7 @@ def test_upload_resumes_within_a_file(site: Site) -> None:
     assert site.sent < LARGE / 2
 
 
+@pytest.mark.linux
 def test_receiver_of_a_dead_connection_does_not_block_the_next(site: Site) -> None:
     site.versions.mkdir(parents=True)
     hold = 'exec 3>"$0/.lock"; flock 3; echo $$ >&3; echo; read -r _'
@@ -184,6 +185,7 @@ def test_host_rejects_corrupt_content(site: Site) -> None:
     site.deploy()
 
 
+@pytest.mark.linux
 def test_failed_write_frees_the_space(site: Site) -> None:
     site.host.wrapper = ["prlimit", "--fsize=100000"]
     with pytest.raises(HostError, match="File too large"):

@@ -63,6 +63,7 @@ def store(tmp_path: Path) -> AssetStore:
     return AssetStore(tmp_path / "web")
 
 
+@pytest.mark.linux
 def test_each_version_has_files_of_all_versions(store: AssetStore) -> None:
     """Files of later versions are added to the existing directory, because it is mounted."""
     store.add_version("a", app_1="old", css__app_1="old")
@@ -73,6 +74,7 @@ def test_each_version_has_files_of_all_versions(store: AssetStore) -> None:
     assert (store.directory / "a/all").stat().st_ino == mounted
 
 
+@pytest.mark.linux
 def test_own_file_wins_on_name_conflict(store: AssetStore) -> None:
     """For example, another version's manifest would break the program that reads it."""
     store.add_version("a", manifest="a", only="a")
@@ -82,6 +84,7 @@ def test_own_file_wins_on_name_conflict(store: AssetStore) -> None:
     assert store.visible_files("b") == {"manifest": "b", "only": "a"}
 
 
+@pytest.mark.linux
 def test_last_three_and_used_versions_are_retained(store: AssetStore) -> None:
     """A pruned version's files and directories are removed everywhere. A version that is imported again counts as new."""
     store.used = "a"
@@ -95,6 +98,7 @@ def test_last_three_and_used_versions_are_retained(store: AssetStore) -> None:
     assert sorted(path.name for path in (store.directory / "e/all").iterdir()) == ["b", "d", "e"]
 
 
+@pytest.mark.linux
 def test_moved_tag_replaces_files_of_its_version(store: AssetStore) -> None:
     """The spec is unchanged, but the image is new."""
     store.add_version("a", "sha256:1", app="old", gone="old")
@@ -102,6 +106,7 @@ def test_moved_tag_replaces_files_of_its_version(store: AssetStore) -> None:
     assert store.visible_files("a") == {"app": "new"}
 
 
+@pytest.mark.linux
 def test_interrupted_import_is_completed_by_next_call(store: AssetStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Interrupt before each file system change in turn. A running instance never loses any of its files."""
     store.add_version("a", app="a", a="a")
@@ -135,6 +140,7 @@ def test_interrupted_import_is_completed_by_next_call(store: AssetStore, monkeyp
     assert steps > 10
 
 
+@pytest.mark.linux
 def test_symlinks_in_image_are_not_followed_on_host(store: AssetStore, tmp_path: Path) -> None:
     """Nothing is written, read or made readable through them. Regular files become world-readable, without setuid."""
     outside = tmp_path / "outside"
@@ -186,6 +192,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.linux
 def test_assets_are_extracted_once_without_running_image(host: Path) -> None:
     for _ in range(2):
         assert main(["assets", "web", "r.test/web:2", "/srv/assets"]) == 0
@@ -196,6 +203,7 @@ def test_assets_are_extracted_once_without_running_image(host: Path) -> None:
     assert not (host / "container").exists()
 
 
+@pytest.mark.linux
 def test_failed_extraction_prints_reason_and_removes_container(host: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["assets", "web", "r.test/web:2", "/srv/aszets"]) == 1
     assert capsys.readouterr().err == "cannot extract assets: directory /srv/aszets not found in the image\n"

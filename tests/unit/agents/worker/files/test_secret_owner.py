@@ -33,6 +33,7 @@ def permissions(directory: Path) -> list[tuple[int, int]]:
     return [(path.stat().st_uid, path.stat().st_mode & 0o777) for path in sorted(directory.iterdir())]
 
 
+@pytest.mark.linux
 def test_command_gets_private_copies_of_secrets(staged: Path, tmp_path: Path) -> None:
     [line] = values(render_unit(spec(secrets_digest="ab")), "ExecStartPre")
     (copies := tmp_path / "copies").mkdir()
@@ -42,6 +43,7 @@ def test_command_gets_private_copies_of_secrets(staged: Path, tmp_path: Path) ->
     assert (copies / "KEY").read_text() == "a\nb\n"
 
 
+@pytest.mark.linux
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may change owners")
 @pytest.mark.parametrize(
     ("user", "image_user", "uid", "password_mode"),

@@ -120,6 +120,7 @@ def test_exec_returns_exit_code_and_output_tail(docker: FakeDocker, script: str,
     assert exec_in_container(NAME, ["/bin/sh", "-c", script], 60, address(docker)) == expected
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("systemd_run")
 def test_timeout_kills_command_and_its_children(docker: FakeDocker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The output up to the timeout is returned."""
@@ -142,6 +143,7 @@ def test_timeout_kills_command_and_its_children(docker: FakeDocker, tmp_path: Pa
     assert is_gone(int((tmp_path / "pid").read_text()))
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("systemd_run")
 def test_process_outside_container_is_not_killed(docker: FakeDocker) -> None:
     """The PID may have been reused, in which case its cgroup does not contain the container ID."""

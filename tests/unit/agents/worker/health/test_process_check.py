@@ -73,6 +73,7 @@ def is_gone(pid: int) -> bool:
     return False
 
 
+@pytest.mark.linux
 def test_result_follows_exit_code_of_check_command(tmp_path: Path, start_check: Callable[[ServiceSpec], None]) -> None:
     healthy = tmp_path / "healthy"
     healthy.touch()
@@ -87,6 +88,7 @@ def test_result_follows_exit_code_of_check_command(tmp_path: Path, start_check: 
     assert wait_for_result(check, other_than=CheckResult(False, "no  disk (exited with code 3)")) == CheckResult(True)
 
 
+@pytest.mark.linux
 def test_timeout_kills_check_and_its_children(tmp_path: Path, start_check: Callable[[ServiceSpec], None]) -> None:
     """The check ignores SIGTERM. Its output up to the timeout is reported."""
     service = exec_check_spec(
@@ -101,6 +103,7 @@ def test_timeout_kills_check_and_its_children(tmp_path: Path, start_check: Calla
     assert is_gone(int((tmp_path / "pid").read_text().split()[0]))
 
 
+@pytest.mark.linux
 def test_missing_program_is_named_and_output_is_limited(start_check: Callable[[ServiceSpec], None]) -> None:
     service = exec_check_spec("no-such-program")
     start_check(service)

@@ -51,6 +51,7 @@ def test_only_root_owned_links_in_system_directories_are_followed(tmp_path: Path
     assert [name for name in links if can_start(tmp_path / name)] == ["good"]
 
 
+@pytest.mark.linux
 def test_one_off_container_does_not_start_without_shared_mount(tmp_path: Path) -> None:
     (tmp_path / "share").mkdir()
     container = spec(VolumeMount(source=f"{tmp_path}/share", target="/x", shared=True), image="x")

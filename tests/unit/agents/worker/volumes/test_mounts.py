@@ -109,6 +109,7 @@ def prepare(
     return subprocess.run(args, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.linux
 def test_volume_directories_are_created_once_under_private_root(tmp_path: Path) -> None:
     container = spec(DATA, VolumeMount(source="logs", target="/l"), image="x")
     assert prepare(container, tmp_path, new="data logs").returncode == 0
@@ -118,6 +119,7 @@ def test_volume_directories_are_created_once_under_private_root(tmp_path: Path) 
     assert modes == {"volumes": 0o700, "data": 0o711, "logs": 0o755}
 
 
+@pytest.mark.linux
 def test_existing_volumes_root_is_made_private(tmp_path: Path) -> None:
     """It exists already if a disk is mounted there, or if data was copied in before the first deploy."""
     (tmp_path / "volumes/data").mkdir(parents=True)
@@ -126,6 +128,7 @@ def test_existing_volumes_root_is_made_private(tmp_path: Path) -> None:
     assert (tmp_path / "volumes").stat().st_mode & 0o777 == 0o700
 
 
+@pytest.mark.linux
 def test_missing_host_path_or_shared_volume_prevents_start(tmp_path: Path) -> None:
     for volume in (VolumeMount(source="/nowhere/at/all", target="/a"), VolumeMount(source="nfs", target="/n", shared=True)):
         result = prepare(spec(volume), tmp_path)
@@ -134,6 +137,7 @@ def test_missing_host_path_or_shared_volume_prevents_start(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.linux
 def test_lost_volume_is_not_recreated_empty(tmp_path: Path) -> None:
     """If its directory disappears, as with an unmounted disk, even a restart by systemd fails.
 
@@ -173,6 +177,7 @@ def test_unmounted_disk_prevents_start(tmp_path: Path) -> None:
     assert sorted(p.name for p in volumes.iterdir()) == ["data", "nfs"]
 
 
+@pytest.mark.linux
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
 def test_only_empty_writable_volume_changes_owner(tmp_path: Path) -> None:
     """Another service may have written files there as a different user."""
@@ -188,6 +193,7 @@ def test_only_empty_writable_volume_changes_owner(tmp_path: Path) -> None:
     assert owners == {"new": 65534, "disk": 65534, "full": 0, "read": 0}
 
 
+@pytest.mark.linux
 def test_partly_restored_volume_prevents_start(tmp_path: Path) -> None:
     (tmp_path / "volumes/data").mkdir(parents=True)
     (tmp_path / "volumes/.exchange-data").touch()
@@ -205,6 +211,7 @@ esac
 """
 
 
+@pytest.mark.linux
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
 @pytest.mark.parametrize(
     ("user", "owner"), [("1000", (1000, 0)), ("1000:50", (1000, 50)), ("app:staff", (70, 71)), (None, (70, 0))]
