@@ -28,4 +28,4 @@ def prepare_macos() -> None:
     os.environ["TMPDIR"] = tempfile.tempdir = os.path.realpath("/tmp")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 1024), hard))
-    time.CLOCK_BOOTTIME = time.CLOCK_MONOTONIC  # the agents' clock
+    vars(time).setdefault("CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # the agents' clock
