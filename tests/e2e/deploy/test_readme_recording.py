@@ -57,7 +57,7 @@ def test_init_deploy_and_host_failure_in_a_terminal(user: NewUser) -> None:
     scale = record(user, "nexus service.scale web 2 --yes", "^deployed")
     eventually(site_is_served)
     victim = re.findall(r"(?m)^web .*(host[23])", user.run("nexus status"))[0]  # host1 is the only load balancer
-    drill = record(user, f"nexus chaos.stop-host --target {victim} --yes", "PASS", "^requests")
+    drill = record(user, f"nexus chaos.stop-host --target {victim} --yes", "PASS", "p99")
     assert any(" sent, 0 failed" in line.plain for line in drill)
     if directory := os.environ.get("NEXUS_DRAWINGS"):
         lines = [*init, Text(), *deploy, Text(), *scale, Text(), *drill]
