@@ -48,6 +48,12 @@ class SlowPort:
         connection.close()
 
 
+@pytest.fixture(autouse=True)
+def _fresh_throttle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ignore logins to 127.0.0.1 that earlier tests left pending."""
+    monkeypatch.setattr("fabfile.ssh.connect._login_semaphores", {})
+
+
 @contextmanager
 def slow_port(expected: int = MAX_CONCURRENT_LOGINS // 2) -> Iterator[SlowPort]:
     with closing(socket.create_server(("0.0.0.0", 0), backlog=256)) as server:
