@@ -175,7 +175,7 @@ def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, .
 def _show_endpoints(plan: DeployPlan) -> None:
     from ..health.endpoints import endpoint_lines
 
-    if lines := endpoint_lines(plan.cluster, plan.services, plan.addresses):
+    if lines := endpoint_lines(plan.cluster, plan.services):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from nexus_agents.protocol.routes import Route
@@ -12,13 +12,12 @@ from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.ports import port_ranges_by_protocol
 from ..config.model.service import Service, Services
-from ..facts.addresses import HostAddress
 from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 
 
-def endpoint_lines(cluster: Cluster, services: Services, addresses: Mapping[str, HostAddress]) -> list[str]:
+def endpoint_lines(cluster: Cluster, services: Services) -> list[str]:
     """Return an aligned line for each route and published port: `web  https://example.org/`."""
-    public = {host.name: _public_address(host, addresses.get(host.name)) for host in cluster.hosts}
+    public = {host.name: _public_address(cluster, host) for host in cluster.hosts}
     balancers = [public[host.name] for host in cluster.hosts_with_role("loadbalancer")]
     rows = []
     for service in services:
@@ -32,20 +31,18 @@ def route_urls(cluster: Cluster, routes: Iterable[Route]) -> dict[str, list[str]
     """Return the URLs of deployed routes by service. A route without a domain uses the first load balancer's address."""
     urls: dict[str, list[str]] = {}
     for balancer in cluster.hosts_with_role("loadbalancer")[:1]:
-        name = balancer.ssh
-        with suppress(InputError, SshConfigError):  # `status` already reports such a host as unreachable
-            name = resolve_ssh_settings(cluster.ssh, balancer.ssh, balancer.user, balancer.port).hostname
-        address = f"[{name}]" if ":" in name else name
+        address = _public_address(cluster, balancer)
         for route in routes:
             url = _url(route.domain, route.path, address, in_maintenance=route.maintenance_page is not None)
             urls.setdefault(route.service, []).append(url)
     return urls
 
 
-def _public_address(host: Host, address: HostAddress | None) -> str:
-    """Prefer the SSH address, which the operator can reach, unless it is an ssh_config alias or a local tunnel."""
-    is_usable = ("." in host.ssh or ":" in host.ssh) and host.ssh != "127.0.0.1"
-    name = host.ssh if is_usable or address is None else address.advertise
+def _public_address(cluster: Cluster, host: Host) -> str:
+    """Return the address that SSH connects to. The host's own address can be private."""
+    name = host.ssh
+    with suppress(InputError, SshConfigError):  # such a host is already reported as unreachable
+        name = resolve_ssh_settings(cluster.ssh, host.ssh, host.user, host.port).hostname
     return f"[{name}]" if ":" in name else name
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from fabfile.config.services.parser import parse_services
-from fabfile.facts.addresses import HostAddress
 from fabfile.health.endpoints import endpoint_lines
 from tests.support.samples.cluster import make_cluster
 
@@ -22,11 +21,13 @@ services:
 
 
 @pytest.mark.parametrize(("ssh", "address"), [("192.0.2.1", "192.0.2.1"), ("alias", "192.0.2.9"), ("fd00::1", "[fd00::1]")])
-def test_routes_and_published_ports_are_listed(ssh: str, address: str) -> None:
+def test_routes_and_published_ports_are_listed(tmp_path: Path, ssh: str, address: str) -> None:
     cluster = make_cluster(m1="manager worker loadbalancer", w1="worker")
     cluster = replace(cluster, hosts=(replace(cluster.hosts[0], ssh=ssh), cluster.hosts[1]))
+    (tmp_path / "config").write_text("Host alias\n  HostName 192.0.2.9\n")
+    cluster = replace(cluster, ssh=replace(cluster.ssh, use_config=True, config=tmp_path / "config"))
     services = parse_services(SERVICES, Path("services.yml"))
-    assert endpoint_lines(cluster, services, {"m1": HostAddress("10.0.0.1", "192.0.2.9")}) == [
+    assert endpoint_lines(cluster, services) == [
         f"web  http://{address}/",
         "doc  https://example.org/docs",
         "git  port 2222/tcp on the workers that run it",
