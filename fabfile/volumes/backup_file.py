@@ -8,10 +8,11 @@ a backup is a file, or stdin or stdout.
 from __future__ import annotations
 
 import hashlib
+import os
 import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -68,14 +69,22 @@ class BackupReader:
 def check_backup_target(name: str) -> None:
     """Raise InputError or RefusedError if a backup cannot be written to `name`. Call this before stopping services."""
     if name == STDIO:
-        if sys.stdout.isatty():
+        if target := _unusable_stdout():
             raise RefusedError(
                 Refusal.INVALID_ARGUMENT,
-                "cannot write a backup to a terminal",
+                f"cannot write a backup to {target}",
                 "specify a file, or use a pipe: … - | ssh HOST 'cat >FILE'",
             )
     elif validate_output_path("FILE", name).exists():
         raise RefusedError(Refusal.FILE_EXISTS, f"{name} already exists", "specify another file")
+
+
+def _unusable_stdout() -> str:
+    """Return what stdout is connected to if that would discard a backup, or else an empty string."""
+    with suppress(OSError):  # the stream has no file descriptor
+        if os.path.samestat(os.fstat(sys.stdout.fileno()), os.stat(os.devnull)):
+            return os.devnull
+    return "a terminal" if sys.stdout.isatty() else ""
 
 
 @contextmanager

@@ -224,7 +224,13 @@ def restore(
     with _open_context(inventory_, f"volume.restore {name}", name) as context:
         placement, target = plan_restore(context.survey, context.fleet.cluster, name, host, size)
         service = service_with_backup_command(context.services, name) if kind == "output" else None
-        if kind == "output" and (service is None or placement.host != target.name or not placement.index):
+        if service and placement.host != target.name:
+            raise RefusedError(
+                Refusal.VOLUME_TRANSFER_BLOCKED,
+                f"a dump can be restored only on the volume's own host, and {placement.host} is dead",
+                f"replace or remove {placement.host} first: docs/runbook/lost-volume-host.md",
+            )
+        if kind == "output" and (service is None or not placement.index):
             raise RefusedError(
                 Refusal.NOT_CONFIGURED,
                 f"this backup was made by a service's backup command, but no such service uses {name} on {target.name}",

@@ -476,7 +476,7 @@ without_volumes() {
   verb=$1
   shift
   case "$verb" in
-    unpack) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
+    unpack | empty) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
     aside | drop | clean | layout) exit 0 ;;
     list)
       free_space "$root/var/lib"

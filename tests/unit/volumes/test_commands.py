@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import io
 import json
+import os
+import shutil
 from collections.abc import Iterator
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import pytest
@@ -12,6 +15,7 @@ import pytest
 from fabfile.health import wait
 from fabfile.ssh import fleet
 from fabfile.volumes import backup_file
+from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
 from tests.support import unusual_files
 from tests.support.cli_types import RunCli
@@ -101,8 +105,8 @@ def test_volumes_of_one_service_move_together(hosts: VolumeHosts, run_cli: RunCl
     assert hosts.volume_dir("w1", "wal/file").read_text() == "log"
 
 
-def test_backup_and_restore_use_service_commands(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
-    """The service is not stopped, and `--files` bypasses its command. A restore needs the service in services.yml."""
+def use_dump_commands(hosts: VolumeHosts, tmp_path: Path) -> str:
+    """Give db `backup` and `restore` commands that work on w1. Return the content of services.yml."""
     docker = tmp_path / "docker"
     docker.write_text('#!/bin/sh\nshift; [ "$1" = -i ] && shift\nshift; exec "$@"\n')
     docker.chmod(0o755)
@@ -111,6 +115,12 @@ def test_backup_and_restore_use_service_commands(hosts: VolumeHosts, run_cli: Ru
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
     services = "services: {db: {image: x, volumes: ['data:/data'], backup: echo rows, restore: tee /var/lib/rows}}\n"
     (tmp_path / "services.yml").write_text(services)
+    return services
+
+
+def test_backup_and_restore_use_service_commands(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    """The service is not stopped, and `--files` bypasses its command. A restore needs the service in services.yml."""
+    services = use_dump_commands(hosts, tmp_path)
     written = len(hosts.consul.written)
     code, _, err = run_cli("volume.backup", "data", "rows.gz")
     assert (code, err) == (0, "data: 5 B saved by the backup command of db\n")
@@ -121,6 +131,44 @@ def test_backup_and_restore_use_service_commands(hosts: VolumeHosts, run_cli: Ru
     (tmp_path / "services.yml").write_text(services)
     assert run_cli("volume.restore", "data", "rows.gz", "--yes")[0] == 0
     assert (tmp_path / "w1/rows").read_text() == "rows\n"
+
+
+def test_dump_is_restored_on_a_replaced_host(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    """The new machine has no volumes directory yet."""
+    use_dump_commands(hosts, tmp_path)
+    assert run_cli("volume.backup", "data", "rows.gz")[0] == 0
+    shutil.rmtree(hosts.volume_dir("w1", "data").parent)
+    code, _, err = run_cli("volume.restore", "data", "rows.gz", "--yes")
+    assert code == 0, err
+    assert (tmp_path / "w1/rows").read_text() == "rows\n"
+
+
+@pytest.mark.slow
+def test_dump_of_a_removed_host_is_restored_after_a_move(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    """These are the steps in docs/runbook/lost-volume-host.md."""
+    use_dump_commands(hosts, tmp_path)
+    assert run_cli("volume.backup", "data", "rows.gz")[0] == 0
+    shutil.rmtree(hosts.volume_dir("w1", "data"))
+    hosts.consul.put(keys.volume_key("data"), {"host": "removed", "hold": None})
+    code, _, err = run_cli("volume.restore", "data", "rows.gz", "--host", "w1", "--yes")
+    assert (code, "docs/runbook/lost-volume-host.md" in err) == (1, True)
+    hosts.volume_dir("w1", "data").mkdir()
+    assert run_cli("volume.move", "data", "w1", "--yes")[0] == 0
+    assert run_cli("volume.restore", "data", "rows.gz", "--yes")[0] == 0
+    assert (tmp_path / "w1/rows").read_text() == "rows\n"
+
+
+@pytest.mark.parametrize(
+    ("file", "stdout", "is_saved"), [("-", "out", True), ("-", os.devnull, False), (os.devnull, "out", False)]
+)
+def test_discarded_backup_is_refused_and_not_recorded(
+    hosts: VolumeHosts, run_cli: RunCli, file: str, stdout: str, is_saved: bool
+) -> None:
+    """The record would silence the reminder of `doctor` for a month."""
+    with open(stdout, "w") as stream, redirect_stdout(stream):
+        code, _, err = run_cli("volume.backup", "data", file, "--live")
+    assert bool(StateDirectory(hosts.fleet.cluster.state).maintenance_history()) == is_saved
+    assert (code, os.devnull in err) == ((0, False) if is_saved else (1, True))
 
 
 def test_move_adopts_existing_data_after_confirmation(hosts: VolumeHosts, run_cli: RunCli) -> None:
