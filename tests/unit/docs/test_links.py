@@ -56,6 +56,11 @@ def test_links_resolve(page: Path) -> None:
     assert not broken, " ".join(broken)
 
 
+def test_index_lists_every_guide() -> None:
+    guides = DOCS_DIR / "guides"
+    assert {page.name for page in guides.glob("*.md")} - set(links(guides / "index.md")) == {"index.md"}
+
+
 def test_broken_links_are_detected(tmp_path: Path) -> None:
     page = tmp_path / "a.md"
     page.write_text("# The `a.b_c` key\n[1](#the-ab_c-key) [2](a.md#gone) ![3](b.svg) [4](https://example.org) `[5](c.md)`")
