@@ -10,6 +10,8 @@ import re
 from dataclasses import dataclass, replace
 
 _BLOCK = re.compile(r"(?ms)^(?:<!-- test: ([^\n]*) -->\s+)?```(\w+)\n(.*?)^```$")
+# Table rules, the lab's platform, and the number of instances on a host, as in `host2(2)`.
+_VARIABLE = re.compile(r"─+|\b(?:debian|ubuntu|amd64|arm64)\b|\(\d+\)")
 _FIGURE = re.compile(r"SHA256:\S+|\b[0-9a-f]{7,}\b|\d+(?:[.:]\d+)*(?: ?(?:[kKMG]i?B|ms|s)\b)?")
 
 
@@ -50,4 +52,4 @@ def output_matches(shown: str, real: str) -> bool:
 
 
 def _normalize(text: str) -> str:
-    return _FIGURE.sub("#", " ".join(text.split()))
+    return _FIGURE.sub("#", " ".join(_VARIABLE.sub("", text).split()))
