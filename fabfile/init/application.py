@@ -6,10 +6,11 @@ domain, how a Procfile's dependencies are installed, and the values of the secre
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -31,7 +32,7 @@ from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.values import as_list, try_interpolate
 from ..importers.writer import list_required_variables, render_services_file, render_value, secret_names
-from .dockerfiles import MANIFESTS, generate_dockerfile, is_http_port, parse_dockerfile
+from .dockerfiles import MANIFESTS, copied_paths, generate_dockerfile, is_http_port, parse_dockerfile
 from .model import Application, to_name
 
 SERVICES_FILE = "services.yml"
@@ -43,14 +44,21 @@ _WEB_FILE = re.compile(
     r".*\.(html?|css|m?js|wasm|png|jpe?g|gif|svg|webp|avif|ico|woff2?|[ot]tf|mp[34]|webm|webmanifest)|robots\.txt|sitemap\.xml",
     re.IGNORECASE,
 )
+_PRIVATE_SUFFIX = re.compile(
+    r"\.(sql|dump|db|sqlite3?|log|bak|env|ini|conf|php|py|rb)(\.(gz|bz2|xz|zst|zip))?$", re.IGNORECASE
+)
 _PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
-_LOCAL_FILES = (".env", ".env.local", ".venv", "venv", "node_modules")
+_ENV_FILES = (DOTENV_FILE, ".env.local")
+_PACKAGES = (".venv", "venv", "node_modules")
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
 # Variables whose value only the application itself must know, unlike the key of an external service.
 _SIGNING_KEYS = ("SECRET_KEY", "DJANGO_SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET")
 _DATABASE_PASSWORD = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO_INITDB)(_ROOT)?_PASSWORD")
 # Data stores, brokers, mail catchers and debuggers. Compose files publish them for development, often without a password.
 _DEVELOPMENT_PORTS = (1025, 1433, 3306, 5005, 5432, 5672, 6379, 8025, 9092, 9200, 9229, 9230, 11211, 15672, 27017)
+_DATABASE_CONSOLE = re.compile(
+    r"(.*/)?(adminer|phpmyadmin|pgadmin4|pgweb|mongo-express|redis-commander|redisinsight)([:@].*)?"
+)
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -79,16 +87,16 @@ class _Detector:
         self._files = open_project_files(directory)
         self._lookup = VariableResolver(environment, self._files.read)
         self._app = Application("")
+        self._generated: list[str] = []  # the secrets for which app.json requests a random value
 
     def review(self) -> Application:
         """Return what an existing services.yml still needs."""
         app, text = self._app, self._read(SERVICES_FILE)
         app.found = SERVICES_FILE
         entries = as_mapping(as_mapping(parse_yaml(text, merges=True).value).get("services"))
-        for name, keys in entries.items():
-            draft = ServiceDraft(name, dict(as_mapping(keys)))
-            self._exclude_private_files(draft)
-            app.builds_image |= _builds_image(draft)
+        project = ProjectDraft([ServiceDraft(name, dict(as_mapping(keys))) for name, keys in entries.items()])
+        self._exclude_private_files(project)
+        app.builds_image = any(map(_builds_image, project.services))
         try:
             services = parse_services(text, Path(SERVICES_FILE), self._files.read, self._environment)
         except InputError as error:
@@ -104,8 +112,8 @@ class _Detector:
         """Return a new services.yml and what it needs."""
         app = self._app
         app.found, project = self._detect()
+        self._exclude_private_files(project)
         for draft in project.services:
-            self._exclude_private_files(draft)
             if build_labels and _builds_image(draft):
                 draft.keys["labels"] = {**build_labels, **draft.keys.get("labels", {})}
                 draft.note_decision("labels", "an image is built for one architecture, and the hosts have several")
@@ -119,7 +127,8 @@ class _Detector:
             raise InputError(
                 [f"{app.found}: no service can be converted", *app.notes], "fix it, then run this command again"
             )
-        if app.found in ("Dockerfile", "Procfile") and DOTENV_FILE in self._names:
+        is_dotenv_unused = DOTENV_FILE in self._names and any(DOTENV_FILE in names for names in app.ignore.values())
+        if app.found in ("Dockerfile", "Procfile") and is_dotenv_unused:
             app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
         origin = f" from {app.found}" if app.found else ""
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
@@ -195,7 +204,7 @@ class _Detector:
         project = self._single("web", build=".", port=stage.http_port or _DEFAULT_PORT)
         project.from_docker = True
         if stage.volumes:
-            project.services[0].keys["volumes"] = [f"web-{to_name(path)}:{path}" for path in dict.fromkeys(stage.volumes)]
+            project.services[0].keys["volumes"] = _volume_entries(stage.volumes)
         if not stage.http_port:
             self._app.steps.append(
                 f"Change port in {SERVICES_FILE} unless the program listens on $PORT or {_DEFAULT_PORT} (no EXPOSE found)"
@@ -219,9 +228,25 @@ class _Detector:
             if draft.name == "web":
                 draft.keys["domain"] = self._domain
                 draft.notes = [note for note in draft.notes if note.key != "domain"]
-        if re.search(r'(?i)psycopg|mysql|redis|mongo|"pg"', self._read("requirements.txt") + self._read("package.json")):
+        self._read_app_json(project)
+        packages = re.sub(r"(?m)^\s*#.*", "", self._read("requirements.txt")) + self._read("package.json")
+        if re.search(r'(?i)psycopg|mysql|redis|mongo|"pg"', packages):
             self._app.notes.append("a Procfile does not describe databases; to add one, see docs/guides/volumes.md")
         return project
+
+    def _read_app_json(self, project: ProjectDraft) -> None:
+        """Generate the secrets that Heroku would. Without them, an application may fall back to an insecure default."""
+        try:
+            variables = as_mapping(as_mapping(json.loads(self._read("app.json"))).get("env"))
+        except ValueError:
+            return
+        names = [name for name in variables if name.isascii() and name.isidentifier()]
+        self._generated = [name for name in names if as_mapping(variables[name]).get("generator") == "secret"]
+        for draft in project.services:
+            for name in self._generated:
+                draft.keys.setdefault("secrets", {})[name] = name
+        if others := [name for name in names if name not in self._generated]:
+            self._app.notes.append(f"app.json lists {', '.join(others)}; to set them, see docs/guides/configuration.md")
 
     def _root_site(self) -> ProjectDraft:
         """Publish an explicit list of files, because the project directory also has private ones."""
@@ -229,16 +254,18 @@ class _Detector:
             if "node_modules" not in self._names:
                 self._app.steps.append("Run: npm install")
             return self._single("web", static="./dist", build=["npm", "run", "build"])
-        public = [
-            name
+        candidates = {
+            name: _file_names(self._directory / name)
             for name in self._names
-            if re.fullmatch(r"\w[^$]*|\.well-known", name)
-            and name not in _LOCAL_FILES
-            and _has_web_files(self._directory / name)
-        ]
+            if re.fullmatch(r"\w[^$]*|\.well-known", name) and name.isprintable() and name not in _PACKAGES
+        }
+        public = [name for name, files in candidates.items() if any(map(_WEB_FILE.fullmatch, files))]
+        private = sorted({f"*{m[0]}" for name in public for file in candidates[name] if (m := _PRIVATE_SUFFIX.search(file))})
+        listed = ", ".join(public) + (f" (without {', '.join(private)})" if private else "")
         self._app.ignore[".gitignore"] = (_SITE_ARCHIVE,)
-        self._app.notes.append(f"these become public: {', '.join(public)}; the list is under build in {SERVICES_FILE}")
-        return self._single("web", static=_SITE_ARCHIVE, build=["tar", "-cf", _SITE_ARCHIVE, *public])
+        self._app.notes.append(f"these become public: {listed}; the list is under build in {SERVICES_FILE}")
+        excludes = [f"--exclude={pattern}" for pattern in private]
+        return self._single("web", static=_SITE_ARCHIVE, build=["tar", "-cf", _SITE_ARCHIVE, *excludes, *public])
 
     def _hello(self) -> ProjectDraft:
         name = "hello"
@@ -254,25 +281,37 @@ class _Detector:
             "hello", source=f"./{name}", command=["python3", "-m", "http.server", str(_DEFAULT_PORT)], port=_DEFAULT_PORT
         )
 
-    def _exclude_private_files(self, draft: ServiceDraft) -> None:
-        """Keep the state, secrets and locally installed packages out of a service that contains the whole directory."""
-        if draft.keys.get("source") == ".":
-            self._app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_LOCAL_FILES)
-        build = draft.keys.get("build")
-        context = build if isinstance(build, str) else as_mapping(build).get("context", ".")
-        if not _builds_image(draft) or posixpath.normpath(str(context)) != ".":
-            return
-        dockerfile = str(as_mapping(build).get("dockerfile", "Dockerfile"))
-        required = (".nexus", *_PROJECT_FILES)
-        # An existing .dockerignore, or a COPY that names a file, shows what the image is meant to contain.
-        copied = " ".join(re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from)(.*)", self._read(dockerfile)))
-        optional = [] if ".dockerignore" in self._names else [name for name in (".git", *_LOCAL_FILES) if name not in copied]
-        patterns = (*required, *optional)
-        self._app.ignore[".dockerignore"] = tuple(
-            p for p in self._app.ignore.get(".dockerignore", patterns) if p in patterns
-        )
-        if f"{dockerfile}.dockerignore" in self._names:
-            self._app.ignore[f"{dockerfile}.dockerignore"] = required
+    def _exclude_private_files(self, project: ProjectDraft) -> None:
+        """Keep the state, secrets and locally installed packages out of the services that contain the whole directory."""
+        dockerfiles = []
+        for draft in project.services:
+            if _is_project_root(draft.keys.get("source")):
+                self._app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *_PACKAGES)
+            build = draft.keys.get("build")
+            options = {"context": build} if isinstance(build, str) else as_mapping(build)
+            if _builds_image(draft) and _is_project_root(options.get("context", ".")):
+                dockerfiles.append(str(options.get("dockerfile", "Dockerfile")))
+        if dockerfiles:
+            compose = [name for name in BASE_FILE_NAMES if name in self._names]  # it can contain passwords
+            self._exclude_from_images(dockerfiles, [".git", *_ENV_FILES, *compose, *_secret_files(project).values()])
+
+    def _exclude_from_images(self, dockerfiles: list[str], private: list[str]) -> None:
+        """Exclude the private paths from the build context, except those that a COPY or a `!` pattern names."""
+        specific = [name for file in dockerfiles if (name := posixpath.normpath(f"{file}.dockerignore")) in self._names]
+        ignore_files = [".dockerignore", *specific]
+        named = [path for file in dockerfiles for path in copied_paths(self._read(file))]
+        for file in ignore_files:
+            with suppress(InputError):  # a link out of the project, for which the operator gets a manual step
+                named += re.findall(r"(?m)^!(\S+)", self._read(file))
+        needed = {name for name in (*private, *_PACKAGES) if any(_is_within(path, name) for path in named)}
+        for file in ignore_files:
+            optional = private if file in self._names else [*private, *_PACKAGES]  # its author has decided on packages
+            self._app.ignore[file] = (".nexus", *_PROJECT_FILES, *(name for name in optional if name not in needed))
+        self._app.notes += [
+            f"{name} can end up in the image, because the Dockerfile or .dockerignore names it"
+            for name in private
+            if name in needed and os.path.lexists(self._directory / name)
+        ]
 
     def _collect_secrets(self, project: ProjectDraft) -> None:
         internal = {
@@ -284,7 +323,7 @@ class _Detector:
         for name in secret_names(project):
             if value := self._secret_value(project, name):
                 self._app.secrets[name] = value
-            elif name in internal:
+            elif name in internal or name in self._generated:
                 self._app.random_secrets.append(name)
             else:
                 self._app.missing_secrets.append(name)
@@ -292,8 +331,8 @@ class _Detector:
     def _secret_value(self, project: ProjectDraft, name: str) -> str:
         """Return the value that the secret has in the project, or an empty string if it has no valid one."""
         with suppress(OSError, ValueError, InterpolationError):
-            if name in project.secret_paths:
-                return decode_secret(self._files.read(project.secret_paths[name]))
+            if path := _secret_files(project).get(name):
+                return decode_secret(self._files.read(path))
             return decode_secret(Interpolator(self._lookup).interpolate(project.secret_values.get(name, "")).encode())
         return ""
 
@@ -308,22 +347,54 @@ class _Detector:
                 app.notes.append(
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
                 )
+        if app.domains and "manage.py" in self._names:
+            host = "the server's address" if app.domains[0] == ANY_DOMAIN else app.domains[0]
+            app.steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")
         if not app.domains:
             domain = render_value(self._domain)
             app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")
 
 
 def _unpublish_development_ports(draft: ServiceDraft) -> None:
+    is_console = _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", "")))
     for n, port in enumerate(draft.exposed_ports):
-        if port.public and port.container in _DEVELOPMENT_PORTS and port.host not in (80, 443):
+        if port.public and (is_console or (port.container in _DEVELOPMENT_PORTS and port.host not in (80, 443))):
             draft.exposed_ports[n] = port.unpublished()
             draft.note_decision(
                 "ports", f"{port.container} is now reachable only within the cluster; publish opens it again"
             )
 
 
-def _has_web_files(path: Path) -> bool:
-    return any(_WEB_FILE.fullmatch(file.name) for file in (path.rglob("*") if path.is_dir() else [path]))
+def _file_names(path: Path) -> list[str]:
+    return [file.name for file in (path.rglob("*") if path.is_dir() else [path])]
+
+
+def _is_project_root(path: object) -> bool:
+    return isinstance(path, str) and posixpath.normpath(path) == "."
+
+
+def _is_within(path: str, parent: str) -> bool:
+    return Path(path.lstrip("/")).is_relative_to(parent)
+
+
+def _secret_files(project: ProjectDraft) -> dict[str, str]:
+    """Return the secrets' files that are in the project directory, by name.
+
+    services.yml does not show where a value came from, so a downloaded project could otherwise take any local file.
+    """
+    paths = {name: posixpath.normpath(path) for name, path in project.secret_paths.items()}
+    return {name: path for name, path in paths.items() if re.fullmatch(r"\.?\w[\w ./@+-]*", path)}
+
+
+def _volume_entries(paths: Iterable[str]) -> list[str]:
+    """Give each path its own volume, even if their shortened names are equal."""
+    volumes: dict[str, str] = {}
+    for path in dict.fromkeys(map(posixpath.normpath, paths)):
+        name = f"web-{to_name(path)}"
+        while name in volumes:
+            name += f"-{len(volumes) + 1}"
+        volumes[name] = path
+    return [f"{name}:{path}" for name, path in volumes.items()]
 
 
 def _builds_image(draft: ServiceDraft) -> bool:

@@ -59,12 +59,24 @@ def is_http_port(port: int) -> bool:
     )
 
 
+def _instructions(text: str) -> list[str]:
+    """Return one line per instruction, without comments and the content of here-documents."""
+    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^\s*#.*\n", "", text))
+    return re.sub(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""", "", text).splitlines()
+
+
+def copied_paths(text: str) -> list[str]:
+    """Return the paths that a Dockerfile's COPY and ADD instructions take from the build context."""
+    copies = (line for line in _instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
+    return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
+
+
 def parse_dockerfile(text: str) -> Stage:
     """Return the last stage, including what it inherits from earlier ones. The base image is not inspected."""
     stages: dict[str, Stage] = {}
     variables: dict[str, str] = {}
     name, stage = "", Stage()
-    for line in re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^\s*#.*\n", "", text)).splitlines():
+    for line in _instructions(text):
         line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
         instruction, *words = line.split() or [""]
         rest = " ".join(words)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -19,7 +20,7 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
     for name, required in patterns.items():
         path = directory / name
         old = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
-        missing = [pattern for pattern in required if not is_excluded(old, [pattern.strip("/")])]
+        missing = [pattern for pattern in required if not _is_in_effect(name, old, pattern)]
         exists = os.path.lexists(path)
         if not missing:
             continue
@@ -29,6 +30,14 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
             separator = "\n" if old else ""
             changes.append(FileChange(name, separator + "\n".join(["# Added by nexus init", *missing, ""]), append=exists))
     return changes, steps
+
+
+def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:
+    if not file_name.endswith(".dockerignore"):
+        # Only Docker normalizes lines. To Git, `.env/` is a directory, and `./.env` matches nothing.
+        comparable = r"!.*|(/|\*\*/)?[^\s/]+" + ("/?" if pattern.endswith("/") else "")
+        text = "\n".join(line for line in text.splitlines() if re.fullmatch(comparable, line))
+    return is_excluded(text, pattern.strip("/").split("/"))
 
 
 @contextmanager

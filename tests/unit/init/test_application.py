@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import subprocess
+import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from fabfile.artifacts.dockerignore import is_excluded
 from fabfile.common.errors import InputError
 from fabfile.init.application import describe_application
 from fabfile.init.dockerfiles import parse_dockerfile
+from fabfile.init.files import plan_ignore_files, writing
 from fabfile.init.model import Application
 
 
@@ -158,3 +162,88 @@ def test_existing_services_file_is_only_reviewed(tmp_path: Path) -> None:
     assert (app.files, app.missing_secrets) == ({}, ["TOKEN"])
     assert ".nexus" in app.ignore[".dockerignore"]
     assert "example.org" in app.steps[0]
+
+
+def image_lacks(directory: Path, app: Application, path: str, ignore_file: str = ".dockerignore") -> bool:
+    with writing(directory, plan_ignore_files(directory, app.ignore)[0]):
+        return is_excluded((directory / ignore_file).read_text(), path.split("/"))
+
+
+@pytest.mark.parametrize("ignore_file", [".dockerignore", "Dockerfile.dockerignore"])
+@pytest.mark.parametrize("path", [".env", ".git", "compose.yml", "keys/db.txt"])
+def test_private_files_stay_out_of_an_image_that_serves_the_directory(tmp_path: Path, ignore_file: str, path: str) -> None:
+    files = {
+        "compose.yml": "services: {web: {build: ., secrets: [db]}}\nsecrets: {db: {file: ./keys/db.txt}}",
+        "Dockerfile": "FROM nginx\nCOPY .env.example .gitmodules /\nCOPY . /usr/share/nginx/html",
+        ignore_file: "*.log\n!.env.example",
+    }
+    app, _ = describe(tmp_path, files)
+    assert image_lacks(tmp_path, app, path, ignore_file)
+    assert plan_ignore_files(tmp_path, app.ignore) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("copy", "ignore", "is_kept"),
+    [('["./.env", "/app/"]', "", True), (". .", "*\n!.env", True), (".env.example .env", "", False)],
+)
+def test_note_says_whether_dotenv_is_in_the_image(tmp_path: Path, copy: str, ignore: str, is_kept: bool) -> None:
+    app, _ = describe(tmp_path, {"Dockerfile": f"FROM a\nCOPY {copy}", ".dockerignore": ignore, ".env": "A=1"})
+    assert image_lacks(tmp_path, app, ".env") != is_kept
+    [note] = app.notes
+    assert ("is not deployed" in note) != is_kept
+
+
+def test_source_directory_is_normalized(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, {"services.yml": "services: {web: {source: ./, command: [run]}}"})
+    assert "/hosts.yml" in app.ignore[".nexusignore"]
+
+
+@pytest.mark.parametrize("path", ["../credentials", "{}/credentials"])
+def test_secret_file_outside_the_directory_is_left_to_the_operator(tmp_path: Path, path: str) -> None:
+    (tmp_path / "credentials").write_text("private")
+    compose = f"services: {{web: {{image: a, secrets: [key]}}}}\nsecrets:\n  key:\n    file: {path.format(tmp_path)}"
+    app, _ = describe(tmp_path / "project", {"compose.yml": compose})
+    assert (app.secrets, app.missing_secrets) == ({}, ["key"])
+
+
+@pytest.mark.parametrize("image", ["adminer", "dpage/pgadmin4:8", "mongo-express:1"])
+def test_database_console_does_not_become_public(tmp_path: Path, image: str) -> None:
+    compose = f"services: {{db: {{image: postgres}}, admin: {{image: '{image}', ports: ['8080:8080']}}}}"
+    assert not {"domain", "publish"} & describe(tmp_path, {"compose.yml": compose})[1]["admin"].keys()
+
+
+def test_similar_paths_do_not_share_a_volume(tmp_path: Path) -> None:
+    parent = "/usr/src/application/storage/app"
+    _, services = describe(tmp_path, {"Dockerfile": f"FROM a\nVOLUME {parent}/public {parent}/private /a/b /a-b"})
+    assert len({entry.partition(":")[0] for entry in services["web"]["volumes"]}) == 4
+
+
+def test_heredoc_is_not_read_as_instructions() -> None:
+    assert parse_dockerfile("FROM a\nEXPOSE 81\nRUN python <<'EOF'\nfrom x import y\nEOF\nEXPOSE 82").ports == (81, 82)
+
+
+def test_site_archive_omits_data_and_server_code_next_to_web_files(tmp_path: Path) -> None:
+    names = ("index.html", "old/a.png", "old/cv.pdf", "old/dump.sql.gz", "old/users.DB", "old/config.php")
+    web = describe(tmp_path, dict.fromkeys(names, ""))[1]["web"]
+    subprocess.run(web["build"], cwd=tmp_path, check=True)
+    with tarfile.open(tmp_path / web["static"]) as archive:
+        assert set(names) & set(archive.getnames()) == set(names[:3])
+
+
+def test_secrets_in_app_json_are_generated(tmp_path: Path) -> None:
+    manifest = '{"env": {"COOKIE": {"generator": "secret"}, "REGION": "eu"}}'
+    app, services = describe(tmp_path, {"Procfile": "web: serve\nqueue: work", "app.json": manifest})
+    assert app.random_secrets == list(services["web"]["secrets"]) == list(services["queue"]["secrets"]) == ["COOKIE"]
+    assert any("REGION" in note for note in app.notes)
+
+
+@pytest.mark.parametrize(("requirement", "is_noted"), [("psycopg[binary]", True), ("#psycopg[binary]", False)])
+def test_database_note_ignores_comments(tmp_path: Path, requirement: str, is_noted: bool) -> None:
+    app, _ = describe(tmp_path, {"Procfile": "web: serve", "requirements.txt": requirement})
+    assert any("databases" in note for note in app.notes) == is_noted
+
+
+def test_django_must_allow_the_domain(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, {"Procfile": "web: serve", "manage.py": ""}, domain="example.org")
+    [step] = app.steps
+    assert "ALLOWED_HOSTS includes example.org" in step

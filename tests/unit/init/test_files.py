@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -43,3 +44,14 @@ def test_linked_ignore_file_is_left_to_the_operator(tmp_path: Path) -> None:
 def test_pattern_is_added_unless_it_is_in_effect(tmp_path: Path, text: str, count: int) -> None:
     (tmp_path / ".dockerignore").write_text(text)
     assert len(plan_ignore_files(tmp_path, {".dockerignore": [".nexus"]})[0]) == count
+
+
+@pytest.mark.parametrize("text", [".env/", ".env/*", "./.env", " .env", "/.env", ".env*"])
+def test_git_ignores_dotenv_afterwards(tmp_path: Path, text: str) -> None:
+    (tmp_path / ".gitignore").write_text(text)
+    (tmp_path / ".env").touch()
+    patterns = {".gitignore": [".nexus/", ".env"]}
+    with writing(tmp_path, plan_ignore_files(tmp_path, patterns)[0]):
+        subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
+        subprocess.run(["git", "check-ignore", "-q", ".env"], cwd=tmp_path, check=True)
+    assert plan_ignore_files(tmp_path, patterns) == ([], [])
