@@ -17,6 +17,12 @@ from .prompts import TYPE_NAME, YES_NO
 from .terminal import create_console
 
 program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
+# A command or a group must follow, because a host, a service or the operator's own build tool can also be named `inv`.
+_SUGGESTED_COMMAND = re.compile(
+    r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
+    r"|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|promote|resume|rollback|secrets|service"
+    r"|snapshot|status|test|trust|ui|unlock|upgrade|verify|volume)(?![\w-]))"
+)
 _MAX_WORD_WIDTH = 50  # characters; longer words wrap inside their table cell
 
 
@@ -28,7 +34,7 @@ def print_message(text: str) -> None:
 def substitute_program_name(text: str, name: str = "") -> str:
     """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name."""
     name = name or program_name
-    return text if name == "inv" else re.sub(r"(?<![\w/-])(\./)?inv (?=[a-z-])", f"{name} ", text)
+    return text if name == "inv" else _SUGGESTED_COMMAND.sub(f"{name} ", text)
 
 
 def print_errors(*errors: NexusError) -> None:
@@ -53,12 +59,13 @@ def print_json(value: object, one_line: bool = False) -> None:
 
 def print_error_json(error: NexusError, one_line: bool = False) -> None:
     """Print an error as JSON on stdout. Multiple errors are also listed under `errors`, each with its own hint."""
-    value: dict[str, object] = {"error": substitute_program_name(error.message), "hint": substitute_program_name(error.hint)}
+
+    def describe(item: NexusError) -> dict[str, object]:
+        return {"error": substitute_program_name(item.message), "hint": substitute_program_name(item.hint)}
+
+    value = describe(error)
     if isinstance(error, MultipleErrors) and len(error.errors) > 1:
-        value["errors"] = [
-            {"error": substitute_program_name(item.message), "hint": substitute_program_name(item.hint)}
-            for item in error.errors
-        ]
+        value["errors"] = list(map(describe, error.errors))
     print_json(value, one_line)
 
 
@@ -117,10 +124,8 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     from rich.table import Column, Table
     from rich.text import Text
 
-    console, cells = (
-        create_console(),
-        [[substitute_program_name(sanitize(cell)) for cell in row] for row in (columns, *rows)],
-    )
+    console = create_console()
+    cells = [[substitute_program_name(sanitize(cell)) for cell in row] for row in (columns, *rows)]
     for gap in (2, 1):
         gaps = gap * (len(columns) - 1)
         widths = _column_widths(cells, console.width - gaps)
