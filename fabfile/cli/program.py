@@ -26,7 +26,7 @@ from ..console.signals import raise_on_ctrl_c
 from ..console.terminal import install_output_sanitizer
 from .namespace import GROUPS, namespace
 
-# The options of Invoke that are supported. `help.model.GLOBAL_OPTIONS` describes those that are meant for users.
+# The options of Invoke that are supported. `help.describe.GLOBAL_OPTIONS` describes those that are meant for users.
 _CORE_OPTIONS = (
     "complete",
     "debug",
@@ -85,14 +85,14 @@ class _Program(Program):
         print(render_overview(self.binary))
 
     def print_task_help(self, name: str) -> None:
-        from .help.model import describe_commands
+        from .help.describe import describe_commands
         from .help.views import render_command
 
         commands = {command.name: command for command in describe_commands(self.collection, self.binary)}
         print(render_command(commands[str(self.parser.contexts[name].name)], _help_width()))
 
     def list_flat(self) -> None:
-        from .help.model import describe_commands
+        from .help.describe import describe_commands
         from .help.views import render_group, render_list
 
         commands = describe_commands(self.collection, self.binary)

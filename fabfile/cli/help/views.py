@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 
-from .model import GLOBAL_OPTIONS, CommandHelp, Parameter
+from .describe import GLOBAL_OPTIONS, CommandHelp, Parameter
 from .topics import EVERYDAY_COMMANDS, TOPICS
 
 _MIN_TEXT_WIDTH = 20  # columns left for the text beside a label, however narrow the terminal is

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 
 from fabfile.chaos.faults.catalog import ALL_FAULTS
-from fabfile.cli.help.model import COMMON_EXIT_CODES, GLOBAL_OPTIONS, CommandHelp, Parameter, describe_commands
+from fabfile.cli.help.describe import COMMON_EXIT_CODES, GLOBAL_OPTIONS, CommandHelp, Parameter, describe_commands
 from fabfile.cli.help.topics import DRILL_EXIT_CODES, TOPICS
 from fabfile.cli.namespace import namespace
 from fabfile.console.attach import DETACHED_EXIT_CODE

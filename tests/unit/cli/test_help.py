@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.cli import program
-from fabfile.cli.help.model import GLOBAL_OPTIONS, CommandHelp, describe_commands
+from fabfile.cli.help.describe import GLOBAL_OPTIONS, CommandHelp, describe_commands
 from fabfile.cli.help.topics import TOPICS
 from fabfile.cli.help.views import render_command
 from fabfile.cli.namespace import GROUPS, namespace
