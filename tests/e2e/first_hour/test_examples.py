@@ -59,7 +59,7 @@ def test_static_site_is_served_and_updated(user: NewUser) -> None:
 
     (user.directory / "public/index.html").write_text("Second version")
     user.run("nexus deploy")
-    assert curl(user, "/") == "Second version"
+    eventually(lambda: curl(user, "/") == "Second version")  # the load balancer switches asynchronously
 
 
 def test_django_stores_migrates_and_restores_its_data(user: NewUser) -> None:

@@ -24,7 +24,7 @@ from tests.e2e.support.lab import ROOT
 
 PYTHON, POSTGRES, REDIS = "python:3.13-slim", "postgres:17", "redis:7"
 
-_PACKAGES = "python3-pip,python-is-python3,redis-server"
+_PACKAGES = "python3-pip,python-is-python3,redis-server,tzdata"
 _ENTRYPOINT = Path(__file__).parent / "database/official.sh"
 # The wheels are downloaded outside Docker, where pip has this machine's index, proxy and certificate settings.
 _PYTHON_STEPS = """

@@ -42,7 +42,9 @@ class NewUser:
 
     def attempt(self, script: str) -> tuple[int, str]:
         """Run a script, accepting its prompts. Return the exit code and the text left on the screen."""
-        if "curl" in script:
+        if "curl" in script and not (self.home / "ca.crt").exists():
+            # Caddy obtains the certificate in the background, and a deploy does not wait for it.
+            self.lab.eventually(BALANCER, f"curl -sk --resolve {DOMAIN}:443:127.0.0.1 https://{DOMAIN}/health")
             (self.home / "ca.crt").write_text(self.lab.run(BALANCER, f"cat {_ROOT_CERTIFICATE}"))
         # A failed script must not leave its background job running.
         prologue = """trap 'pwd >"$HOME/cwd"; [ "${!:-0}" = 0 ] || kill $! 2>/dev/null || :' EXIT\n"""
