@@ -21,6 +21,7 @@ from invoke.program import Program
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
+from . import output
 from .output import print_error_json, print_errors
 from .terminal import flush_output
 
@@ -39,8 +40,17 @@ class UnknownWordError(ParseError):
 OPTIONAL_POSITIONALS = {
     "host.replace": (1, "--address"),
     "deploy": (0, "--plan"),
+    "logs": (0, "--service"),
     "pause": (0, "--host"),
     "resume": (0, "--host"),
+}
+
+# Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
+_COMMON_GUESSES = {
+    "version": "--version",
+    "up": "deploy",
+    "ps": "service.list",
+    **{verb: f"service.{verb}" for verb in ("exec", "restart", "run", "scale")},
 }
 
 
@@ -184,8 +194,12 @@ def _rewrite_optional_positional(program: Program) -> None:
             continue  # a name, as in `service.scale resume 3`
         if _is_option_value(args[: args.index(command)], contexts):
             continue  # as in `test --full deploy`
+        if command == "logs" and args[0] != command:
+            continue  # a common name, as in `volume.backup --yes logs FILE`
+        # Another command may follow, but `logs dashboard` must not run the command that shares the service's name.
+        stop_words = ("--",) if command == "logs" else ("--", *contexts)
         flags, index, positionals = contexts[command].flags, args.index(command) + 1, 0
-        while index < len(args) and args[index] != "--" and args[index] not in contexts:  # another command may follow
+        while index < len(args) and args[index] not in stop_words:
             if not args[index].startswith("-"):
                 positionals += 1
                 if positionals > required:
@@ -226,12 +240,17 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
     hint = f"inv --help {command}" if command else "inv --list"
     if (word := _unknown_word(error)) is not None:
         if word.startswith("-"):
-            problem = f"{command or 'inv'} {quote_value(word)}: unknown option"
+            problem = f"{command or output.program_name} {quote_value(word)}: unknown option"
             return _error_with_suggestion(problem, suggest_option(word, options), hint)
+        if command == "rollback":
+            hint = f"to roll back a service: inv service.rollback {quote_value(word)}; for hosts, use --hosts"
         problem = f"unknown command, or unexpected argument for {command}" if command else "unknown command"
-        return _error_with_suggestion(f"{quote_value(word)}: {problem}", did_you_mean(word, commands), hint)
+        suggestion = did_you_mean(word, commands)
+        if not command and (usual := _COMMON_GUESSES.get(word)):
+            suggestion = f"did you mean {usual}?"
+        return _error_with_suggestion(f"{quote_value(word)}: {problem}", suggestion, hint)
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
-        return InputError([f"{command or 'inv'} --{match[1]}: a value is required"], hint)
+        return InputError([f"{command or output.program_name} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):
         *others, last = match[1].replace("'", "").upper().split(", ")
         missing = f"{', '.join(others)} and {last} are" if others else f"{last} is"

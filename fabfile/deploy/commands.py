@@ -145,7 +145,7 @@ def deploy(
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
-    """Apply hosts.yml to the hosts: show the plan, confirm, roll out in safe waves, and verify."""
+    """Apply hosts.yml and services.yml: show the plan, confirm, roll out in safe waves, and verify."""
     from .operations import DeployOptions, run_deploy
     from .progress_views import JsonProgress
 
@@ -190,7 +190,10 @@ def deploy(
 def rollback(
     c: Context, hosts: str = "all", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
 ) -> None:
-    """Restore the previous generation on the hosts that have one."""
+    """Restore the hosts' previous configuration (generation).
+
+    To roll back an application, use `inv service.rollback`.
+    """
     from ..ssh.fleet import Fleet
     from .plan.observe import fetch_published_services, probe_hosts, refuse_if_locked
     from .plan.planner import plan_rollback

@@ -67,7 +67,7 @@ def read_plan(file: str) -> saved.SavedPlan:
     try:
         plan = saved.parse_plan(path.read_bytes())
     except OSError as error:
-        hint = "create a plan with inv plan --out FILE; to select hosts: inv deploy --hosts NAMES"
+        hint = "the argument is a saved plan; omit it to deploy all changes, or select hosts: inv deploy --hosts NAMES"
         raise InputError([f"{quote_value(file)}: {explain_read_error(path, error)[0]}"], hint) from None
     except JsonError as json_error:
         raise InputError([f"{display_path(path)}: {json_error}"], "create a plan with inv plan --out FILE") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from ..common.errors import HostError, InputError, InvalidFile, RefusedError, ValidationError
@@ -56,6 +56,23 @@ class NewHost:
             "labels": dict(self.labels) or None,
         }
 
+    def with_split_address(self) -> NewHost:
+        """Move the user and port out of `user@host:port`. Raises InputError if an option contradicts them."""
+        from ..ssh.settings import parse_jump_host
+
+        try:
+            user, address, port = parse_jump_host(self.address)
+        except ValueError:
+            return self  # validating the entry reports the error
+        if port == 0:
+            return self  # invalid too, and would be mistaken for an omitted port
+        for flag, option, part in (("--user", self.user, user), ("--port", self.port, port)):
+            if option and part and option != part:
+                raise InputError(
+                    [f"{flag} {quote_value(option)}: contradicts {quote_value(self.address)}"], f"remove {flag}"
+                )
+        return replace(self, address=address, user=user or self.user, port=port or self.port)
+
     def find_existing(self, cluster: Cluster) -> Host | None:
         """Return the host in hosts.yml with this address and port. Behind another gateway, it is a different host."""
         matches = [h for h in cluster.hosts if h.ssh == self.address and (h.port or 22) == (self.port or 22)]
@@ -68,6 +85,7 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
     On failure, hosts.yml is reverted unless the host has already joined or has a mesh key. Otherwise the quorum could
     depend on a manager that hosts.yml does not list, or a peer of the mesh could not be cleaned.
     """
+    new = new.with_split_address()
     cluster, services = load_with_services(inventory, warn=False)  # the second load, with the new host, prints the warnings
     if host := new.find_existing(cluster):
         _check_matches_existing(new, host, cluster.source.name)

@@ -17,7 +17,7 @@ class Entry:
         summary: What the command does, short enough for one line of `--list` at 80 columns.
         examples: The words after the command's name, as typed in a shell. Empty text is the command alone.
         exit_codes: The codes that have a specific meaning for this command.
-        values: The names of option values or positional arguments, where the defaults in `model` do not fit.
+        values: The names of option values or positional arguments, where the defaults in `describe` do not fit.
         remainder: How the usage line shows the words after `--`, for a command that passes them to another program.
     """
 
@@ -106,7 +106,7 @@ _MONITORING = (
     Entry(
         "logs",
         "Show or follow the logs of all hosts",
-        ["--service web --follow", "--since 1h --priority err", "--unit caddy --hosts lb1"],
+        ["web --follow", "--since 1h --priority err", "--unit caddy --hosts lb1"],
         values={"service": "NAMES", "unit": "UNITS"},
     ),
     Entry("dashboard", "Open a live dashboard in the browser", ["", "--read-only --port 9000"]),
@@ -123,7 +123,7 @@ _MONITORING = (
 )
 
 _HOSTS = (
-    Entry("host.add", "Add a host to the cluster", ["203.0.113.14 --roles worker --label disk=ssd"]),
+    Entry("host.add", "Add a host to the cluster", ["root@203.0.113.14 --roles worker --label disk=ssd"]),
     Entry("add-worker", "Add a host with the worker role", ["203.0.113.14 --user deploy"]),
     Entry("host.remove", "Drain a host and remove it from the cluster", ["w2 --dry-run", "w2", "w3 --dead"]),
     Entry("host.replace", "Replace a host with a new machine", ["w1 203.0.113.15", "m2 203.0.113.16 --dead"]),
@@ -172,7 +172,7 @@ _CLUSTER = (
     Entry("destroy", "Remove Nexus Ops from the hosts", ["--dry-run", ""], values={"cluster": "NAME"}),
 )
 
-# `model` appends an entry for each fault in the catalog.
+# `describe` appends an entry for each fault in the catalog.
 _CHAOS = (
     Entry("chaos.list", "Describe the drills and their guarantees", ["", "--drill kill-primary"]),
     Entry(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 _ADD_HELP = {
-    "address": "SSH address: IP address, DNS name or ssh_config alias",
+    "address": "the server, as [user@]host[:port] or an ssh_config alias",
     "user": "SSH user (default: from the defaults in hosts.yml, or ssh_config)",
     "port": "SSH port",
     "gateway": "jump host, as [user@]host[:port]",
@@ -90,7 +90,9 @@ def add(
     from ..add import NewHost, add_to_cluster
 
     if not roles:
-        raise InputError(["--roles is required"], f"specify one or more roles: --roles {','.join(ROLES)}")
+        raise InputError(
+            ["--roles is required"], f"to run services on it, add --roles worker; the roles are {','.join(ROLES)}"
+        )
     new = NewHost(address, tuple(parse_comma_list("--roles", roles)), name, user, port, gateway, _parse_labels(label or []))
     add_to_cluster(new, inventory_, fingerprint=fingerprint, yes=yes, command="host.add")
 

@@ -40,7 +40,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     def connect(*_: object) -> None:
         raise AssertionError("a connection was made")
 
-    for module in ("connect", "host_keys.trust"):
+    for module in ("host_keys.trust", "connect"):  # in this order, or trust could import the substitute and retain it
         monkeypatch.setattr(f"fabfile.ssh.{module}.new_connection", connect)
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
@@ -196,6 +196,18 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ("depoly", "depoly: unknown command; did you mean deploy?", "inv --list"),
         ("service.log web", "service.log: unknown command; did you mean service.logs?", "inv --list"),
         ("service list", "service list: unknown command; did you mean service.list?", "inv --help service.list"),
+        ("version", "version: unknown command; did you mean --version?", "inv --list"),
+        ("restart web", "restart: unknown command; did you mean service.restart?", "inv --list"),
+        (
+            "rollback web",
+            "web: unknown command, or unexpected argument for rollback",
+            "to roll back a service: inv service.rollback web; for hosts, use --hosts",
+        ),
+        (
+            "deploy web",
+            "web: not found",
+            "the argument is a saved plan; omit it to deploy all changes, or select hosts: inv deploy --hosts NAMES",
+        ),
         ("zzz", "zzz: unknown command", "inv --list"),
         ("deploy --host all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),
         ("deploy --host=all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),
@@ -381,7 +393,7 @@ def test_unlock_reports_which_hosts_it_checked(
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"address": "root@h:22"}, "ADDRESS: root@h:22 must be only an address, DNS name or ssh_config alias: write `user"),
+        ({"address": "root@h:0"}, "ADDRESS: root@h:0 must be only an address, DNS name or ssh_config alias: write `user"),
         ({"name": "W_1"}, "--name W_1: W_1 is not a valid host name (lower-case letters"),
         ({"name": "a b"}, '--name "a b": "a b" is not a valid host name (lower-case letters'),
         ({"name": "m1"}, "--name m1: already exists"),
@@ -507,3 +519,9 @@ def test_scaling_a_job_is_refused(run_command: Callable[..., tuple[int, list[str
     (directory / "services.yml").write_text("services: {tick: {command: date, schedule: '@daily'}}\n")
     code, output = run_command("service.scale", "tick", "0", "--yes")
     assert (code, output[0]) == (1, "error: tick is a job: it runs on a schedule and has no replicas")
+
+
+@pytest.mark.parametrize("name", ["web", "promote"])
+def test_logs_takes_a_service_name(run_command: Callable[..., tuple[int, list[str]]], name: str) -> None:
+    invalid = ("logs", "--since", "soon")  # fails after parsing, before any connection
+    assert run_command(*invalid, name) == run_command(*invalid, "--service", name)

@@ -143,6 +143,7 @@ def test_declined_add_always_restores_hosts_yml(run_cli: RunCli, fake_cluster: F
         ("host.add h --roles worker --label a=b --label a=c", "--label: a is given twice"),
         ("host.add b --roles manager", "b is already in hosts.yml as w1, with --roles worker"),
         ("add-worker b --name w7", "b is already in hosts.yml as w1, with --name w1"),
+        ("add-worker root@h --user ops", "--user ops: contradicts root@h"),
         ("add-worker h --name w1", "--name w1: already exists"),
     ],
 )
@@ -151,3 +152,9 @@ def test_invalid_arguments_change_nothing(args: str, message: str, run_cli: RunC
     assert (code, fake_cluster.deployed, Path("hosts.yml").read_text()) == (1, [], HOSTS)
     assert message in err
     assert "hint: " in err
+
+
+def test_address_can_include_the_user_and_port(run_cli: RunCli, fake_cluster: FakeCluster) -> None:
+    for _ in range(2):  # the second run finds the entry
+        assert run_cli("host.add", "ops@h:2222", "--roles", "worker", "--yes")[0] == 0
+        assert Path("hosts.yml").read_text() == HOSTS + "  w2: {ssh: h, roles: [worker], user: ops, port: 2222}\n"
