@@ -45,7 +45,10 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         verbose: List every problem, and add the hosts, the leaders and the daily check.
     """
     problems, services = health.typed_problems, health.consul.services_health
-    if problems:
+    if all(set(host.units.values()) == {"absent"} for host in health.hosts):
+        _print_verdict(health, "not deployed", "bold yellow", pluralize(len(health.hosts), "host"))
+        _print_wrapped("hint: ", "inv deploy", "cyan")
+    elif problems:
         _print_verdict(health, "NOT healthy", "bold red", pluralize(len(problems), "problem"))
         _print_problems(health, problems, limit=len(problems) if verbose else _MAX_PROBLEMS)
     else:

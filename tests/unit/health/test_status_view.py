@@ -75,3 +75,12 @@ def test_route_without_a_domain_uses_the_address_behind_an_ssh_alias(tmp_path: P
         "web": ["http://198.18.0.7/"],
         "api": ["https://example.org/api (in maintenance)"],
     }
+
+
+@pytest.mark.parametrize("state", ["absent", "unknown", "active"])
+def test_cluster_is_not_deployed_only_if_no_host_has_a_unit(capsys: pytest.CaptureFixture[str], state: str) -> None:
+    health = health_with()
+    hosts = tuple(replace(health.hosts[n], units={"consul.service": unit}) for n, unit in enumerate(("absent", state)))
+    show_status(replace(health, hosts=hosts), {}, verbose=False)
+    text = capsys.readouterr().out
+    assert ("not deployed" in text, "problem" in text) == (state == "absent", state != "absent")
