@@ -52,6 +52,9 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
         raise RefusedError(
             Refusal.OPTION_REQUIRED, "--yes cannot confirm a host key", f"specify the expected key: --fingerprint {offered}"
         )
+    if not yes:
+        kind = key.get_name().removeprefix("ssh-").partition("-")[0]
+        print_message(f"To compare, run there: ssh-keygen -lf /etc/ssh/ssh_host_{kind}_key.pub")
     confirm(f"Does this match the fingerprint on the console of {host.name}?", yes, recorded=False)
     pin_key(file, name, key, replace)
     print_message(f"{host.name}: pinned in {display_path(file)}")

@@ -19,6 +19,7 @@ from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
 from ..facts.model import Facts
 from ..hosts.trust import trust_host
+from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.openssh import resolve_ssh_settings
 from ..ssh.remote import Remote
@@ -137,6 +138,8 @@ def _adapt_hints(error: NexusError) -> None:
     for item in error.errors if isinstance(error, MultipleErrors) else [error]:
         if isinstance(item, RefusedError):
             item.hint = _TRUST_HINTS.get(item.reason, item.hint)
+        elif isinstance(item, HostError) and (settings := login_settings(item.host)) in item.hint:
+            item.hint = item.hint.replace(settings, "the user and key with USER@HOST --key FILE")
         elif isinstance(item, HostError):
             item.hint = f"{item.hint} (login settings for init: USER@HOST:PORT --key FILE)".lstrip()
 

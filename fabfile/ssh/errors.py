@@ -44,7 +44,7 @@ class _Server:
     def login_keys(self) -> str:
         """The settings that define the login user and key, for use in hints."""
         if not self.jump:
-            return f"`user:` and `key:` of hosts.{self.host.name}"
+            return login_settings(self.host.name)
         if self.host.gateway:
             return f"`gateway: USER@{self.name}` and `key:` of hosts.{self.host.name}"
         return f"User and IdentityFile of {self.name} in ssh_config"
@@ -95,6 +95,11 @@ def translate_ssh_error(host: Host, error: BaseException, connection: Any = None
         f"{server}: {str(error) or type(error).__name__}",
         "" if isinstance(error, SSHException) else "the connection was lost; run the command again",
     )
+
+
+def login_settings(host: str) -> str:
+    """Return how hints name the keys in hosts.yml that define a host's user and SSH key."""
+    return f"`user:` and `key:` of hosts.{host}"
 
 
 def _authentication_error(host: Host, error: BaseException, server: _Server) -> HostError:

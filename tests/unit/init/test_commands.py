@@ -90,6 +90,7 @@ def test_alias_named_like_a_command_is_confirmed_and_written(project: Project, m
     result = project.init("deploy")
     assert result["code"] == 0, result
     assert fingerprint(project.server.host_key) in result["stderr"]
+    assert "ssh-keygen -lf /etc/ssh/ssh_host_" in result["stderr"]
     assert (project.home / ".ssh/known_hosts").read_text() == project.server.known_hosts_line
     assert result["urls"] == ["http://127.0.0.1/"]
     assert result["hosts"] == [{"name": "deploy", "ssh": "deploy", "roles": ["manager", "worker", "loadbalancer"]}]
@@ -126,7 +127,9 @@ def test_changed_key_is_refused(project: Project) -> None:
 
 def test_denied_login_names_the_option(project: Project) -> None:
     project.server.accepted = []
-    assert "--key" in project.init_confirmed()["stderr"]
+    stderr = project.init_confirmed()["stderr"]
+    assert "--key" in stderr
+    assert "hosts.host1" not in stderr
     assert not project.files()
 
 
