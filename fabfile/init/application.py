@@ -39,6 +39,12 @@ SERVICES_FILE = "services.yml"
 ANY_DOMAIN = "*"
 _DEFAULT_PORT = 8080
 _SITE_DIRECTORIES = ("dist", "_site", "build", "public", "site")
+# The package, the page that is only an input of its build, and the build's output directory.
+_BUNDLERS = (
+    ("vite", "index.html", "./dist"),
+    ("react-scripts", "public/index.html", "./build"),
+    ("@vue/cli-service", "public/index.html", "./dist"),
+)
 _SITE_ARCHIVE = ".nexus-site.tar"
 _WEB_FILE = re.compile(
     r".*\.(html?|css|m?js|wasm|png|jpe?g|gif|svg|webp|avif|ico|woff2?|[ot]tf|mp[34]|webm|webmanifest)|robots\.txt|sitemap\.xml",
@@ -158,6 +164,11 @@ class _Detector:
             return "Procfile", self._procfile()
         if "Dockerfile" in self._names:
             return "Dockerfile", self._dockerfile()
+        for package, template, output in _BUNDLERS:
+            if os.path.isfile(self._directory / template) and f'"{package}"' in self._read("package.json"):
+                if "node_modules" not in self._names:
+                    self._app.steps.append("Run: npm install")
+                return template, self._single("web", static=output, build=["npm", "run", "build"])
         if "index.html" in self._names:
             return "index.html", self._root_site()
         for name in _SITE_DIRECTORIES:
@@ -250,10 +261,6 @@ class _Detector:
 
     def _root_site(self) -> ProjectDraft:
         """Publish an explicit list of files, because the project directory also has private ones."""
-        if '"vite"' in self._read("package.json"):  # its index.html is an input of the build
-            if "node_modules" not in self._names:
-                self._app.steps.append("Run: npm install")
-            return self._single("web", static="./dist", build=["npm", "run", "build"])
         candidates = {
             name: _file_names(self._directory / name)
             for name in self._names

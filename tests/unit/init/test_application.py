@@ -247,3 +247,9 @@ def test_django_must_allow_the_domain(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, {"Procfile": "web: serve", "manage.py": ""}, domain="example.org")
     [step] = app.steps
     assert "ALLOWED_HOSTS includes example.org" in step
+
+
+@pytest.mark.parametrize(("package", "output"), [("react-scripts", "./build"), ("@vue/cli-service", "./dist")])
+def test_template_of_a_bundler_is_built_instead_of_served(tmp_path: Path, package: str, output: str) -> None:
+    files = {"package.json": f'{{"dependencies": {{"{package}": "5"}}}}', "public/index.html": "<div id=root></div>"}
+    assert describe(tmp_path, files)[1]["web"] == {"static": output, "build": ["npm", "run", "build"], "domain": "*"}
