@@ -113,6 +113,8 @@ def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
     if process.returncode:
         last = [line for line in lines[max(printed, len(lines) - _ERROR_TAIL_LINES) :] if line]
         hint = "docker build runs on this machine; see build in services.yml"
+        if any("Install the buildx component" in line for line in lines):
+            hint += "; if the Dockerfile uses RUN --mount or heredocs, install Docker's buildx plugin"
         raise NexusError("\n".join([f"building the image {tag} failed", *last]), hint)
 
 

@@ -35,7 +35,7 @@ here=${0%/*}
 echo "$*" >>"$here/log"
 case "$1 $2" in
   "version --format") echo amd64 ;;
-  "build --tag") [ ! -e "$here/broken" ] || { echo "no such stage"; exit 1; } ;;
+  "build --tag") [ ! -e "$here/broken" ] || { cat "$here/broken"; echo "no such stage"; exit 1; } ;;
   "image inspect") [ -e "$here/image.json" ] && cat "$here/image.json" ;;
   "save --") cat "$here/saved.tar" ;;
   "load --quiet") cat >"$here/loaded.tar"; [ ! -e "$here/refuses" ] || { rm "$here/refuses"; exit 1; } ;;
@@ -140,6 +140,14 @@ def test_failed_build_reports_cause(dockers: DockerPair) -> None:
         dockers.resolve("build: .")
     with pytest.raises(NexusError, match="directory nowhere not found"):
         dockers.resolve("build: nowhere")
+
+
+@pytest.mark.parametrize("notice", ["", "Install the buildx component to build images with BuildKit:\n"])
+def test_failure_of_the_legacy_builder_suggests_buildx(dockers: DockerPair, notice: str) -> None:
+    (dockers.local / "broken").write_text(notice)
+    with pytest.raises(NexusError) as failure:
+        dockers.resolve("build: .")
+    assert ("buildx" in failure.value.hint) == bool(notice)
 
 
 def test_missing_local_image_is_reported(dockers: DockerPair) -> None:
