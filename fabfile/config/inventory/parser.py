@@ -23,7 +23,7 @@ from . import alerts
 from .keys import INVENTORY_KEYS, SSH_KEYS
 
 RESERVED_HOST_NAMES = ("all", *ROLES, *(f"{role}s" for role in ROLES))  # these are selectors in `--hosts`
-REFERENCE_HINT = "see docs/examples/reference.yml for all keys"
+REFERENCE_HINT = "inv host.keys lists all keys"
 MINIMAL_FILE_HINT = "write at least: cluster: NAME, and under hosts: NAME: {ssh: ADDRESS, roles: [manager, worker]}"
 DEFAULT_SSH_PORT = 22
 SSH_KEY_NAMES = tuple(key.name for key in SSH_KEYS)

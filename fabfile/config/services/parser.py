@@ -35,7 +35,7 @@ from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
 from .shared_releases import link_releases
 
-REFERENCE_HINT = "see docs/examples/services.yml for all keys"
+REFERENCE_HINT = "inv service.keys lists all keys"
 MINIMAL_FILE_HINT = "define at least one service under services: NAME: [PROGRAM, ARGUMENT]"
 # Measured as JSON. It is base64-encoded into a Consul transaction, which is limited to 512 KiB.
 MAX_DESIRED_SERVICES_BYTES = 256 << 10
