@@ -65,6 +65,9 @@ _DEVELOPMENT_PORTS = (1025, 1433, 3306, 5005, 5432, 5672, 6379, 8025, 9092, 9200
 _DATABASE_CONSOLE = re.compile(
     r"(.*/)?(adminer|phpmyadmin|pgadmin4|pgweb|mongo-express|redis-commander|redisinsight)([:@].*)?"
 )
+# Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
+_DEBUG_MODE = re.compile(r"""(?m)^DEBUG\s*=\s*True|^[^#\n]*(\.run\(.*debug\s*=\s*True|FLASK_DEBUG[=: '"]+(1|[Tt]rue))""")
+_DEBUG_MODE_FILES = ("*.py", "*/app.py", "*/settings.py", "Dockerfile", "Procfile")
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -343,6 +346,14 @@ class _Detector:
             return decode_secret(Interpolator(self._lookup).interpolate(project.secret_values.get(name, "")).encode())
         return ""
 
+    def _files_with_debug_mode(self) -> list[str]:
+        texts = dict(self._app.files)
+        for path in (path for pattern in _DEBUG_MODE_FILES for path in self._directory.glob(pattern)):
+            name = str(path.relative_to(self._directory))
+            with suppress(InputError):  # an unreadable file is no reason to refuse the project
+                texts[name] = self._read(name)
+        return sorted(name for name, text in texts.items() if _DEBUG_MODE.search(text))
+
     def _summarize(self, project: ProjectDraft) -> None:
         app = self._app
         app.builds_image = any(map(_builds_image, project.services))
@@ -357,6 +368,8 @@ class _Detector:
         if app.domains and "manage.py" in self._names:
             host = "the server's address" if app.domains[0] == ANY_DOMAIN else app.domains[0]
             app.steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")
+        if app.found and app.domains and (files := self._files_with_debug_mode()):
+            app.steps.append(f"Turn off debug mode in {', '.join(files)}: it shows your code and settings to visitors")
         if not app.domains:
             domain = render_value(self._domain)
             app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")

@@ -253,3 +253,18 @@ def test_django_must_allow_the_domain(tmp_path: Path) -> None:
 def test_template_of_a_bundler_is_built_instead_of_served(tmp_path: Path, package: str, output: str) -> None:
     files = {"package.json": f'{{"dependencies": {{"{package}": "5"}}}}', "public/index.html": "<div id=root></div>"}
     assert describe(tmp_path, files)[1]["web"] == {"static": output, "build": ["npm", "run", "build"], "domain": "*"}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "reported"),
+    [
+        ("app.py", '    app.run(host="0.0.0.0", debug=True)', "app.py"),
+        ("shop/settings.py", "DEBUG = True", "shop/settings.py"),
+        ("compose.yml", "services: {web: {build: ., ports: ['80:80'], environment: [FLASK_DEBUG=1]}}", "services.yml"),
+        ("app.py", "# app.run(debug=True)\nDEBUG = False", None),
+    ],
+)
+def test_debug_mode_of_a_public_application_is_reported(tmp_path: Path, name: str, text: str, reported: str | None) -> None:
+    app, _ = describe(tmp_path, {"Dockerfile": "FROM a\nEXPOSE 80", name: text})
+    steps = [step for step in app.steps if "debug mode" in step]
+    assert [f" {reported}:" in step for step in steps] == ([True] if reported else [])
