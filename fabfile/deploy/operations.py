@@ -150,7 +150,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
 
     def summary() -> str:
         changed = len(prepared.plan.changed_hosts)
-        return f"deployed: {changed} of {len(prepared.selected)} hosts changed, verified ({progress.seconds:.1f} s)"
+        subject = f"{changed} of {len(prepared.selected)} hosts" if changed else _published_subject(prepared.plan)
+        return f"deployed: {subject} changed, verified ({progress.seconds:.1f} s)"
 
     if options.show_endpoints:
         _show_endpoints(prepared.plan)
@@ -277,6 +278,11 @@ def _finish_without_changes(
     print_message(f"nothing changed: {hosts} {cluster.source.name} ({progress.seconds:.1f} s)")
 
 
+def _published_subject(plan: DeployPlan) -> str:
+    """Name what a plan changes if it leaves the hosts' files as they are."""
+    return "services" if plan.service_changes else "configuration"
+
+
 def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
     """Show the plan and prompt for confirmation. Raises if the operator declines."""
     from ..consul_client.snapshots import take_safety_snapshot
@@ -284,7 +290,7 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
     refuse_unlisted_primary(fleet, prepared.plan)
     progress.plan(prepared.plan, diffs=not options.yes)
-    targets = ", ".join(prepared.plan.changed_hosts) or "the published configuration"
+    targets = ", ".join(prepared.plan.changed_hosts) or f"the {_published_subject(prepared.plan)}"
     confirm(f"Change {targets} of cluster {fleet.cluster.name}?", options.yes)
     # Recorded before the first change, so that operators with older secrets are refused from now on.
     record_secrets_version(prepared.running_managers, fleet.cluster, force=options.adopt)
