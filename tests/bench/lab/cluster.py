@@ -83,7 +83,7 @@ class LabCluster:
                 self.run(host, script)
                 return
             except HostError:
-                self.fleet[host].close()
+                self.fleet[host].reset()
                 if not retries_left:
                     raise
                 time.sleep(1)
@@ -101,7 +101,7 @@ class LabCluster:
 
     def power_on(self, host: str) -> None:
         """Start a host without waiting for it to boot. Idempotent."""
-        self.fleet[host].close()
+        self.fleet[host].reset()
         self._power.start(host)
         self._booted.add(host)
 
@@ -142,7 +142,7 @@ class LabCluster:
             self._booted.discard(host)
         facts, errors = self.fleet.probe()
         for failure in errors:
-            self.fleet[failure.host].close()  # reconnect next time: the connection may have died with its host
+            self.fleet[failure.host].reset()  # reconnect next time: the connection may have died with its host
         status = fetch_consul_status(manager_remotes(self.fleet))
         health = evaluate_health(self.cluster, facts, {f.host: f.reason for f in errors}, status)
         unsettled = [f"{s.name} is not ready" for s in status.services_health.services if not s.is_converged]
