@@ -154,6 +154,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         return f"deployed: {subject} changed, verified ({progress.seconds:.1f} s)"
 
     if options.show_endpoints:
+        if any(route.domain != "*" for service in prepared.new_services for route in service.all_routes):
+            print_message("HTTPS was not checked: a new domain needs its DNS record and a certificate.")
         _show_endpoints(prepared.plan)
     if needs_sync(cluster):
         print_message(

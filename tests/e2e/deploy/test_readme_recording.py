@@ -54,6 +54,7 @@ def test_init_deploy_and_host_failure_in_a_terminal(user: NewUser) -> None:
     )
     deploy = record(user, "nexus deploy", "^cluster shop")
     assert f"  web  https://{DOMAIN}/" in [line.plain for line in deploy]
+    assert any("HTTPS was not checked" in line.plain for line in deploy)
     scale = record(user, "nexus service.scale web 2 --yes", "^deployed")
     assert "deployed: services changed" in scale[-1].plain
     eventually(site_is_served)
