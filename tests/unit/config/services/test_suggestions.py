@@ -104,16 +104,16 @@ def test_non_ascii_service_name_gets_no_suggestion() -> None:
         (
             "services: {a: {image: x}}\nreplicas: 2\n",
             "replicas: unknown key here; move it under a service",
-            "see docs/examples",
+            "inv service.keys",
         ),
-        ("hosts: {a: {}}\n", "services: is required: a mapping of names to services", "see docs/examples"),
+        ("hosts: {a: {}}\n", "services: is required: a mapping of names to services", "inv service.keys"),
     ],
 )
 def test_other_tools_file_format_is_recognized(text: str, expected: str, hint: str) -> None:
     error = input_error(text)
     assert expected in error.message
     assert error.hint.startswith(hint)
-    assert ("inv service.import" in error.hint) == (hint != "see docs/examples")
+    assert ("inv service.import" in error.hint) == (hint != "inv service.keys")
 
 
 def test_procfile_lines_under_services_are_valid() -> None:
