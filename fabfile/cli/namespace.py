@@ -14,6 +14,7 @@ from ..console.invoke_hooks import explain_parse_errors, handle_closed_pipe, mak
 
 # command -> "module:function" in fabfile. The chaos commands are generated from the catalog of faults.
 _COMMANDS = {
+    "init": "init.commands:init",
     "detect": "deploy.commands:detect",
     "plan": "deploy.commands:plan",
     "deploy": "deploy.commands:deploy",
@@ -87,6 +88,7 @@ _COMMANDS = {
     "volume.remove": "volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")
+GROUPS = frozenset({"chaos", *(name.partition(".")[0] for name in (*_COMMANDS, *_DEVELOPER_PREFIXES) if "." in name)})
 
 
 def namespace(command_line: str | None = None) -> Collection:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
+from itertools import pairwise
 from typing import Any
 
 from invoke.collection import Collection
@@ -20,6 +21,7 @@ from invoke.program import Program
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
+from . import output
 from .output import print_error_json, print_errors
 from .terminal import flush_output
 
@@ -38,8 +40,17 @@ class UnknownWordError(ParseError):
 OPTIONAL_POSITIONALS = {
     "host.replace": (1, "--address"),
     "deploy": (0, "--plan"),
+    "logs": (0, "--service"),
     "pause": (0, "--host"),
     "resume": (0, "--host"),
+}
+
+# Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
+_COMMON_GUESSES = {
+    "version": "--version",
+    "up": "deploy",
+    "ps": "service.list",
+    **{verb: f"service.{verb}" for verb in ("exec", "restart", "run", "scale")},
 }
 
 
@@ -81,6 +92,7 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         all_commands: Builds the complete command table. The program's own may contain only the commands that were named.
     """
     _move_help_first(program)
+    _join_init_hosts(program)
     _rewrite_optional_positional(program)
     _complete_full_option(program)
     args = list(program.core.unparsed)
@@ -92,6 +104,10 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         options = [*getattr(error.context, "flags", ()), *program.initial_context.flags]
         commands = [word for name, aliases in all_commands().task_names.items() for word in (name, *aliases)]
         translated = _translate_parse_error(_find_misread_argument(error, args) or error, commands, options)
+        if (dotted := ".".join(args[:2])) in commands and args[0] not in commands:  # `service list`, as in docker
+            translated = InputError(
+                [f"{args[0]} {args[1]}: unknown command; did you mean {dotted}?"], f"inv --help {dotted}"
+            )
         print_errors(translated)
         if "--json" in args or "-j" in args:
             print_error_json(translated)
@@ -145,11 +161,26 @@ def _move_help_first(program: Program) -> None:
     contexts = {name: context for context in named_contexts(program) for name in (context.name, *context.aliases)}
     command = None
     for word in args:
-        if command and (word == "--help" or (word == "-h" and "-h" not in command.flags)):
+        if command and (word == "--help" or (word == "-h" and ("-h" not in command.flags or len(args) == 2))):
             program.core[0].args["help"].set_value(command.name)
             program.core.unparsed = []
             return
         command = contexts.get(word, command)
+
+
+def _join_init_hosts(program: Program) -> None:
+    """Turn `init a --yes b` into `init "a b" --yes`. Invoke has no variadic positionals."""
+    args: list[str] = program.core.unparsed
+    if args[:1] != ["init"]:
+        return
+    flags = next(context.flags for context in named_contexts(program) if context.name == "init")
+    hosts: list[str] = []
+    options: list[str] = []
+    for previous, word in pairwise(args):
+        is_option = word.startswith("-") or (previous in flags and flags[previous].takes_value)
+        (options if is_option else hosts).append(word)
+    if hosts:
+        args[1:] = [" ".join(hosts), *options]
 
 
 def _rewrite_optional_positional(program: Program) -> None:
@@ -163,8 +194,12 @@ def _rewrite_optional_positional(program: Program) -> None:
             continue  # a name, as in `service.scale resume 3`
         if _is_option_value(args[: args.index(command)], contexts):
             continue  # as in `test --full deploy`
+        if command == "logs" and args[0] != command:
+            continue  # a common name, as in `volume.backup --yes logs FILE`
+        # Another command may follow, but `logs dashboard` must not run the command that shares the service's name.
+        stop_words = ("--",) if command == "logs" else ("--", *contexts)
         flags, index, positionals = contexts[command].flags, args.index(command) + 1, 0
-        while index < len(args) and args[index] != "--" and args[index] not in contexts:  # another command may follow
+        while index < len(args) and args[index] not in stop_words:
             if not args[index].startswith("-"):
                 positionals += 1
                 if positionals > required:
@@ -205,12 +240,17 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
     hint = f"inv --help {command}" if command else "inv --list"
     if (word := _unknown_word(error)) is not None:
         if word.startswith("-"):
-            problem = f"{command or 'inv'} {quote_value(word)}: unknown option"
+            problem = f"{command or output.program_name} {quote_value(word)}: unknown option"
             return _error_with_suggestion(problem, suggest_option(word, options), hint)
+        if command == "rollback":
+            hint = f"to roll back a service: inv service.rollback {quote_value(word)}; for hosts, use --hosts"
         problem = f"unknown command, or unexpected argument for {command}" if command else "unknown command"
-        return _error_with_suggestion(f"{quote_value(word)}: {problem}", did_you_mean(word, commands), hint)
+        suggestion = did_you_mean(word, commands)
+        if not command and (usual := _COMMON_GUESSES.get(word)):
+            suggestion = f"did you mean {usual}?"
+        return _error_with_suggestion(f"{quote_value(word)}: {problem}", suggestion, hint)
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
-        return InputError([f"{command or 'inv'} --{match[1]}: a value is required"], hint)
+        return InputError([f"{command or output.program_name} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):
         *others, last = match[1].replace("'", "").upper().split(", ")
         missing = f"{', '.join(others)} and {last} are" if others else f"{last} is"

@@ -12,34 +12,37 @@ from ..common.errors import InputError
 from ..common.formatting import format_local_time
 from ..console.command import command
 from ..console.inputs import load_inventory
-from ..console.output import confirm, print_json, print_message
+from ..console.output import confirm, print_json, print_message, substitute_program_name
+from ..console.verbosity import is_verbose
 
 if TYPE_CHECKING:
     from .history import LoggedEvent
 
 
-@command()
-def status(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Show the primary, Raft leader, hosts, units and services. Exit code 1 if the cluster is unhealthy."""
+@command(help={"verbose": "also show every host, the Raft leader and the daily check (or set NEXUS_VERBOSE=1)"})
+def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+    """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
-    from .queries import fetch_cluster_health
-    from .views import show_health
+    from .endpoints import route_urls
+    from .queries import fetch_cluster_health, fetch_routes
 
     with Fleet(load_inventory(inventory_)) as fleet:
         check_vault_present(fleet)
         health = fetch_cluster_health(fleet)
-    if json:
-        print_json(health.json())
-    else:
-        show_health(health)
+        if json:
+            print_json(health.json())
+        else:
+            from .status_view import show_status
+
+            show_status(health, route_urls(health.cluster, fetch_routes(fleet, health.consul)), is_verbose())
     if health.problems:
         raise Exit(code=1)
 
 
 @command(help={"history": "instead, check the recorded actions and leadership terms of all primaries for split brain"})
 def verify(c: Context, history: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Run end-to-end checks on the cluster. Exit code 1 if a check fails."""
+    """Run end-to-end checks on the cluster."""
     from ..consul_client.secrets_version import check_vault_present
     from ..ssh.fleet import Fleet
     from .queries import fetch_cluster_health
@@ -51,7 +54,10 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
         for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check)
             if not json:
-                print(f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {check.detail}", flush=True)
+                print(
+                    f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {substitute_program_name(check.detail)}",
+                    flush=True,
+                )
     if json:
         print_json([check.json() for check in results])
     if not all(check.passed for check in results):
@@ -106,4 +112,7 @@ def _print_event(logged: LoggedEvent, json: bool) -> None:
         print(dumps(logged.json()), flush=True)
         return
     event = logged.event
-    print(f"{format_local_time(event.at)}  epoch {event.epoch:<3} {event.host:<8} {event.text}", flush=True)
+    print(
+        f"{format_local_time(event.at)}  epoch {event.epoch:<3} {event.host:<8} {substitute_program_name(event.text)}",
+        flush=True,
+    )

@@ -33,7 +33,7 @@ _INSTANCE_HELP = {
 
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
 def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List the services with their desired and passing instances and hosts. Exit code 1 if an instance is missing."""
+    """List the services with their desired and passing instances and hosts."""
     from ..consul_client.secrets_version import check_vault_present
     from ..health.queries import fetch_services_health, find_service, manager_remotes
     from ..health.services import maintenance_lines, restart_notes
@@ -77,7 +77,9 @@ def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, 
 
 
 @command(help={"name": "service to wait for (default: all)"})
-def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def deploy(
+    c: Context, name: str = "", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Apply services.yml to the cluster and wait until all services are ready."""
     from ..deploy.operations import DeployOptions, run_deploy
     from ..deploy.wait import wait_for_services
@@ -90,6 +92,7 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
         required_hosts=(),
         wait=False,
         rebuild_sources=True,
+        show_endpoints=True,
         retry=[name] if name else [service.name for service in services],
         on_applied=lambda fleet, work: wait_for_services(
             fleet, services, {name} if name else None, work.new_services, work.updated_services, allow_postponed=False
@@ -100,7 +103,9 @@ def deploy(c: Context, name: str = "", inventory_: str = "", yes: bool = False, 
 
 
 @command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
-def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def scale(
+    c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Set a service's replicas in services.yml, apply the change, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
         raise InputError([f"COUNT {quote_value(count)}: must be a number of instances"], f"inv service.scale {name} 3")
@@ -109,7 +114,7 @@ def scale(c: Context, name: str, count: str, inventory_: str = "", yes: bool = F
 
 
 @command(positional=["name"], help={"name": "service name"})
-def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False) -> None:
     """Stop a service by setting `replicas: 0`, or stop the current run of a job."""
     cluster, services = load_with_services(inventory_)
     _require_service(services, name)
@@ -198,7 +203,7 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
     positional=["name"], help={"name": "job name (a service with a schedule)", "detach": "do not wait for it to finish"}
 )
 def start(c: Context, name: str, detach: bool = False, inventory_: str = "", debug: bool = False) -> None:
-    """Run a job now and wait for it to finish. Exit code 1 if it fails."""
+    """Run a job now and wait for it to finish."""
     from ..ssh.fleet import Fleet
     from . import jobs
 
@@ -220,7 +225,14 @@ def start(c: Context, name: str, detach: bool = False, inventory_: str = "", deb
     help={"name": "service name", "state": "on or off", "page": "HTML file to show to visitors, next to services.yml"},
 )
 def maintenance(
-    c: Context, name: str, state: str, page: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    state: str,
+    page: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    verbose: bool = False,
+    debug: bool = False,
 ) -> None:
     """Turn `maintenance` on or off in services.yml. While it is on, the load balancers return a 503 page."""
     from ..deploy.file_edits import revert_on_failure
@@ -242,7 +254,9 @@ def maintenance(
 
 
 @command(positional=["name"], help={"name": "service name"})
-def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def rollback(
+    c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     from ..consul_client.api import query_first_server
     from ..deploy.plan.observe import probe_hosts, refuse_if_locked
@@ -272,19 +286,13 @@ def rollback(c: Context, name: str, inventory_: str = "", yes: bool = False, deb
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
 def exec_(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a running instance, with a terminal if available.
-
-    Example: inv service.exec web -- bin/rails console
-    """
+    """Run a command in a running instance, with a terminal if available. Exits with the command's exit code."""
     _run_program("exec", load_inventory(inventory_), name, host)
 
 
 @command(positional=["name"], help=_INSTANCE_HELP)
 def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a temporary instance.
-
-    Example: inv service.run web -- bin/import users.csv
-    """
+    """Run a command in a temporary instance. Exits with the command's exit code."""
     _run_program("run", load_inventory(inventory_), name, host)
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
 import os
 import pty
 import re
+import struct
 import subprocess
+import termios
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -15,6 +18,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 from rich.text import Text
+
+from fabfile.console.prompts import expected_answer
 
 COLUMNS = 100
 
@@ -39,22 +44,40 @@ _SVG = """\
 """
 _CURSOR_UP, _ERASE_LINE = "\x1b[1A", "\x1b[2K"
 _CONTROLS = re.compile(r"(\n|\x1b\[1A|\x1b\[2K)")
+_ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _IGNORED = re.compile(r"\r|\x1b\[\?25[hl]")  # carriage returns, and hiding or showing the cursor
 
 
-def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path, timeout: float) -> tuple[int, str]:
+def set_terminal_size(fd: int, columns: int, lines: int) -> None:
+    fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", lines, columns, 0, 0))
+
+
+def run_in_terminal(
+    argv: Sequence[str],
+    env: Mapping[str, str],
+    directory: Path,
+    timeout: float,
+    *,
+    confirm: bool = False,
+    columns: int = COLUMNS,
+) -> tuple[int, str]:
     """Run a command in a color terminal. Return its exit code and the text left on the screen, with color codes.
+
+    With `confirm`, stdin is the terminal too, and every confirmation prompt is accepted.
 
     Raises:
         subprocess.TimeoutExpired: The command ran for more than `timeout` seconds.
     """
     reader, writer = pty.openpty()
+    set_terminal_size(writer, columns, 50)
     output = bytearray()
 
     def read() -> None:
         with suppress(OSError):  # Linux reports the end of the output as EIO
             while chunk := os.read(reader, 65536):
                 output.extend(chunk)
+                if confirm and (answer := expected_answer(_ESCAPES.sub("", output[-1000:].decode(errors="ignore")))):
+                    os.write(reader, f"{answer}\n".encode())
 
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
@@ -62,8 +85,8 @@ def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path
         code = subprocess.run(
             argv,
             cwd=directory,
-            env={**env, "TERM": "xterm-256color", "COLUMNS": str(COLUMNS), "LINES": "50"},
-            stdin=subprocess.DEVNULL,
+            env={**env, "TERM": "xterm-256color", "COLUMNS": str(columns), "LINES": "50"},
+            stdin=writer if confirm else subprocess.DEVNULL,
             stdout=writer,
             stderr=writer,
             timeout=timeout,
@@ -73,11 +96,11 @@ def run_in_terminal(argv: Sequence[str], env: Mapping[str, str], directory: Path
         os.close(writer)
         thread.join(10)  # a background process may still have the terminal open
         os.close(reader)
-    return code, _final_screen(output.decode())
+    return code, final_screen(output.decode())
 
 
-def _final_screen(output: str) -> str:
-    """Apply the cursor movements with which rich redraws and removes its status lines."""
+def final_screen(output: str) -> str:
+    """Apply the cursor movements that redraw and remove status lines."""
     lines, row = [""], 0
     for token in _CONTROLS.split(_IGNORED.sub("", output)):
         if token == "\n":
@@ -92,12 +115,17 @@ def _final_screen(output: str) -> str:
     return "\n".join(lines).rstrip("\n")
 
 
-def excerpt(command: str, screen: str, head: int, tail: int) -> list[Text]:
-    """Return a prompt with `command`, then the first `head` and last `tail` lines of `screen`, marking any gap."""
+def excerpt(command: str, screen: str, start: str, end: str = "") -> list[Text]:
+    """Return a prompt with `command`, then `screen` from the first match of `start` to the last of `end`, marking gaps."""
+
+    def gap(omitted: list[Text]) -> list[Text]:
+        return [Text(f"[… {len(omitted)} lines omitted …]", "dim italic")] if len(omitted) > 1 else omitted
+
     lines = list(Text.from_ansi(screen).split(allow_blank=True))
-    if (omitted := len(lines) - head - tail) > 1:
-        lines[head : head + omitted] = [Text(f"[… {omitted} lines omitted …]", "dim italic")]
-    return [Text.assemble(("$ ", "bold green"), (command, "bold")), *lines]
+    first = min(n for n, line in enumerate(lines) if re.search(start, line.plain))
+    stop = max(n for n, line in enumerate(lines) if re.search(end, line.plain)) + 1
+    prompt = Text.assemble(("$ ", "bold green"), (command, "bold"))
+    return [prompt, *gap(lines[:first]), *lines[first:stop], *gap(lines[stop:])]
 
 
 def render_svg(lines: Sequence[Text]) -> str:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 _ADD_HELP = {
-    "address": "SSH address: IP address, DNS name or ssh_config alias",
+    "address": "the server, as [user@]host[:port] or an ssh_config alias",
     "user": "SSH user (default: from the defaults in hosts.yml, or ssh_config)",
     "port": "SSH port",
     "gateway": "jump host, as [user@]host[:port]",
@@ -83,13 +83,16 @@ def add(
     fingerprint: str = "",
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Add a host with any role: pin its key, add it to hosts.yml, deploy it, and wait until it has joined."""
     from ..add import NewHost, add_to_cluster
 
     if not roles:
-        raise InputError(["--roles is required"], f"specify one or more roles: --roles {','.join(ROLES)}")
+        raise InputError(
+            ["--roles is required"], f"to run services on it, add --roles worker; the roles are {','.join(ROLES)}"
+        )
     new = NewHost(address, tuple(parse_comma_list("--roles", roles)), name, user, port, gateway, _parse_labels(label or []))
     add_to_cluster(new, inventory_, fingerprint=fingerprint, yes=yes, command="host.add")
 
@@ -109,6 +112,7 @@ def add_worker(
     fingerprint: str = "",
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Add a worker. Short for host.add ADDRESS --roles worker."""
@@ -151,6 +155,7 @@ def remove(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
@@ -250,6 +255,7 @@ def replace(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    verbose: bool = False,
     debug: bool = False,
 ) -> None:
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""

@@ -58,7 +58,7 @@ _SYSTEM_DIRECTORY = re.compile(
     r"|/(dev|proc|sys)/.*"
 )
 
-NESTED_MOUNT_HINT = "root resolves mount paths at every start; see Volumes in docs/SERVICES.md"
+NESTED_MOUNT_HINT = "root resolves mount paths at every start; see Mounts in docs/reference/service-runtime.md"
 _SERVICE_STATE_DIRECTORY = re.compile(r"(?:/var/lib(?:/private)?|(?:/var)?/run)/nexus-svc-([^/.]+)[^/]*(?=/)")
 # A command's /tmp is empty at each start and a mount point cannot be renamed, so only deeper paths can be redirected.
 _IN_PRIVATE_TMP = re.compile(r"(?:/var)?/tmp/[^/]+(?=/)")
@@ -135,7 +135,8 @@ def validate_volume(value: object) -> VolumeMount:
 
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
-    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only; at most {MAX_VOLUMES}",
+    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared}}`, "
+    f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
     """Validate a list of volumes with distinct targets."""
@@ -332,7 +333,7 @@ def _is_inside(path: str, directory: str) -> bool:
 VOLUMES_KEY = Key(
     "volumes",
     validate_volumes,
-    "persistent [volumes](#volumes) and host directories: `data:/srv/data` mounts a named volume, and "
+    "persistent [volumes](../guides/volumes.md) and host directories: `data:/srv/data` mounts a named volume, and "
     "`/srv/media:/media` a host directory",
     "none: data that an instance writes can be lost with it",
 )
