@@ -17,7 +17,7 @@ from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 
 def endpoint_lines(cluster: Cluster, services: Services) -> list[str]:
     """Return an aligned line for each route and published port: `web  https://example.org/`."""
-    public = {host.name: _public_address(cluster, host) for host in cluster.hosts}
+    public = {host.name: public_address(cluster, host) for host in cluster.hosts}
     balancers = [public[host.name] for host in cluster.hosts_with_role("loadbalancer")]
     rows = []
     for service in services:
@@ -31,15 +31,15 @@ def route_urls(cluster: Cluster, routes: Iterable[Route]) -> dict[str, list[str]
     """Return the URLs of deployed routes by service. A route without a domain uses the first load balancer's address."""
     urls: dict[str, list[str]] = {}
     for balancer in cluster.hosts_with_role("loadbalancer")[:1]:
-        address = _public_address(cluster, balancer)
+        address = public_address(cluster, balancer)
         for route in routes:
-            url = _url(route.domain, route.path, address, in_maintenance=route.maintenance_page is not None)
+            url = route_url(route.domain, route.path, address, in_maintenance=route.maintenance_page is not None)
             urls.setdefault(route.service, []).append(url)
     return urls
 
 
-def _public_address(cluster: Cluster, host: Host) -> str:
-    """Return the address that SSH connects to. The host's own address can be private."""
+def public_address(cluster: Cluster, host: Host) -> str:
+    """Return the address that SSH connects to, with IPv6 in brackets. The host's own address can be private."""
     name = host.ssh
     with suppress(InputError, SshConfigError):  # such a host is already reported as unreachable
         name = resolve_ssh_settings(cluster.ssh, host.ssh, host.user, host.port).hostname
@@ -48,10 +48,11 @@ def _public_address(cluster: Cluster, host: Host) -> str:
 
 def _urls(service: Service, balancers: list[str]) -> Iterator[str]:
     for route in service.all_routes if balancers else ():
-        yield _url(route.domain, route.path, balancers[0], in_maintenance=bool(service.maintenance))
+        yield route_url(route.domain, route.path, balancers[0], in_maintenance=bool(service.maintenance))
 
 
-def _url(domain: str, path: str, balancer: str, *, in_maintenance: bool) -> str:
+def route_url(domain: str, path: str, balancer: str, *, in_maintenance: bool = False) -> str:
+    """Return a route's URL. The domain `*` is served over plain HTTP at `balancer`, a `public_address`."""
     origin = f"http://{balancer}" if domain == "*" else f"https://{domain}"
     return f"{origin}{path}{' (in maintenance)' if in_maintenance else ''}"
 

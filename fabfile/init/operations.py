@@ -18,6 +18,7 @@ from ..config.model.cluster import Cluster, Host
 from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
 from ..facts.model import Facts
+from ..health.endpoints import public_address, route_url
 from ..hosts.trust import trust_host
 from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
@@ -185,9 +186,10 @@ def _entry_points(cluster: Cluster, domains: Sequence[str]) -> tuple[list[str], 
     balancer = next(iter(cluster.hosts_with_role("loadbalancer")), None)
     if balancer is None:
         return [], [f"Give a host the role loadbalancer in {HOSTS_FILE}"] if domains else []
-    address = resolve_ssh_settings(cluster.ssh, balancer.ssh, balancer.user, balancer.port).hostname
+    url_host = public_address(cluster, balancer)
+    address = url_host.strip("[]")
     names = [name for name in dict.fromkeys(domains) if name != ANY_DOMAIN]
-    urls = [f"https://{name}/" for name in names]
+    urls = [route_url(name, "/", url_host) for name in names]
     if ANY_DOMAIN in domains:
-        urls.append(f"http://[{address}]/" if ":" in address else f"http://{address}/")
+        urls.append(route_url(ANY_DOMAIN, "/", url_host))
     return urls, [f"Point the DNS record of {name} at {address}" for name in names if name != address]
