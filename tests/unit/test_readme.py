@@ -9,10 +9,13 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from fabfile.common.resources import RESOURCES_DIR
-from tests.support.readme import README, code_blocks
+from tests.support.markdown import code_blocks
 from tests.support.terminal_recording import excerpt, render_svg, run_in_terminal
 
-COMMANDS = [shlex.split(line, comments=True) for block in code_blocks("sh") for line in block.splitlines()]
+README_FILE = RESOURCES_DIR / "README.md"
+README = README_FILE.read_text(encoding="utf-8")
+SCRIPTS = [block.text for block in code_blocks(README_FILE) if block.language == "sh"]
+COMMANDS = [shlex.split(line, comments=True) for script in SCRIPTS for line in script.splitlines()]
 
 
 def test_readme_has_under_1000_words() -> None:
