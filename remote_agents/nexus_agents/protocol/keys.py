@@ -28,6 +28,7 @@ RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
 PLACEMENT_FAILURES = "nexus/misfits"  # service -> host -> assignments.PlacementFailure
 BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display only
+SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
