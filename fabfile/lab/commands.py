@@ -24,7 +24,7 @@ def _log(text: str) -> None:
     help={
         "debian": "Debian release of all nodes: 12 or 13 (default: unchanged; a new lab uses this machine's OS)",
         "spare_debian": "Debian release of the spare node only; changing it erases the node",
-        "clouds": "put the nodes on three networks joined by a router, one of them behind NAT (default: unchanged)",
+        "clouds": "put the nodes on three networks with latency and packet loss, one behind NAT (default: unchanged)",
         "vm": "also start a virtual machine with its own kernel (requires root and Debian on amd64)",
     }
 )
@@ -81,6 +81,8 @@ def up(
     if clouds:
         for cloud in compose.CLOUDS:
             _log(f"{cloud.name} ({cloud.subnet}{', behind NAT' if cloud.behind_nat else ''}): {' '.join(cloud.nodes)}")
+        for (first, second), round_trip in compose.ROUND_TRIPS_MS.items():
+            _log(f"{first.name} to {second.name}: {round_trip} ms round trip, {compose.PACKET_LOSS:.0%} loss each way")
         _log(f"{compose.ORACLE_NODE} has Oracle Cloud's firewall rules: set firewall_coexist: true for it in hosts.yml")
     if vm:
         lab_vm.up(_log)

@@ -15,6 +15,7 @@ SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
 ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
 _SCRIPT_DIRECTORY = Path(__file__).parent / "node"
+_DELAY_PROGRAM = Path(__file__).with_name("delay_packets.py")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,8 @@ CLOUDS = (
     Cloud("cloud-b", "198.18.12", ("m2", SPARE)),
     Cloud("cloud-c", "198.18.13", ("m3", "w2"), behind_nat=True),
 )
+ROUND_TRIPS_MS = {(CLOUDS[0], CLOUDS[1]): 20, (CLOUDS[0], CLOUDS[2]): 80, (CLOUDS[1], CLOUDS[2]): 150}
+PACKET_LOSS = 0.01  # between clouds, in each direction
 _CLOUD_BY_NODE = {name: cloud for cloud in CLOUDS for name in cloud.nodes}
 # The same nodes with their addresses in the clouds. Each keeps its last octet.
 CLOUD_NODES = tuple(
@@ -185,15 +188,27 @@ def _router_service(image: str) -> dict[str, Any]:
         "pull_policy": "never",
         "container_name": container_name(ROUTER),
         "hostname": ROUTER,
-        "command": _script_command("cloud-router.sh", public, private),
+        "command": _script_command("cloud-router.sh", public, private, *_delay_command()),
+        "cpu_shares": 262144,  # the maximum, so that busy nodes do not add to the delays
         "cap_add": ["NET_ADMIN"],
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
         "cgroup": "private",
         "sysctls": {"net.ipv4.ip_forward": "1"},
-        "stop_signal": "SIGKILL",  # as PID 1, sleep ignores SIGTERM
+        "stop_signal": "SIGKILL",  # as PID 1, Python ignores SIGTERM
         "restart": "no",
         "networks": {cloud.name: {"ipv4_address": cloud.router} for cloud in CLOUDS},
     }
+
+
+def _delay_command() -> list[str]:
+    """Return the command that applies ROUND_TRIPS_MS and PACKET_LOSS in the router."""
+    links = []
+    for pair, round_trip in ROUND_TRIPS_MS.items():
+        for source, target in (pair, pair[::-1]):
+            # Replies to a cloud behind NAT are addressed to the router.
+            destinations = f"{target.subnet},{source.router}" if target.behind_nat else target.subnet
+            links.append(f"{source.subnet}:{destinations}:{round_trip / 2:g}")
+    return ["python3", "-c", _DELAY_PROGRAM.read_text(), str(PACKET_LOSS), *links]
 
 
 def _script_command(name: str, *arguments: str) -> list[str]:

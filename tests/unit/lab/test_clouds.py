@@ -42,13 +42,13 @@ def test_node_differs_only_in_its_network(name: str) -> None:
 
 def test_router_joins_all_clouds_and_hides_the_third() -> None:
     assert list(ROUTER["networks"]) == list(SUBNETS)
-    assert ROUTER["command"][4:] == [f"{SUBNETS['cloud-a']},{SUBNETS['cloud-b']}", SUBNETS["cloud-c"]]
+    assert ROUTER["command"][4:6] == [f"{SUBNETS['cloud-a']},{SUBNETS['cloud-b']}", SUBNETS["cloud-c"]]
     assert "ports" not in ROUTER
 
 
 def test_scripts_are_protected_from_variable_substitution() -> None:
     for service in CLOUDS["services"].values():
-        assert "$" not in service["command"][2].replace("$$", "")
+        assert "$" not in " ".join(service["command"]).replace("$$", "")
 
 
 def test_status_follows_the_compose_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
