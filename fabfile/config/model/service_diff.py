@@ -9,7 +9,7 @@ from typing import Any
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.legacy import without_check_path
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import NetworkMode, ServiceSpec
+from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 
 from .ports import describe_opened_ports
 from .routes import restrictions
@@ -30,6 +30,7 @@ _INTERNAL_FIELDS = (
     "unverified",
     "run",
     "alone",
+    *VARIANT_KEYS,
 )
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
@@ -102,6 +103,8 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return f"new version: {release_step}{_describe_order(after, service)}"
     if before.static_sha256 != after.static_sha256:
         return "new static files"
+    if before.architectures != after.architectures:
+        return f"can run on {', '.join(after.architectures) or 'any architecture'}"
     if before.aliases != after.aliases:
         return "DNS names"
     if without_rollback_marker(before) == after:

@@ -13,11 +13,20 @@ from typing import Any
 
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.rollouts import Rollout
-from nexus_agents.protocol.spec import UNVERSIONED_KEYS, NetworkMode, RolledBackVersion, ServiceSpec, content_hash
+from nexus_agents.protocol.spec import (
+    UNVERSIONED_KEYS,
+    VARIANT_KEYS,
+    NetworkMode,
+    RolledBackVersion,
+    ServiceSpec,
+    content_hash,
+)
 
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
 _UNVERSIONED_FIELDS = UNVERSIONED_KEYS | {"secrets_digest"}
-_ALWAYS_CURRENT_FIELDS = _UNVERSIONED_FIELDS - {"name", "revision", "check_host", "in_place", "exclusive", "instead_of"}
+_ALWAYS_CURRENT_FIELDS = (
+    _UNVERSIONED_FIELDS - VARIANT_KEYS - {"name", "revision", "check_host", "in_place", "exclusive", "instead_of"}
+)
 # JSON key of a spec -> its key in services.yml, where that differs
 YAML_KEYS = {
     "memory_mb": "memory",

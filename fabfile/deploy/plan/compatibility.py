@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.routes import Route, Scheme
-from nexus_agents.protocol.spec import CheckKind, ServiceSpec
+from nexus_agents.protocol.spec import VARIANT_KEYS, CheckKind, ServiceSpec
 
 from ...artifacts.model import parse_version
 from ...common.errors import RefusedError
@@ -118,7 +118,8 @@ def _spec_features(spec: ServiceSpec) -> Features:
     """Return the features of the spec that agents of format 1 ignore."""
     data = to_data(spec)
     options = data.get("options", {}).keys() - {"network"}  # an option of release 0.2.0, unlike the spec's `network`
-    keys = (data.keys() - _FORMAT_1_KEYS - _DERIVED_KEYS) | (options & SPEC_KEY_FORMATS.keys())
+    # A deploy adds VARIANT_KEYS to unchanged services. Requiring them would rule out an upgrade of one host at a time.
+    keys = (data.keys() - _FORMAT_1_KEYS - _DERIVED_KEYS - VARIANT_KEYS) | (options & SPEC_KEY_FORMATS.keys())
     features = dict(sorted((_DISPLAY_NAMES.get(key, key), SPEC_KEY_FORMATS.get(key, _RELEASE_0_2_FORMAT)) for key in keys))
     if any(file.executable for file in spec.files):
         features["exec in files"] = _SCRIPTS_FORMAT

@@ -165,6 +165,9 @@ class RolledBackVersion(Extensible):
     source_sha256: str = field(default="", metadata=wire("source"))
 
 
+# JSON keys that describe a version's code. A version can gain an architecture without a restart, so they are not part of
+# the revision. Unlike the other unversioned keys, they stay with their version in a revert or a rollback.
+VARIANT_KEYS = frozenset(("architectures", "variants"))
 # JSON keys that can change without restarting instances. Every other key is part of the revision.
 UNVERSIONED_KEYS = frozenset(
     (
@@ -190,6 +193,7 @@ UNVERSIONED_KEYS = frozenset(
         "depends_on",
         "awaited_releases",
         "restart_id",
+        *VARIANT_KEYS,
     )
 )
 
@@ -252,6 +256,9 @@ class ServiceSpec(Extensible):
     release: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # runs once before a revision's first instance
     release_timeout: float = field(default=DEFAULT_RELEASE_TIMEOUT, metadata=OPTIONAL)
     release_image: str | None = field(default=None, metadata=OPTIONAL)
+    architectures: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # where it can run, sorted; empty means anywhere
+    # The value of `image` or `release_image` -> architecture -> the build that such hosts have under that name.
+    variants: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
     rolled_back_from: RolledBackVersion | None = field(default=None, metadata=wire("instead_of", omit=True))
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.
