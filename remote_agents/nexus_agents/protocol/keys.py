@@ -51,6 +51,8 @@ ALERT_HEARTBEAT = "nexus/alerts/outbox/heartbeat"  # alerts.Notification
 HOST_FACTS = "nexus/alerts/hosts/"  # alerts.HostFacts
 SILENCES = "nexus/alerts/silence/"  # alerts.Silence
 
+DNS_STATUS = "nexus/dns"  # dns.DnsStatus
+
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRIFT_REPORTS = "nexus/checks/"  # monitoring.DriftReport
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold

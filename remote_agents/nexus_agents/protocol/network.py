@@ -54,6 +54,8 @@ class ClusterHost:
     # Instances must not reach SSH at a host's addresses outside the mesh either.
     external_addresses: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     ssh_ports: tuple[int, ...] = field(default=(22,), metadata=OPTIONAL)
+    # What public DNS records contain for a load balancer: IPv4 and IPv6. Set only with `dns` in hosts.yml.
+    public_addresses: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     # As the operator has probed them. None is unknown, which does not restrict placement.
     architecture: str | None = field(default=None, metadata=OPTIONAL)  # amd64 or arm64
     allocatable_mb: int | None = field(default=None, metadata=OPTIONAL)  # see `capacity.allocatable_mb`
