@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol import drift
+from nexus_agents.protocol import drift, keys
 
 from ..config.model.cluster import Host, Role
 
@@ -85,10 +85,12 @@ AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worke
 AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values())
 AGENT_ZIPAPP = "/usr/local/lib/nexus/nexus-agents.pyz"
 STOP_INSTANCE_SCRIPT = "/usr/local/lib/nexus/stop-instance.sh"
+SERVICES_SLICE_FILE = SYSTEMD_DIRECTORY + keys.SERVICES_SLICE
 AGENT_UNIT_FILE_FORMAT = SYSTEMD_DIRECTORY + "nexus-{}.service"
 AGENT_PATHS = (
     AGENT_ZIPAPP,
     STOP_INSTANCE_SCRIPT,
+    SERVICES_SLICE_FILE,
     *(f"/etc/nexus/{agent}.json" for agent in AGENT_BY_ROLE.values()),
     *(f"/etc/nexus/secret-{agent}-token" for agent in AGENT_BY_ROLE.values()),
     *(AGENT_UNIT_FILE_FORMAT.format(agent) for agent in AGENT_BY_ROLE.values()),

@@ -3,12 +3,13 @@
 #
 # usage: instance-network.sh attach ID                         create a command's network namespace, nexus-ID
 #        instance-network.sh detach ID                         disconnect it, after its process has been stopped
-#        instance-network.sh docker-run ID|- RESOLVER ARG...   become `docker run ARG...`; with `-`, only set its DNS server
+#        instance-network.sh docker-run ID|- RESOLVER ARG...   become `docker run ARG...` in nexus.slice; `-`: no address
 #        instance-network.sh release ID                        free the address of a one-off run
 #        instance-network.sh configure-host 0|1                set routes and sysctls; 1 if the host has published ports
 #        instance-network.sh rebind-resolver                   mount resolv.conf into the running commands again
 #        instance-network.sh dns                               become dnsmasq
-# ID is an instance's address, or the name of a one-off run, which gets a free address. RESOLVER is `recursive` or `internal`.
+# ID is an instance's address, or the name of a one-off run, which gets a free address.
+# RESOLVER is `recursive`, `internal` or `none`.
 #
 # The interface group of a bridge port ends in the last octet of its address. The router's rules drop frames with any other IP or
 # MAC address, and an instance cannot change the host's end of its veth pair.
@@ -198,9 +199,22 @@ bind_container() {
   docker kill "$container"
 }
 
+# Docker's systemd driver takes the name of a slice, and cgroupfs its path. `docker info` is slow, so it runs once per daemon.
+cgroup_parent() {
+  daemon=$(cat /run/docker.pid 2>/dev/null) || daemon=$$
+  if ! read -r cached driver 2>/dev/null <"$runtime/cgroup-driver" || [ "$cached" != "$daemon" ] || [ -z "$driver" ]; then
+    driver=$(/usr/bin/docker info --format '{{.CgroupDriver}}' 2>/dev/null) || driver=
+    echo "$daemon $driver" >"$runtime/cgroup-driver" || :
+  fi
+  if [ "$driver" = systemd ]; then echo nexus.slice; else echo /nexus.slice; fi
+}
+
 docker_run() {
   id=$1
-  [ "$2" = recursive ] || resolver=$internal_resolver
+  case "$2" in
+    internal) resolver=$internal_resolver ;;
+    none) resolver= ;;
+  esac
   shift 2
   if [ "$id" != - ]; then
     ensure_docker_network </dev/null
@@ -210,7 +224,8 @@ docker_run() {
     (bind_container "$id_file" </dev/null >/dev/null &)
     set -- --network "$network" --ip "$address" --mac-address "$mac" --cidfile "$id_file" "$@"
   fi
-  exec /usr/bin/docker run --dns "$resolver" "$@"
+  [ -z "$resolver" ] || set -- --dns "$resolver" "$@"
+  exec /usr/bin/docker run --cgroup-parent "$(cgroup_parent </dev/null)" "$@"
 }
 
 # The host answers ARP for every address, so traffic between two local instances is routed and filtered like all other.

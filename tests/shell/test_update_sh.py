@@ -114,9 +114,11 @@ def test_units_running_replaced_files_are_listed_once(shell: str, tmp_path: Path
     process(root, 14, "7f10-7f20 r-xp 00000000 00:01 5   /memfd:x (deleted)", "0::/system.slice/ssh.service")
     process(root, 15, replaced, "0::/user.slice/user-0.slice/session-3.scope")
     process(root, 16, replaced, "0::/system.slice/docker-0a.scope")
+    process(root, 17, replaced, "0::/nexus.slice/nexus-svc-web.service")
     assert parse_package_status("w1", run(shell, tmp_path, "look").stdout).stale_units == (
         "cron.service",
         "getty@tty1.service",
+        "nexus-svc-web.service",
     )
 
 

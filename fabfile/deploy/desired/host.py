@@ -15,7 +15,15 @@ from ...facts.addresses import HostAddress
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
-from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY, router_units
+from ...facts.paths import (
+    CADDY_BINARY,
+    CADDYFILE,
+    IDENTITY_FILE,
+    MESH_PEERS_FILE,
+    SERVICES_SLICE_FILE,
+    SYSTEMD_DIRECTORY,
+    router_units,
+)
 from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
@@ -45,6 +53,7 @@ class ClusterContext:
         placements: Volume name -> the host that stores it.
         existing_service_files: The service files on each host. They are retained if there is no services.yml.
         retained_files: The secrets and files of earlier service versions that each worker keeps.
+        allocatable_mb: The memory that the services of each worker may use together. None or missing means no limit.
         allowed_addresses: The hosts' own addresses, from which every firewall allows SSH. Derived.
         managers: The addresses that every Consul agent joins. Derived.
         network: The range of the cluster network. Derived.
@@ -68,6 +77,7 @@ class ClusterContext:
     placements: Mapping[str, str] = field(default_factory=dict)
     existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     retained_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
+    allocatable_mb: Mapping[str, int | None] = field(default_factory=dict)
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
     managers: tuple[str, ...] = field(init=False, compare=False, repr=False)
     network: str = field(init=False, compare=False, repr=False)
@@ -115,6 +125,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
         parts.append(scheduled_drills_manifest(context.cluster, host))
     if host.has_role("worker"):
+        parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
         existing = context.existing_service_files.get(host.name, ())
         registries, retained = context.cluster.registries, context.retained_files.get(host.name, ())
         parts.append(
@@ -148,6 +159,11 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         directories=(Directory("/etc/nexus", "0755", "root", "root"),),
         files=(text_file(IDENTITY_FILE, json.dumps(identity) + "\n"), recover),
     )
+
+
+def _slice_manifest(allocatable_mb: int | None) -> Manifest:
+    """The slice has no `Unit`, because a restart would stop every service. systemd starts it with the first instance."""
+    return Manifest(files=(text_file(SERVICES_SLICE_FILE, render_template("systemd/nexus.slice.j2", allocatable_mb)),))
 
 
 def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:

@@ -243,6 +243,8 @@ def plan_deploy(
     if len(levels) > 1 or min(deployed.values(), default=FULL_SECURITY_LEVEL) < FULL_SECURITY_LEVEL:
         checks.require_reachable([_with_security_hint(f) for f in errors])
     copies = HostCopies(facts, secrets.services, read_stored)
+    listed = published.hosts if published else None
+    hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, {h.name for h in selected})
     context = ClusterContext(
         cluster,
         cluster_id,
@@ -258,6 +260,7 @@ def plan_deploy(
         legacy_ufw=frozenset(name for name, fact in facts.items() if fact.legacy_ufw),
         node_ids=existing_node_ids(facts),
         unmanaged_chains=known_chains(facts),
+        allocatable_mb={name: host.allocatable_mb for name, host in hosts.hosts.items()},
         services=services,
         placements=(published or Published()).volume_hosts,
         existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
@@ -276,8 +279,6 @@ def plan_deploy(
         if drift is None
         else bool(drift)
     )
-    listed = published.hosts if published else None
-    hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, plans)
     established = listed.hosts.keys() & identities.keys() if listed else ()
     return DeployPlan(
         cluster,

@@ -64,7 +64,7 @@ _UNSUPPORTED_DIRECTIVES = {
     "SupplementaryGroups": "only one group is supported; use user: NAME:GROUP",
     "LoadCredential": "list it under secret_files, and have the program read /run/secrets/NAME",
     "KillSignal": "a service is always stopped with SIGTERM",
-    "OOMScoreAdjust": "all services have the same value",
+    "OOMScoreAdjust": "it depends on whether the service sets memory",
 }
 
 _EXEC_PREFIXES = "-@:+!"

@@ -78,6 +78,7 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
+SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
 INSTANCE_PREFIX = "nexus-svc-"
 
 

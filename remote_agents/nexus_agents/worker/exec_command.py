@@ -18,7 +18,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..protocol.assignments import Assignment
 from ..protocol.codec import decode
-from ..protocol.keys import instance_id, unit_name
+from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.spec import ServiceSpec
 from . import network
 from .attached import EXIT_CANNOT_RUN, AttachedProcess
@@ -87,7 +87,7 @@ class CommandRunner:
         try:
             prepare_one_off(self._spec, name, self._host)
             if is_container:
-                systemctl("start", "docker.service")  # Docker may not have been started since boot
+                systemctl("start", "docker.service", SERVICES_SLICE)  # they may not have been started since boot
                 if owner_argv := secret_owner_argv(one_off):
                     subprocess.run(owner_argv, stdin=subprocess.DEVNULL, check=False)
                 docker_run = network.docker_run(one_off)

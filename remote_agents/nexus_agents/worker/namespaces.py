@@ -66,6 +66,7 @@ def make_enter_hook(pid: int) -> Callable[[], None]:
     def enter() -> None:
         libc.prctl(_SET_DUMPABLE, 0, 0, 0, 0)  # the service must not reach this process through /proc before the exec
         _join_cgroup(pid)
+        _copy_oom_score(pid)
         _copy_open_file_limit(pid)
         for file in namespace_fds:
             if libc.setns(file, 0):
@@ -89,6 +90,16 @@ def make_enter_hook(pid: int) -> Callable[[], None]:
             os.chdir(directory)
 
     return enter
+
+
+def _copy_oom_score(pid: int) -> None:
+    """Use the instance's OOM score, or the kernel would kill services first when this process uses all the memory."""
+    with (
+        contextlib.suppress(OSError),
+        open(f"/proc/{pid}/oom_score_adj", "rb") as source,
+        open("/proc/self/oom_score_adj", "wb") as target,
+    ):
+        target.write(source.read())
 
 
 def _copy_open_file_limit(pid: int) -> None:

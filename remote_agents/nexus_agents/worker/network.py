@@ -47,7 +47,7 @@ def service_lines(spec: ServiceSpec, targets: Collection[str] = ()) -> list[str]
 def docker_run(spec: ServiceSpec) -> list[str]:
     """Return the command that takes the arguments of `docker run`. Its process becomes the Docker client."""
     if spec.network is NetworkMode.NONE:
-        return ["/usr/bin/docker", "run"]
+        return ["/bin/sh", SCRIPT, "docker-run", "-", "none"]
     # The internal resolver refuses outside names, so that clients go on to the service's own DNS servers.
     resolver = "internal" if spec.options.dns else "recursive"
     return ["/bin/sh", SCRIPT, "docker-run", _attachment(spec) if spec.network is NetworkMode.CLUSTER else "-", resolver]

@@ -23,7 +23,7 @@ from typing import NamedTuple
 from ..common.runtime import Thread, now, sleep
 from ..common.unix_http import UnixConnection
 from ..protocol.assignments import Assignment
-from ..protocol.keys import instance_id, unit_name
+from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.monitoring import InstanceStats, WorkerStats
 from ..protocol.reports import InstanceState, WorkerReport
 from ..protocol.spec import ServiceSpec
@@ -33,7 +33,6 @@ MEASURE_INTERVAL = 1.0  # seconds
 DOCKER_SOCKET = "/run/docker.sock"
 DOCKER_TIMEOUT = 3.0  # seconds
 CGROUP_ROOT = Path("/sys/fs/cgroup")
-_SLICE = "system.slice"
 _NS_PER_TICK = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 _PAGE_SIZE = os.sysconf("SC_PAGE_SIZE")
 _UNIT_CGROUP = re.compile(rf"/({re.escape(unit_name('*')).replace(re.escape('*'), '[^/]+')})$", re.MULTILINE)
@@ -257,13 +256,18 @@ class ServiceStats:
 
 def unit_usage(unit: str, root: Path = CGROUP_ROOT) -> Usage | None:
     """Read a unit's usage from its cgroup (v2, then v1). Return None if the cgroup has no accounting."""
+    # An instance that an earlier release started stays in system.slice until it is replaced.
+    return _cgroup_usage(f"{SERVICES_SLICE}/{unit}", root) or _cgroup_usage(f"system.slice/{unit}", root)
+
+
+def _cgroup_usage(path: str, root: Path) -> Usage | None:
     with contextlib.suppress(OSError, ValueError, KeyError):
-        group = root / _SLICE / unit
+        group = root / path
         cpu = _read_stat_file(group / "cpu.stat")["usage_usec"] / 1e6
         return cpu, _read_int(group / "memory.current") - _read_stat_file(group / "memory.stat")["inactive_file"]
     with contextlib.suppress(OSError, ValueError, KeyError):
-        cpu = _read_int(root / "cpuacct" / _SLICE / unit / "cpuacct.usage") / 1e9
-        group = root / "memory" / _SLICE / unit
+        cpu = _read_int(root / "cpuacct" / path / "cpuacct.usage") / 1e9
+        group = root / "memory" / path
         return cpu, _read_int(group / "memory.usage_in_bytes") - _read_stat_file(group / "memory.stat")[
             "total_inactive_file"
         ]

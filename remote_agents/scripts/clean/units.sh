@@ -27,6 +27,7 @@ stop_units() {
     for unit; do rm -f "$root/run/systemd/system/$unit"; done
     say "step stop $*"
   fi
+  if is_managed_unit nexus.slice; then live systemctl stop nexus.slice 2>/dev/null || :; fi
   disable_units nexus-dns.service nexus-router.service consul.service caddy.service
 }
 

@@ -171,9 +171,9 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
         "slow-disk",
         {},
         "hello",
-        "grep -q ' 200000$' /sys/fs/cgroup/blkio/system.slice/$unit/"
+        "grep -q ' 200000$' /sys/fs/cgroup/blkio/nexus.slice/$unit/"
         "blkio.throttle.read_bps_device "
-        "|| grep -q 'rbps=200000 ' /sys/fs/cgroup/system.slice/$unit/io.max",
+        "|| grep -q 'rbps=200000 ' /sys/fs/cgroup/nexus.slice/$unit/io.max",
     ),
     ("kill-agent", {}, "w2", ""),
     ("kill-balancer", {}, "lb1", ""),

@@ -271,7 +271,7 @@ systemctl stop nexus-firewall-undo.timer nexus-orchestrator-undo.timer
 systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
 systemctl disable --now nexus-alerts nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
 systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
-systemctl stop 'nexus-netns@*'
+systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-firewall
 systemctl disable --now nexus-mesh
@@ -285,7 +285,7 @@ rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.
 rm -f /usr/local/bin/consul /usr/local/bin/caddy
 rm -rf /var/lib/nexus-* /var/lib/private/nexus-svc-*
 rm -rf /run/nexus-* /run/systemd/system/nexus-svc-* /run/systemd/system/nexus-pull-* /run/systemd/system/nexus-release-*
-cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nftables.service.d
+cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nexus.slice nftables.service.d
 rm -rf netfilter-persistent.service.d iptables.service.d
 systemctl daemon-reload
 systemctl reset-failed

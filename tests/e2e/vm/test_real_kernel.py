@@ -82,6 +82,18 @@ def test_cgroup_v2_enforces_the_memory_limits(cluster: VirtualMachine) -> None:
         assert f"oom_memcg={cgroup.removeprefix('/sys/fs/cgroup')}," in kills
 
 
+def test_services_together_cannot_use_the_memory_of_the_system(cluster: VirtualMachine) -> None:
+    for pid_command in (COMMAND_PID, CONTAINER_PID):
+        assert cgroup_of(cluster, pid_command).startswith("/sys/fs/cgroup/nexus.slice/")
+    assert cluster.run("vm", "cd /sys/fs/cgroup; cat nexus.slice/cpu.weight system.slice/cpu.weight") == "25\n100\n"
+    pids = f"systemctl show --property MainPID {' '.join(UNITS)}; {COMMAND_PID}; {CONTAINER_PID}"
+    before = cluster.run("vm", pids)
+    hog = cluster.ssh("systemd-run --wait -G --slice nexus.slice busybox dd if=/dev/zero of=/dev/null bs=800M count=1")
+    assert hog.returncode != 0
+    assert "oom_memcg=/nexus.slice," in cluster.run("vm", "journalctl --dmesg --grep oom-kill: --output cat")
+    assert cluster.run("vm", pids) == before
+
+
 def test_cluster_recovers_from_a_reboot(cluster: VirtualMachine) -> None:
     boot_id, rules = cluster.run("vm", BOOT_ID), cluster.run("vm", RULES)
     cluster.inv_ok("host.reboot", "vm", "--allow-downtime", "--yes", timeout=LIMIT)
@@ -110,7 +122,7 @@ def test_service_recovers_from_a_kill_service_drill(cluster: VirtualMachine) -> 
 def test_destroy_removes_the_cluster(cluster: VirtualMachine) -> None:
     output = cluster.inv_ok("destroy", "--cluster", "vm", "--volumes", "--yes", timeout=LIMIT)
     assert "Docker's client" not in output
-    units = cluster.run("vm", "systemctl list-units --no-legend --plain 'nexus-*' 'consul*' 'caddy*'")
+    units = cluster.run("vm", "systemctl list-units --no-legend --plain 'nexus*' 'consul*' 'caddy*'")
     assert units == ""
     assert cluster.run("vm", "find /etc /var/lib /usr/local -name 'nexus*' ! -name 'nexus-lab*' -o -name 'consul*'") == ""
     assert "nexus" not in cluster.run("vm", "nft list tables; ls /sys/class/net; ip netns list; docker network ls")

@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
-from ...protocol.keys import instance_id, service_of
+from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
 from .. import network
 from ..files.staging import SECRETS_MOUNT, mounts
@@ -28,6 +28,7 @@ _ARGUMENT_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", "\n": "\
 OPEN_FILES = (65536, 524288)  # soft and hard limit of a command; the hard one is systemd's default
 
 # Do not reword rendered text, here or in the other unit templates: an upgrade must leave every unit byte-identical.
+# CPUWeight= has its default value. Setting it divides CPU time between instances instead of between their threads.
 _UNIT_HEADER = """\
 # Made by nexus-worker, which follows its orders: an edit here is undone. See `inv service.list`.
 [Unit]
@@ -45,6 +46,8 @@ KillMode={kill_mode}
 SyslogIdentifier={name}
 LogExtraFields=NEXUS_SERVICE={service} NEXUS_REVISION={value}
 CPUAccounting=yes
+Slice={slice}
+CPUWeight=100
 """
 _HARDENING = """\
 NoNewPrivileges=yes
@@ -91,6 +94,7 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
         stop=f"{spec.stop_timeout + has_stop_script * _STOP_MARGIN:g}",
         kill_mode="mixed" if has_stop_script else "control-group",
         service=spec.name,
+        slice=SERVICES_SLICE,
     )
     oneshot = (
         _ONESHOT_SETTINGS.format(timeout=spec.schedule.timeout if spec.schedule else DEFAULT_JOB_TIMEOUT)
@@ -105,6 +109,15 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
 def _runs_once(spec: ServiceSpec) -> bool:
     """Return whether it is a job run or a one-off run. systemd skips ExecStop= while a oneshot unit is running."""
     return spec.is_job_run or service_of(spec.name) != spec.name
+
+
+def _oom_score(spec: ServiceSpec) -> int:
+    """Return the OOM score adjustment: the thousandths of the available memory that the kernel adds to the usage.
+
+    Every service is killed before the system's programs. One without `memory` goes first, because only it can use more
+    than placement has counted.
+    """
+    return 200 if spec.memory_mb else 900
 
 
 def _stop_settings(spec: ServiceSpec) -> list[str]:
@@ -154,6 +167,7 @@ def _process_settings(spec: ServiceSpec) -> list[str]:
         *(f"BindReadOnlyPaths={source}:{_staged_target(target)}" for source, target in mounts(spec, RUNTIME_DIR)),
         *_secret_copy_settings(spec),
         *_stop_settings(spec),
+        f"OOMScoreAdjust={_oom_score(spec)}",
     ]
     if privileged_port:
         lines.append(f"AmbientCapabilities={capability}")
@@ -237,7 +251,7 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
     """
     container, options = instance_id(spec.instance), spec.options
     run = [*stop_wrapper(spec), *network.docker_run(spec), "--rm", "--name", container]
-    run += ["--env-file", env_path(spec.instance), "--log-driver", "none"]
+    run += ["--env-file", env_path(spec.instance), "--log-driver", "none", "--oom-score-adj", str(_oom_score(spec))]
     run += ["--security-opt", "no-new-privileges", "--pull", "never", *docker_flags.option_flags(options)]
     run += network.docker_flags(spec, host, _mount_targets(spec))
     if spec.user:

@@ -22,6 +22,8 @@ load_inject() {
   set -- --unit="nexus-fault-$id-load" --property=RuntimeMaxSec=$((ttl + 15))
   if [ "$fault" = burn-cpu ]; then
     [ "$amount" != all ] || amount=$(nproc)
+    # On a worker, the load stands for a busy service and has the same priority.
+    [ ! -e "$root/etc/systemd/system/nexus.slice" ] || set -- "$@" --slice=nexus.slice
     launch "$@" /bin/sh "$fault_dir/fault.sh" "$root" run "$id" burn "$amount" "load-of-$id."
   else
     launch "$@" --property=MemoryMax=$((amount + 64))M --property=MemorySwapMax=0 --property=OOMScoreAdjust=1000 \

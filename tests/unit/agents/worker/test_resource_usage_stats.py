@@ -32,10 +32,12 @@ NAMED_ONLY = {f"systemd/system.slice/{UNIT}/cgroup.procs": "1\n"}  # as in the l
 
 
 @pytest.mark.parametrize(("files", "expected"), [(V2, (2.5, 4000)), (V1, (2.5, 4000)), (NAMED_ONLY, None)])
-def test_unit_usage_is_read_from_cgroup(files: Mapping[str, str], expected: object, tmp_path: Path) -> None:
+@pytest.mark.parametrize("parent", ["nexus.slice", "system.slice"])
+def test_unit_usage_is_read_from_cgroup(files: Mapping[str, str], expected: object, parent: str, tmp_path: Path) -> None:
     for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
+        path = tmp_path / name.replace("system.slice", parent)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
     assert unit_usage(UNIT, tmp_path) == expected
 
 

@@ -373,6 +373,15 @@ def test_command_has_memory_and_cpu_limits() -> None:
     assert [k for _, k, _ in settings(render_unit(spec())) if k.startswith(("Memory", "CPUQ"))] == []
 
 
+@pytest.mark.parametrize(("memory_mb", "score"), [(256, "200"), (None, "900")])
+def test_instance_is_in_the_slice_and_is_killed_first_without_a_memory_limit(memory_mb: int | None, score: str) -> None:
+    command, container = render_unit(spec(memory_mb=memory_mb)), render_unit(spec(image="nginx", memory_mb=memory_mb))
+    assert values(command, "Slice") == values(container, "Slice") == ["nexus.slice"]
+    assert values(command, "OOMScoreAdjust") == [score]
+    assert docker_run(values(container, "ExecStart")[0])[0]["--oom-score-adj"] == score
+    assert values(container, "OOMScoreAdjust") == []  # killing the Docker client frees almost nothing
+
+
 def test_pids_limit_is_rendered_only_when_set() -> None:
     assert values(render_unit(spec(pids_limit=99)), "TasksMax") == ["99"]
     assert docker_run(values(render_unit(spec(image="nginx", pids_limit=99)), "ExecStart")[0])[0]["--pids-limit"] == "99"
@@ -449,6 +458,7 @@ def test_docker_run_has_specified_flags_image_and_arguments(
         "--name": f"nexus-svc-{name}",
         "--env-file": env_path(name),
         "--log-driver": "none",
+        "--oom-score-adj": "200",
         "--security-opt": "no-new-privileges",
         "--pull": "never",
         "--publish": "8080:80",
