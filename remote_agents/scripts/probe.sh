@@ -28,7 +28,8 @@ machine() {
   programs=$root/usr/local/bin
   if cd -P "$programs" 2>/dev/null; then programs=$PWD; fi   # it may be a symlink into another mount
   set -- /proc/meminfo /proc/cpuinfo /proc/net/route /proc/self/mounts "$root/etc/passwd"
-  for file in "$root/etc/os-release" "$state/current/manifest"; do
+  cgroup=$root/sys/fs/cgroup
+  for file in "$root/etc/os-release" "$state/current/manifest" "$cgroup/memory.max" "$cgroup/memory/memory.limit_in_bytes"; do
     [ ! -r "$file" ] || set -- "$@" "$file"
   done
   awk -v programs="$programs" -v packages="$root/var/lib/dpkg" '
@@ -40,7 +41,9 @@ machine() {
           mount[dir] = $2; options[dir] = "," $4 ","
         }
     }
-    FILENAME ~ /meminfo$/ && $1 == "MemTotal:" { print "memory_kb", $2 }
+    FILENAME ~ /meminfo$/ && $1 == "MemTotal:" { memory = $2 }
+    # In a container, meminfo describes the whole machine, and the root cgroup has the limit.
+    FILENAME ~ /\/memory\.(max|limit_in_bytes)$/ && /^[0-9]+$/ && $1 / 1024 < memory { memory = $1 / 1024 }
     FILENAME ~ /cpuinfo$/ && $1 == "processor" { cpus++ }
     # The default route has the destination 00000000.
     FILENAME ~ /route$/ && $2 == "00000000" { print "route dev", $1 }
@@ -50,7 +53,7 @@ machine() {
     FILENAME ~ /manifest$/ { print "current-manifest " $0 }
     FILENAME ~ /os-release$/ && /^(ID|VERSION_ID|PRETTY_NAME)=/ { gsub(/"/, ""); sub(/=/, " "); print "os." $0 }
     END {
-      print "users" users; print "cpus", cpus + 0
+      print "users" users; print "cpus", cpus + 0; printf "memory_kb %.0f\n", memory
       for (dir in options) if (options[dir] ~ /,noexec,/) print "noexec", dir, mount[dir]
     }' "$@"
   if [ -x "$root/usr/lib/apt/apt-helper" ]; then say "zstd apt"; fi   # see unpack_zstd in apply/receive.sh

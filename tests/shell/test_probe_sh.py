@@ -74,6 +74,16 @@ def test_probe_reports_os_accounts_and_resources(shell: str, root: Path) -> None
     assert facts.python >= (3,)
 
 
+@pytest.mark.parametrize(
+    ("file", "unlimited"), [("memory.max", b"max\n"), ("memory/memory.limit_in_bytes", b"9223372036854771712\n")]
+)
+def test_memory_honors_the_limit_of_a_container(shell: str, root: Path, file: str, unlimited: bytes) -> None:
+    put(root, f"/sys/fs/cgroup/{file}", unlimited)
+    assert probe(shell, root, HCL).memory_kb == int(Path("/proc/meminfo").read_text().split()[1])
+    put(root, f"/sys/fs/cgroup/{file}", b"536870912\n")
+    assert probe(shell, root, HCL).memory_kb == 512 * 1024
+
+
 def test_undeployed_host_has_empty_deploy_facts(shell: str, root: Path) -> None:
     facts = probe(shell, root, HCL, "/usr/local/bin/consul", previous=True)
     assert facts.files == {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
+from nexus_agents.protocol.capacity import allocatable_mb
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 
 from ...config.model.cluster import Cluster, Host
@@ -12,6 +13,8 @@ from ...config.model.secrets import Secrets
 from ...facts.addresses import UNSPECIFIED, HostAddress
 from ...facts.model import Facts
 from ...facts.paths import IDENTITY_FILE
+
+_MEMORY_TOLERANCE = 0.01  # of the total, which varies slightly between boots and kernel versions
 
 
 def desired_hosts(
@@ -39,11 +42,13 @@ def desired_hosts(
             hosts[name] = known[name]
         elif name in secrets.mesh and (name in selected or is_deployed):
             mesh = host_address(cluster.network, secrets.mesh[name].subnet)
-            hosts[name] = _entry(host, mesh, addresses.get(name), fact)
+            hosts[name] = _entry(host, mesh, addresses.get(name), fact, known.get(name))
     return DesiredHosts(range=cluster.network, hosts=hosts)
 
 
-def _entry(host: Host, mesh: str, address: HostAddress | None, facts: Facts | None) -> ClusterHost:
+def _entry(
+    host: Host, mesh: str, address: HostAddress | None, facts: Facts | None, known: ClusterHost | None
+) -> ClusterHost:
     external = {address.bind, address.advertise, *address.others} - {UNSPECIFIED} if address else set()
     # Behind port forwarding, sshd listens on another port than the one in hosts.yml.
     ports = {host.port, facts.ssh_port if facts else None}
@@ -53,7 +58,17 @@ def _entry(host: Host, mesh: str, address: HostAddress | None, facts: Facts | No
         labels=dict(host.labels),
         external_addresses=tuple(sorted(ip for ip in external if ":" not in ip)),
         ssh_ports=tuple(sorted(port for port in ports if port)) or (22,),
+        architecture=facts.arch if facts else None,
+        allocatable_mb=_allocatable_mb(host, facts, known) if facts and host.has_role("worker") else None,
     )
+
+
+def _allocatable_mb(host: Host, facts: Facts, known: ClusterHost | None) -> int:
+    """Return the memory for services. A published value that is close enough stays, so that a reboot changes no plan."""
+    total = facts.memory_kb // 1024
+    measured = allocatable_mb(total, host.roles)
+    published = known.allocatable_mb if known and known.roles == host.roles else None
+    return published if published and abs(published - measured) <= total * _MEMORY_TOLERANCE else measured
 
 
 def diff_hosts(published: DesiredHosts | None, desired: DesiredHosts) -> tuple[str, ...]:
@@ -80,4 +95,6 @@ def _describe_fields(host: ClusterHost) -> dict[str, str]:
         "labels": ", ".join(f"{key}={value}" for key, value in sorted(host.labels.items())),
         "addresses": ", ".join((host.address, *host.external_addresses)),
         "SSH ports": ", ".join(map(str, host.ssh_ports)),
+        "architecture": host.architecture or "",
+        "memory for services": "" if host.allocatable_mb is None else f"{host.allocatable_mb} MiB",
     }
