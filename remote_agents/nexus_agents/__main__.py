@@ -18,7 +18,7 @@ import json
 import sys
 
 MIN_PYTHON = (3, 10)
-AGENTS = ("worker", "orchestrator", "release", "balancer", "router", "metrics", "alerts", "drill")
+AGENTS = ("worker", "orchestrator", "release", "balancer", "router", "metrics", "alerts", "records", "drill")
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
 
 
@@ -114,6 +114,10 @@ def main(argv: list[str]) -> int:
         from .alerts import agent as alerts_agent
 
         return alerts_agent.main(settings, token)
+    if argv[0] == "records":
+        from .records import agent as records_agent
+
+        return records_agent.main(settings, token)
     if argv[0] == "metrics":
         from .metrics import agent as metrics_agent
 

@@ -146,9 +146,10 @@ def test_pure_modules_do_no_io(path: Path) -> None:
 
 
 def test_host_code_imports_only_bundled_libraries() -> None:
-    """Hosts have the standard library, and the zipapp bundles dacite."""
+    """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs dnspython for RFC 2136."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}
-    assert [(relative(path), name) for path in sources(REMOTE) for name in top_level_imports(path) - available] == []
+    others = [(path, name) for path in sources(REMOTE) for name in top_level_imports(path) - available]
+    assert others == [(AGENTS / "records/rfc2136.py", "dns")]
 
 
 def test_no_package_shadows_a_library() -> None:

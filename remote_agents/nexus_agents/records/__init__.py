@@ -1,0 +1,1 @@
+"""The records agent, which points public DNS records at the healthy load balancers."""
