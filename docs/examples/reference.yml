@@ -23,6 +23,7 @@ caddy:
 
 # The range of the cluster network, in which each host gets a /24. It cannot change after the first deploy.
 network_range: 10.77.0.0/16
+timing: wan
 
 # Manage the hosts' firewall in a dedicated nftables table. Set it to `false` to manage the firewall yourself.
 firewall: true

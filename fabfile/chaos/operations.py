@@ -16,6 +16,7 @@ from ..console.output import print_message
 
 if TYPE_CHECKING:
     from nexus_agents.protocol.drills import DrillGuarantee
+    from nexus_agents.protocol.timing import TimingProfile
 
     from ..ssh.fleet import Fleet
     from .runner.drivers import PowerSwitch
@@ -42,18 +43,28 @@ def prepare_drill(fleet: Fleet, name: str, request: DrillRequest) -> PreparedDri
     from .runner.plan import plan_drill
     from .runner.preflight import list_unmanaged_containers, read_cluster_state
 
-    plan = plan_drill(get_fault(name), request, read_cluster_state(fleet), cluster_guarantees(fleet.cluster))
+    fault, state = get_fault(name), read_cluster_state(fleet)
+    plan = plan_drill(fault, request, state, cluster_guarantees(fleet.cluster, state.timing))
     if plan.fault.stops_containers:
         plan = replace(plan, unmanaged_containers=list_unmanaged_containers([fleet[host] for host in plan.target.hosts]))
     return PreparedDrill(plan, _require_power_switch(plan, fleet.cluster))
 
 
-def cluster_guarantees(cluster: Cluster) -> Mapping[str, DrillGuarantee]:
-    """Return the guarantee table with the stricter limits from hosts.yml applied."""
+def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) -> Mapping[str, DrillGuarantee]:
+    """Return the guarantee table with the stricter limits from hosts.yml applied.
+
+    Args:
+        timing: The deployed profile. The default is the one that hosts.yml sets, or LAN.
+    """
+    from nexus_agents.protocol.drills import guarantee_for
+
+    from ..network.timing import choose_profile
     from .faults.guarantees import GUARANTEES, tighten_guarantees
 
+    timing = timing or choose_profile(cluster, None, ())
+    table = {key: guarantee_for(key, guarantee, timing) for key, guarantee in GUARANTEES.items()}
     try:
-        return tighten_guarantees(GUARANTEES, cluster.promises)
+        return tighten_guarantees(table, cluster.promises)
     except InputError as error:
         raise InputError([f"{cluster.source.name}: {problem}" for problem in error.problems], error.hint or "") from None
 

@@ -70,6 +70,7 @@ def migrate(
     progress: ProgressListener,
     *,
     replan: Callable[[], DeployPlan],
+    connect: Callable[[DeployPlan], None],
     upgrade_hosts: Callable[[], None],
     replace_instances: Callable[[], None],
     close_old_ports: Callable[[], None],
@@ -78,6 +79,7 @@ def migrate(
 
     Args:
         replan: Probes the hosts and plans again, with the old ports open.
+        connect: Brings up the mesh, and measures it for later plans.
         upgrade_hosts: Step 4.
         replace_instances: Step 7. Raises Exit if a service does not become ready.
         close_old_ports: Step 8, which is a regular deploy.
@@ -85,13 +87,12 @@ def migrate(
     from ..consul_client.api import query_first_server
     from ..consul_client.snapshots import take_safety_snapshot
     from .rollout.gates import has_leader
-    from .rollout.network import connect_hosts
 
     servers = fleet.select(plan.running_managers())
     is_untouched = not any(_has_new_consul(plan, name) for name in plan.facts)
     if is_untouched and plan.secrets.management and servers and has_leader(servers):
         progress.notice("managers", f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')}")
-    connect_hosts(fleet, replan(), command, progress)
+    connect(replan())
     _move_consul(fleet, replan(), command, progress)
     upgrade_hosts()
     servers = fleet.select(plan.reachable_managers())

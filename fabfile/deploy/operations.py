@@ -32,6 +32,7 @@ from .plan.observe import (
     fetch_acl_drift,
     fetch_published_services,
     fetch_stored_file,
+    measure_unprofiled_cluster,
     probe_hosts,
     refuse_if_locked,
     refuse_orphans_and_duplicates,
@@ -249,6 +250,7 @@ def _prepare(
         options.adopt,
         published=published,
         drift=drift,
+        distances=measure_unprofiled_cluster(fleet, facts),
         read_stored=partial(fetch_stored_file, fleet),
     )
     plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
@@ -305,12 +307,12 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
     """Roll out pass by pass: the network if it has new links, then each security level."""
     from .mesh_migration import migrate
     from .plan.planner import plan_deploy
-    from .rollout.execute import roll_out
+    from .rollout.execute import TimingChangedError, roll_out
     from .rollout.network import connect_hosts
     from .wait import wait_for_services
 
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
-    images, is_first_pass = initial.images, True
+    images, distances, is_first_pass = initial.images, initial.distances, True
 
     def plan_pass(level: int, old_ports_open: bool = False) -> DeployPlan:
         """Plan the next pass. The hosts are probed again if an earlier one has changed them."""
@@ -332,16 +334,26 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             published,
             drift,
             old_ports_open,
+            distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
 
+    def connect(plan: DeployPlan) -> None:
+        nonlocal distances
+        distances += connect_hosts(fleet, plan, options.command, progress)
+
     def deploy_levels(levels: Sequence[int], old_ports_open: bool = False, publishes: bool = True) -> None:
-        nonlocal images
+        nonlocal images, distances
         for level in levels:
             if len(levels) > 1:
                 print_message(f"security level {level} of {levels[-1]}")
             plan = replace(plan_pass(level, old_ports_open), images=images, publishes=publishes)
-            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+            try:
+                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+            except TimingChangedError as change:
+                distances = change.distances
+                plan = replace(plan_pass(level), images=images, repeats_first_start=True)
+                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
             images = ImagePlan()  # already uploaded
 
     def replace_instances() -> None:
@@ -358,13 +370,14 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             options.command,
             progress,
             replan=partial(plan_pass, levels[0], old_ports_open=True),
+            connect=connect,
             upgrade_hosts=partial(deploy_levels, levels, old_ports_open=True, publishes=False),
             replace_instances=replace_instances,
             close_old_ports=partial(deploy_levels, levels[-1:]),
         )
     else:
         if initial.new_links and initial.running_managers():
-            connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
+            connect(plan_pass(levels[0]))
         deploy_levels(levels)
     record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 

@@ -6,10 +6,13 @@ import textwrap
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from nexus_agents.protocol.timing import LAN
+
 from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
 from ..console.terminal import create_console
 from ..console.verbosity import is_verbose
+from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 
@@ -112,6 +115,22 @@ def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
         yield SUMMARY
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
+    yield from _timing_lines(plan)
+
+
+def _timing_lines(plan: DeployPlan) -> Iterator[str]:
+    if plan.timing is None:
+        return
+    if plan.timing != (before := plan.deployed_timing or LAN):
+        reason = describe_distances(plan.distances[:1]) or f"set in {plan.cluster.source.name}"
+        change = f"{before.name} → " if plan.deployed_levels else ""
+        yield f"timing profile: {change}{describe_profile(plan.timing)}: {reason}"
+    elif plan.new_links and not plan.cluster.timing and plan.timing != MOST_TOLERANT:
+        effect = "Consul restarts on each host with" if plan.deployed_levels else "the cluster gets"
+        limit = f"{plan.timing.max_round_trip * 1000:.0f} ms"
+        yield f"if a round trip exceeds {limit}, {effect} the {MOST_TOLERANT.name} timing profile"
+    elif plan.timing != LAN:
+        yield f"timing profile: {describe_profile(plan.timing)}"
 
 
 def service_lines(plan: DeployPlan) -> Iterator[str]:
@@ -192,6 +211,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
         "images": list(image_lines(plan)),
+        "timing": plan.timing.name if plan.timing else None,
         "passes": len(plan.levels),
         "hosts": [
             {

@@ -41,6 +41,7 @@ class HostIdentity:
         host: The name that the host was deployed under, or an empty string if the file does not record it.
         network: The range of the cluster network, or an empty string if the host has not finished joining it.
         spec_format: The newest format of service specs that its agents support.
+        timing: The name of its timing profile, or an empty string if an earlier release deployed it.
     """
 
     cluster: str
@@ -51,6 +52,7 @@ class HostIdentity:
     host: str = ""
     network: str = ""
     spec_format: int = 1
+    timing: str = ""
 
     def had_role(self, role: Role) -> bool:
         """Return whether the role was deployed. Assume so if the file does not list roles."""
@@ -71,7 +73,15 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
         roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
         name, network = str(fields.get("host", "")), str(fields.get("network", ""))
         return HostIdentity(
-            str(fields["cluster"]), str(fields["id"]), security, serial, roles, name, network, int(fields.get("specs", 1))
+            str(fields["cluster"]),
+            str(fields["id"]),
+            security,
+            serial,
+            roles,
+            name,
+            network,
+            int(fields.get("specs", 1)),
+            str(fields.get("timing", "")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
         return None

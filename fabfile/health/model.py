@@ -7,11 +7,14 @@ from dataclasses import asdict, dataclass, field
 
 from nexus_agents.protocol import legacy
 from nexus_agents.protocol.monitoring import ConsulAccess
+from nexus_agents.protocol.timing import TimingProfile
 
 from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
+from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, expected_units
+from ..network.timing import deployed_profile
 from .drift import detect_drift, drift_report_lines
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
@@ -76,6 +79,7 @@ class ClusterHealth:
     cluster: Cluster
     consul: ConsulStatus
     hosts: tuple[HostHealth, ...]
+    timing: TimingProfile | None = None  # None if no reachable host records one
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -144,6 +148,7 @@ class ClusterHealth:
             "healthy": not self.problems,
             "primary": consul.services_health.primary,
             "epoch": consul.services_health.epoch,
+            "timing": self.timing.name if self.timing else None,
             "raft_leader": consul.leader,
             "raft_voters": list(consul.voters),
             "hosts": [
@@ -194,7 +199,7 @@ def evaluate_health(
         _host_health(host, facts.get(host.name), errors.get(host.name, ""), consul, units[host.name])
         for host in cluster.hosts
     )
-    return ClusterHealth(cluster, consul, tuple(hosts))
+    return ClusterHealth(cluster, consul, tuple(hosts), timing=deployed_profile(read_identities(facts).values()))
 
 
 def _host_health(

@@ -12,6 +12,7 @@ from rich.text import Text
 from ..common.formatting import pluralize, sanitize_line
 from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
+from ..network.timing import describe_profile
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
@@ -160,5 +161,7 @@ def _print_details(health: ClusterHealth) -> None:
     managers = health.cluster.hosts_with_role("manager")
     print(f"\nprimary: {services.primary or 'none'} (epoch {services.epoch})")
     print(f"Raft leader: {consul.leader or 'none'} ({len(consul.voters)} of {len(managers)} managers vote)")
+    if health.timing:
+        print(f"timing profile: {describe_profile(health.timing)}")
     if consul.leader:
         _print_wrapped("", summarize_drift_reports(services.drift_reports, [host.host.name for host in health.hosts]))

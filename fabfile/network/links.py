@@ -7,6 +7,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from nexus_agents.protocol.timing import LAN
+
 from ..common.errors import HostError, MultipleErrors, parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
@@ -39,7 +41,7 @@ class Link:
 
     Attributes:
         endpoint: The `ADDRESS:PORT` to which the source currently sends, or an empty string.
-        round_trip: The time of a full-size ping in seconds, if one returned.
+        round_trip: The shortest time of a full-size ping in seconds, if one returned.
     """
 
     source: str
@@ -62,7 +64,7 @@ def measure_links(
 
     def measure(remote: Remote) -> list[Link]:
         source, names = remote.host.name, sorted(targets[remote.host.name])
-        call = f"main({MESH_DEVICE!r}, {[addresses[name] for name in names]!r}, {timeout!r})"
+        call = f"main({MESH_DEVICE!r}, {[addresses[name] for name in names]!r}, {timeout!r}, {LAN.max_round_trip!r})"
         script = f"{load_python_script('check_mesh')}\n{call}\n"
         result = remote.run(["python3", "-I", "-S", "-"], [script.encode()], timeout=timeout + 30, repeat=True)
         with parsing_host_data(source, "the result of the mesh test"):
@@ -79,11 +81,12 @@ def measure_links(
 
 def require_links(
     fleet: Fleet, targets: Mapping[str, Collection[str]], addresses: Mapping[str, str], facts: Mapping[str, Facts]
-) -> None:
+) -> list[Link]:
     """Wait for a handshake and a full-size packet on each link. Raises MultipleErrors with the pairs that fail."""
     links, errors = measure_links(fleet, targets, addresses, HANDSHAKE_TIMEOUT)
     if errors := [*errors, *explain_failures(links, facts)]:
         raise MultipleErrors(errors)
+    return links
 
 
 def explain_failures(links: Iterable[Link], facts: Mapping[str, Facts]) -> Iterator[HostError]:

@@ -82,7 +82,7 @@ class Machine:
 
     def link_to(self, other: Machine, timeout: float = WAIT_SECONDS) -> tuple[str, str]:
         """Return the state of the link and its current endpoint."""
-        script = f"{load_python_script('check_mesh')}\nmain({MESH_DEVICE!r}, [{other.address!r}], {timeout})\n"
+        script = f"{load_python_script('check_mesh')}\nmain({MESH_DEVICE!r}, [{other.address!r}], {timeout}, 0.03)\n"
         [(state, endpoint, _)] = json.loads(self.namespace.run(f"{sys.executable} -I -S -", script))
         return state, endpoint
 

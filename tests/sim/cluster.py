@@ -66,7 +66,10 @@ class Cluster:
             assert host.consul.server is not None
             self.raft.servers[name] = host.consul.server
             runtime = str(host.run / "orchestrator")
-            AgentUnit(host, "orchestrator", {"preferred": None, "state": str(host.disk), "runtime": runtime})
+            timing = "wan" if name == MANAGERS[1] else "lan"  # as while a deploy changes the profile
+            AgentUnit(
+                host, "orchestrator", {"preferred": None, "timing": timing, "state": str(host.disk), "runtime": runtime}
+            )
         elif name in WORKERS:
             directories = {"state": str(host.disk), "run": str(host.run)}
             AgentUnit(host, "worker", {"host": name, "address": address(name), **directories})

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.timing import configured_profile
 from nexus_agents.router.model import Routing
 from tests.sim.fakes.caddy import FakeCaddy
 from tests.sim.fakes.release_units import Release
@@ -158,7 +159,9 @@ class AgentUnit:
         consul = loaded.consul.Consul("")
         if self.kind == "orchestrator":
             directories = Path(self.settings["state"]), Path(self.settings["runtime"])
-            self.agent = loaded.orchestrator.Orchestrator(consul, self.host.name, self.settings["preferred"], *directories)
+            self.agent = loaded.orchestrator.Orchestrator(
+                consul, self.host.name, self.settings["preferred"], *directories, configured_profile(self.settings)
+            )
         elif self.kind == "worker":
             self.agent = loaded.worker.WorkerAgent(self.settings, consul)
         elif self.kind == "router":

@@ -123,8 +123,8 @@ MUTANTS = (
         faults=UNLOCK_RESPONSE_LOST,
     ),
     Mutant("lost session is not recreated", LEASE, "Session.run", "self._id = None", "pass", ("P4",)),
-    Mutant("no lock-delay", LEASE, "", "LOCK_DELAY", "0.0", ("P5", "P1")),
-    Mutant("30-second lease", LEASE, "", "LEASE_DURATION", "30.0", ("P5",)),
+    Mutant("no lock-delay", LEASE, "Session._definition", "self._timing.lock_delay", "0.0", ("P5", "P1")),
+    Mutant("30-second lease", LEASE, "Lease.remaining", "self._duration", "30.0", ("P5",)),
     Mutant("epoch is not incremented", LOCK, "FencedLock.acquire", "known_epoch) + 1", "known_epoch)", ("P3", "P1")),
     Mutant(
         "epoch file is not written",

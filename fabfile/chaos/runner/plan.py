@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from nexus_agents.protocol.drills import DrillGuarantee
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
+from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
@@ -41,6 +42,7 @@ class ClusterState:
     addresses: Mapping[str, HostAddress]
     services: Services = field(default_factory=Services)
     consul_version: str = ""
+    timing: TimingProfile = LAN
 
     @property
     def passing(self) -> dict[str, int]:

@@ -9,12 +9,15 @@ import time
 from collections.abc import Sequence
 
 from nexus_agents.protocol.keys import INSTANCE_PREFIX
+from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import HostError, RefusedError
 from ...common.refusals import Refusal
 from ...consul_client.api import Consul
 from ...facts.addresses import resolve_addresses
+from ...facts.identity import read_identities
 from ...health.queries import fetch_consul_status, manager_remotes
+from ...network.timing import deployed_profile
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace import services_file
@@ -54,6 +57,7 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
         resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses()),
         services_file.load_services_file(cluster),
         _consul_version(fleet, str(status.server)),
+        deployed_profile(read_identities(facts).values()) or LAN,
     )
 
 

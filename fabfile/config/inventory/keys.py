@@ -12,6 +12,7 @@ import re
 from voluptuous import Invalid, MultipleInvalid
 
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS
+from nexus_agents.protocol.timing import PROFILES
 
 from ..model.cluster import ROLES
 from ..model.network import DEFAULT_RANGE, LAB_RANGE, MAX_RANGE_PREFIX, MIN_RANGE_PREFIX
@@ -106,6 +107,13 @@ def _validate_network_range(value: object) -> str:
     if network.prefixlen > MAX_RANGE_PREFIX:
         raise Invalid(f"is too small: each host gets a /24, so use /{MAX_RANGE_PREFIX} or larger")
     return str(network)
+
+
+@validator({"enum": list(PROFILES)}, " or ".join(f"`{name}`" for name in PROFILES))
+def _validate_timing(value: object) -> str:
+    if not isinstance(value, str) or value not in PROFILES:
+        raise Invalid(f"must be {' or '.join(PROFILES)}; omit the key to let the deploy choose")
+    return value
 
 
 @validator({"type": "number", "minimum": 0, "exclusiveMaximum": 1e6}, "a non-negative number")
@@ -310,6 +318,12 @@ INVENTORY_KEYS = (
         _validate_network_range,
         "the address range of the cluster network, in which each host gets a /24; it cannot change after the first deploy",
         f"`{DEFAULT_RANGE}`, which holds 239 hosts; `{LAB_RANGE}` in the lab",
+    ),
+    Key(
+        "timing",
+        _validate_timing,
+        "the [timing profile](../concepts/timing.md) for failure detection and elections",
+        "chosen from the measured round trips",
     ),
     Key("firewall", validators.validate_boolean, "whether Nexus Ops manages the hosts' firewall", "`true`"),
     Key(

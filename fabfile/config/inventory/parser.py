@@ -200,6 +200,7 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
         alerts=alerts.build_alert_settings(value["alerts"], snapshots.every) if "alerts" in value else None,
         metrics_from=tuple(value.get("metrics_from", ())),
         network_range=value.get("network_range"),
+        timing=value.get("timing"),
         ssh=SshDefaults(path(known_hosts), None if ssh_config == "none" else path(ssh_config), ssh_config != "none"),
     )
 

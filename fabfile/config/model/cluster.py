@@ -134,6 +134,7 @@ class Cluster:
         drills: The drill schedule, or None if scheduled drills are disabled.
         metrics_from: The networks from which Prometheus may scrape the hosts. Empty allows none.
         network_range: The configured range of the cluster network. `network` applies the default.
+        timing: The name of the timing profile, or None if the deploy chooses it.
     """
 
     name: str
@@ -158,6 +159,7 @@ class Cluster:
     alerts: AlertSettings | None = None
     metrics_from: tuple[str, ...] = ()
     network_range: str | None = None
+    timing: str | None = None
 
     @property
     def network(self) -> str:

@@ -12,6 +12,8 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from nexus_agents.protocol.timing import LAN, TimingProfile
+
 from ...artifacts.model import AgentProgram, VersionNumbers
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
@@ -62,6 +64,7 @@ def agents_manifest(
     program: AgentProgram,
     caddy: VersionNumbers | None,
     other_balancers: Iterable[str] = (),
+    timing: TimingProfile = LAN,
 ) -> Manifest:
     """Return the manifest of the agents for the host's roles.
 
@@ -81,6 +84,7 @@ def agents_manifest(
         settings = {
             "token": token_path,
             "told": f"{STATS_DIRECTORY}/{agent}",
+            "timing": timing.name,
             **_agent_settings(cluster, host, address, agent, caddy),
         }
         if agent == "balancer":

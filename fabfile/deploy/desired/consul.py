@@ -17,6 +17,8 @@ import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from nexus_agents.protocol.timing import LAN, TimingProfile
+
 from ...artifacts.model import Artifact
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
@@ -55,6 +57,7 @@ class ConsulView:
     grpc_tls: bool
     tls_block: bool
     level: int
+    timing: TimingProfile
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +76,7 @@ def consul_view(
     managers: tuple[str, ...],
     version: tuple[int, int, int],
     level: int,
+    timing: TimingProfile = LAN,
 ) -> ConsulView:
     """Return the template context for one host and Consul version."""
     return ConsulView(
@@ -88,6 +92,7 @@ def consul_view(
         grpc_tls=version >= (1, 14, 0),
         tls_block=version >= (1, 12, 0),
         level=level,
+        timing=timing,
     )
 
 

@@ -6,6 +6,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.timing import LAN, TimingProfile
+
 from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
@@ -78,6 +80,7 @@ class ClusterContext:
     existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     retained_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     allocatable_mb: Mapping[str, int | None] = field(default_factory=dict)
+    timing: TimingProfile = LAN
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
     managers: tuple[str, ...] = field(init=False, compare=False, repr=False)
     network: str = field(init=False, compare=False, repr=False)
@@ -116,14 +119,16 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if router_units(host):
         token = context.secrets.tokens[f"router/{host.name}"].secret
         parts.append(router_manifest(_network_view(context, host), host, token, context.agents))
-    parts.append(agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers))
+    parts.append(
+        agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
+    )
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
     if alerts := context.cluster.alerts:
         parts.append(alerts_manifest(context.cluster, alerts, host, context.addresses, context.secrets, context.agents))
     if host.has_role("manager"):
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
-        parts.append(scheduled_drills_manifest(context.cluster, host))
+        parts.append(scheduled_drills_manifest(context.cluster, host, context.timing))
     if host.has_role("worker"):
         parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
         existing = context.existing_service_files.get(host.name, ())
@@ -150,6 +155,7 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         "security": level,
         "secrets": context.secrets.serial,
         "specs": SPEC_FORMAT,
+        "timing": context.timing.name,
         **({} if context.old_addresses else {"network": context.network}),
     }
     recover = text_file(
@@ -199,7 +205,7 @@ def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
 def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
     address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
-    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level)
+    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level, context.timing)
     return consul_manifest(view, artifact, context.secrets)
 
 

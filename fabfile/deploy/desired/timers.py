@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
+from nexus_agents.protocol.timing import LAN, TimingProfile
+
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
@@ -95,7 +97,7 @@ class DrillTimerView:
     schedule: str
 
 
-def scheduled_drills_manifest(cluster: Cluster, host: Host) -> Manifest:
+def scheduled_drills_manifest(cluster: Cluster, host: Host, timing: TimingProfile = LAN) -> Manifest:
     """Return a manager's drill timer and fault injection scripts, or an empty manifest unless hosts.yml enables drills.
 
     Every manager gets them, but only the primary runs drills.
@@ -107,6 +109,7 @@ def scheduled_drills_manifest(cluster: Cluster, host: Host) -> Manifest:
         "cluster": cluster.name,
         "host": host.name,
         "only": list(cluster.drills.only),
+        "timing": timing.name,
     }
     view = DrillTimerView(cluster.name, cluster.drills.schedule)
     timer = text_file(SYSTEMD_DIRECTORY + DRILL_TIMER, render_template("systemd/nexus-drill.timer.j2", view))

@@ -14,10 +14,11 @@ from ...common.formatting import Reporter
 from ...config.model.cluster import Host
 from ...config.model.service import Published
 from ...consul_client import lock
-from ...facts.identity import hosts_losing_role, read_identities
+from ...facts.identity import consul_address, hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
+from ...network.timing import Distance, distances_of
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -26,6 +27,8 @@ from .compatibility import check_consul_version_change
 
 if TYPE_CHECKING:
     from .planner import DeployPlan
+
+_LINK_TIMEOUT = 3.0  # seconds
 
 
 def probe_hosts(
@@ -72,6 +75,20 @@ def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Publis
     servers = fleet.select(running_managers(fleet.cluster, facts))
     published = read_published_services(servers, with_routes=True)
     return replace(published, versions=read_service_versions(servers)) if published else None
+
+
+def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[Distance, ...]:
+    """Measure the mesh if a host was deployed before timing profiles existed. Links that are down are skipped."""
+    cluster = fleet.cluster
+    on_mesh = {name: identity for name, identity in read_identities(facts).items() if identity.network}
+    if cluster.timing or all(identity.timing for identity in on_mesh.values()):
+        return ()
+    from ...network.links import measure_links
+    from ...network.sampling import sample_links
+
+    addresses = {name: address for name in on_mesh if (address := consul_address(facts[name]))}
+    targets = sample_links(list(addresses), [host.name for host in cluster.hosts_with_role("manager")])
+    return distances_of(measure_links(fleet, targets, addresses, _LINK_TIMEOUT)[0])
 
 
 def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout
+from nexus_agents.protocol.timing import TimingProfile
 
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
@@ -38,6 +39,7 @@ from ...facts.managers import (
 from ...facts.model import Facts
 from ...network import checks as network_checks
 from ...network.peers import vantage_of
+from ...network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
 from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -79,6 +81,10 @@ class DeployPlan:
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
         publishes: Whether the rollout ends by publishing the hosts and the services.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
+        timing: The timing profile that the selected hosts get. None in a rollback.
+        deployed_timing: The profile that the cluster has, if any.
+        distances: The round trips that this deploy has measured so far, longest first.
+        repeats_first_start: Whether this deploy has only just started the managers, so there is no quorum to protect.
     """
 
     cluster: Cluster
@@ -103,6 +109,10 @@ class DeployPlan:
     host_changes: tuple[str, ...] = ()
     publishes: bool = True
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+    timing: TimingProfile | None = None
+    deployed_timing: TimingProfile | None = None
+    distances: tuple[Distance, ...] = ()
+    repeats_first_start: bool = False
 
     @property
     def retries(self) -> dict[str, str]:
@@ -141,7 +151,7 @@ class DeployPlan:
 
     def running_managers(self) -> list[Host]:
         """Return the managers on which Consul is running as a server."""
-        return running_managers(self.cluster, self.facts)
+        return [] if self.repeats_first_start else running_managers(self.cluster, self.facts)
 
     def stopped_managers(self) -> list[Host]:
         """Return the deployed managers on which Consul is not running."""
@@ -161,6 +171,7 @@ def plan_deploy(
     drift: tuple[str, ...] | None = None,
     old_ports_open: bool = False,
     read_stored: StoreReader = lambda *_: b"",
+    distances: tuple[Distance, ...] = (),
 ) -> DeployPlan:
     """Check the preconditions, and compute the desired state and the changes of each selected host.
 
@@ -176,6 +187,7 @@ def plan_deploy(
         drift: The result of `fetch_acl_drift`.
         old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
         read_stored: Reads the large secrets and files that must be retained.
+        distances: The round trips that were measured for this deploy.
     """
     state = StateDirectory(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
@@ -245,6 +257,7 @@ def plan_deploy(
     copies = HostCopies(facts, secrets.services, read_stored)
     listed = published.hosts if published else None
     hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, {h.name for h in selected})
+    deployed_timing = deployed_profile(identities.values())
     context = ClusterContext(
         cluster,
         cluster_id,
@@ -261,6 +274,7 @@ def plan_deploy(
         node_ids=existing_node_ids(facts),
         unmanaged_chains=known_chains(facts),
         allocatable_mb={name: host.allocatable_mb for name, host in hosts.hosts.items()},
+        timing=choose_profile(cluster, deployed_timing, distances),
         services=services,
         placements=(published or Published()).volume_hosts,
         existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
@@ -304,6 +318,9 @@ def plan_deploy(
         ),
         host_changes=diff_hosts(listed, hosts) if published else (),
         moves_to_mesh=moves_to_mesh,
+        timing=context.timing,
+        deployed_timing=deployed_timing,
+        distances=distances,
         rollouts=_desired_rollouts(services, published),
     )
 
@@ -386,6 +403,7 @@ def plan_rollback(
             mesh_migration.check_rollback(host.name, identity.parse_identity(previous_identity), facts[host.name])
             identity.check_rollback(host.name, previous, identities.get(host.name))
             network_checks.check_rollback_peers(host.name, previous, facts[host.name])
+            check_rollback_timing(host.name, identity.parse_identity(previous_identity), identities.get(host.name))
             checks.check_rollback_tokens(host.name, previous, facts[host.name].manifest)
             if host.has_role("manager"):
                 checks.check_rollback_consul_version(

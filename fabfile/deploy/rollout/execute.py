@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 from nexus_agents.protocol.monitoring import ConsulAccess
+from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import ApplyError, HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import pluralize
@@ -30,6 +31,16 @@ from ...health.model import agent_failures
 from ...health.primary import find_primary
 from ...network.links import require_links
 from ...network.packages import install_packages
+from ...network.timing import (
+    Distance,
+    beyond,
+    check_distances,
+    choose_profile,
+    describe_distances,
+    describe_excess,
+    describe_profile,
+    distances_of,
+)
 from ...ssh.errors import command_error
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
@@ -46,6 +57,7 @@ from ..uploads.images import extract_assets, upload_images
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
+from .autopilot import configure_autopilot
 from .gates import WaveGates, find_leader, has_leader
 from .new_managers import require_no_orphaned_workers, seed_epoch
 
@@ -54,6 +66,14 @@ TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an ag
 _TOKEN_POLL_INTERVAL = 0.5
 _NOTICE_VERBS = ("keep", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
 _ORCHESTRATOR_UNIT, _ORCHESTRATOR_SERVICE = "nexus-orchestrator.service", "nexus-orchestrator"
+
+
+class TimingChangedError(Exception):
+    """The first start has measured `distances` that need another timing profile. The caller must plan again with them."""
+
+    def __init__(self, distances: tuple[Distance, ...]) -> None:
+        super().__init__()
+        self.distances = distances
 
 
 def refuse_unlisted_primary(fleet: Fleet, plan: DeployPlan) -> None:
@@ -77,6 +97,7 @@ def roll_out(
 
     Raises:
         ApplyError, MultipleErrors: A wave failed. Later waves are not started.
+        TimingChangedError: The hosts of a new cluster are too far apart for the planned profile.
     """
     running = plan.running_managers()
     leader = None
@@ -93,6 +114,7 @@ def roll_out(
         install_network_packages(fleet, plan, progress)
         if plan.docker_installs:
             install_docker([fleet[name] for name in plan.docker_installs], progress)
+        has_autopilot = _sync_autopilot(fleet.select(running), plan)  # first, because the gates rely on it
         acl_sync = AclSync(fleet, plan, progress)
         gates = WaveGates(fleet, plan, acl_sync.after_wave, progress)
         retire_orchestrators(fleet, plan, progress)
@@ -107,9 +129,14 @@ def roll_out(
             gates.before(wave)
             lock.acquire_lock(hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
             apply_on_hosts(fleet, {n: plan.host_plans[n] for n in wave.hosts}, f"{holder.owner} {command}", progress)
-            if not running:  # there is no cluster to protect yet, so the first start includes the network
-                require_new_links(fleet, plan, progress)
+            # There is no cluster to protect yet, so the first start includes the network.
+            if not running and not plan.repeats_first_start:
+                distances = require_new_links(fleet, plan, progress)
+                if distances and choose_profile(plan.cluster, plan.timing, distances) != plan.timing:
+                    raise TimingChangedError(distances)
             gates.after(wave)
+        if not (has_autopilot or _sync_autopilot(fleet.select(plan.reachable_managers()), plan)):
+            progress.notice("managers", "cannot apply the timing profile to Consul's autopilot; the next change retries")
         verified = _verify_hosts(fleet, plan)
         if plan.levels and len(plan.host_plans) == len(plan.cluster.hosts):  # a rollback has no levels
             Vault(plan.cluster.state).release_subnets(plan.cluster)
@@ -139,6 +166,13 @@ def roll_out(
                 progress.step("services", change)
             save_previous_versions(servers, plan.services)
             publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
+
+
+def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
+    """Return whether autopilot has the plan's profile now. LAN is Consul's default, and needs no request."""
+    if plan.timing is None or {plan.timing, plan.deployed_timing} <= {LAN, None}:
+        return True
+    return bool(servers) and configure_autopilot(servers, plan.timing)
 
 
 def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
@@ -197,12 +231,27 @@ def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressL
         run_with_progress([fleet[name] for name in plan.packages], work, progress)
 
 
-def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
-    """Wait until the plan's new links work. Raises MultipleErrors with the pairs of hosts that cannot connect."""
-    if plan.new_links:
-        count = sum(map(len, plan.new_links.values())) // 2
-        progress.step("mesh", f"testing {pluralize(count, 'link')}")
-        require_links(fleet, plan.new_links, {name: a.mesh for name, a in plan.addresses.items()}, plan.facts)
+def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> tuple[Distance, ...]:
+    """Wait until the plan's new links work, and return their round trips.
+
+    Raises:
+        MultipleErrors: Pairs of hosts cannot connect.
+        RefusedError: A joining host is too far away.
+    """
+    if not plan.new_links:
+        return ()
+    count = sum(map(len, plan.new_links.values())) // 2
+    progress.step("mesh", f"testing {pluralize(count, 'link')}")
+    addresses = {name: address.mesh for name, address in plan.addresses.items()}
+    distances = distances_of(require_links(fleet, plan.new_links, addresses, plan.facts))
+    has_started = plan.secrets.management or plan.moves_to_mesh
+    check_distances(plan.cluster, distances, members=plan.deployed_levels if has_started else ())
+    profile = choose_profile(plan.cluster, plan.timing, distances)
+    if too_far := beyond(profile, distances):
+        progress.notice("mesh", describe_excess(profile, too_far))
+    if profile != plan.timing:
+        progress.notice("mesh", f"{describe_distances(distances[:1])}: using the timing profile {describe_profile(profile)}")
+    return distances
 
 
 def hosts_to_lock(fleet: Fleet, plan: DeployPlan) -> list[Remote]:

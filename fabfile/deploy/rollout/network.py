@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ...consul_client import lock
+from ...network.timing import Distance
 from ...ssh.fleet import Fleet
 from ..plan.network import network_only_plan
 from ..plan.planner import DeployPlan
@@ -10,11 +11,12 @@ from ..progress import ProgressListener
 from .execute import apply_on_hosts, hosts_to_lock, install_network_packages, require_new_links
 
 
-def connect_hosts(fleet: Fleet, plan: DeployPlan, command: str, progress: ProgressListener) -> None:
-    """Change the firewall and the mesh on all hosts at once, and wait until the new links work.
+def connect_hosts(fleet: Fleet, plan: DeployPlan, command: str, progress: ProgressListener) -> tuple[Distance, ...]:
+    """Change the firewall and the mesh on all hosts at once, wait until the new links work, and return their round trips.
 
     Raises:
         MultipleErrors: A host could not be changed, or a link does not work. Nothing uses the new links yet.
+        RefusedError: A joining host is too far away.
     """
     parts = {name: network_only_plan(host_plan, plan.facts[name]) for name, host_plan in plan.host_plans.items()}
     host_plans = {name: part for name, part in parts.items() if part}
@@ -23,4 +25,4 @@ def connect_hosts(fleet: Fleet, plan: DeployPlan, command: str, progress: Progre
         if host_plans:
             progress.wave("network", list(host_plans))
             apply_on_hosts(fleet, host_plans, f"{holder.owner} {command}", progress)
-        require_new_links(fleet, plan, progress)
+        return require_new_links(fleet, plan, progress)

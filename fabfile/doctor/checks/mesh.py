@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nexus_agents.protocol.timing import LAN
+
 from ...common.formatting import join_truncated
 from ...deploy.plan.mesh_migration import is_pending
 from ...facts.identity import read_identities
 from ...facts.paths import MESH_PEERS_FILE, MESH_UNIT
 from ...network.links import explain_failures
 from ...network.peers import deployed_peers
+from ...network.timing import MOST_TOLERANT, beyond, describe_excess, distances_of
 from ..model import Check, Diagnostics, Issue, Severity
 from .hosts import is_locked, undeployed_hosts
 
@@ -67,6 +70,24 @@ def _check_links_tested(diagnostics: Diagnostics) -> Iterator[Issue]:
     yield from (Issue((name,), {"why": reason}) for name, reason in diagnostics.link_errors.items())
 
 
+def _check_distances(diagnostics: Diagnostics) -> Iterator[Issue]:
+    """Report links that have become too slow for the profile. A deploy measures a link only when it changes."""
+    profile = diagnostics.health.timing or LAN
+    if too_far := beyond(profile, distances_of(diagnostics.links)):
+        hint = f"set `timing: {MOST_TOLERANT.name}` in hosts.yml, then run inv deploy"
+        if profile == MOST_TOLERANT:
+            hint = "replace the distant host with one in a closer region"
+        yield Issue((), {"what": describe_excess(profile, too_far)}, hint=hint)
+
+
+def _check_same_timing(diagnostics: Diagnostics) -> Iterator[Issue]:
+    profile = diagnostics.health.timing
+    if profile and not any(is_locked(diagnostics, facts) for facts in diagnostics.facts.values()):
+        for name, identity in read_identities(diagnostics.facts).items():
+            if (identity.timing or LAN.name) != profile.name:
+                yield Issue((name,), {"profile": profile.name})
+
+
 MESH_CHECKS: tuple[Check[Diagnostics], ...] = (
     Check(
         "mesh",
@@ -85,6 +106,15 @@ MESH_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_peer_lists,
     ),
     Check("mesh link", "the mesh links carry full-size packets", Severity.BROKEN, "{what}", "", _check_links),
+    Check("distance", "the round trips suit the timing profile", Severity.RISK, "{what}", "", _check_distances),
+    Check(
+        "timing",
+        "all hosts have the same timing profile",
+        Severity.RISK,
+        "lacks the {profile} timing profile that other hosts have",
+        "inv deploy --hosts all",
+        _check_same_timing,
+    ),
     Check(
         "mesh test",
         "each host can test its mesh links",

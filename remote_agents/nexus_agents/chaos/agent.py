@@ -10,6 +10,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from ..common.consul import Consul, ConsulError, KvSnapshot, encode_value
@@ -17,7 +18,8 @@ from ..common.notify import log
 from ..common.runtime import now, on_stop_signal, sleep, wall_time
 from ..protocol import keys, monitoring
 from ..protocol.codec import to_data, try_from_data
-from ..protocol.drills import SCHEDULED_FAULTS, DrillRun, ScheduledFault, Verdict, compare_to_limit
+from ..protocol.drills import SCHEDULED_FAULTS, DrillRun, ScheduledFault, Verdict, compare_to_limit, guarantee_for
+from ..protocol.timing import configured_profile
 from .preconditions import choose_target_instance, find_blockers, find_problems, has_healthy_standby
 from .scripts import HostScripts, ScriptError
 
@@ -63,6 +65,7 @@ class ScheduledDrill:
     def __init__(self, consul: Consul, scripts: HostScripts, settings: Mapping[str, Any]) -> None:
         self._consul, self._scripts = consul, scripts
         self._host, self._cluster, self._only = settings["host"], settings["cluster"], settings["only"]
+        self._timing = configured_profile(settings)
         self._stopping = False
         self._values = KvSnapshot()
 
@@ -140,6 +143,7 @@ class ScheduledDrill:
 
     def _run_fault(self, name: str, fault: ScheduledFault, instance: str | None, before: KvSnapshot) -> DrillRun:
         """Inject the fault and measure the recovery. Once armed, it is always reverted, here or by the host's timer."""
+        fault = replace(fault, guarantee=guarantee_for(name, fault.guarantee, self._timing))
         unit = keys.unit_name(instance) if instance else ""
         pid, started, started_unix = self._scripts.main_pid(unit) if unit else "", now(), wall_time()
         self._scripts.arm(name, fault.ttl, *([instance] if instance else []))

@@ -15,7 +15,8 @@ import http.client
 import json
 import select
 import urllib.parse
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
@@ -153,6 +154,8 @@ class Consul:
         self._token = token
         self._address = address
         self._timeout = timeout
+        self._prefetched_prefixes: tuple[str, ...] = ()
+        self._prefetched_entries: Mapping[str, Any] = {}
         self._connection = UnixConnection(address, timeout) if address[0] == "/" else http.client.HTTPConnection(address)
 
     def clone(self) -> Consul:
@@ -161,10 +164,32 @@ class Consul:
 
     def get(self, path: str, timeout: float | None = None) -> tuple[int, Any]:
         """Return X-Consul-Index and the decoded JSON (None if not found) of a path below /v1/. Raises ConsulError."""
+        key, _, query = path.removeprefix("/v1/kv/").partition("?")
+        if key.startswith(self._prefetched_prefixes) and query in ("consistent", "recurse&consistent"):
+            matches = str.startswith if "recurse" in query else str.__eq__
+            return 0, [entry for name, entry in self._prefetched_entries.items() if matches(name, key)] or None
         response = self._request("GET", path, timeout)
         if response.code not in (200, 404):
             raise _response_error(path, response)
         return response.index, _parse_json(response) if response.code == 200 else None
+
+    @contextmanager
+    def prefetched(self, prefixes: Iterable[str]) -> Iterator[None]:
+        """Read up to 64 KV prefixes in one consistent request. Raises ConsulError.
+
+        Within the block, consistent reads below these prefixes return that result, without an X-Consul-Index.
+        """
+        prefixes = tuple(prefixes)
+        response = self.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
+        try:
+            self._prefetched_entries = {result["KV"]["Key"]: result["KV"] for result in response["Results"] or ()}
+        except (KeyError, TypeError) as error:
+            raise ConsulError(f"/v1/txn: the response has no results: {str(response)[:80]!r}") from error
+        self._prefetched_prefixes = prefixes
+        try:
+            yield
+        finally:
+            self._prefetched_prefixes, self._prefetched_entries = (), {}
 
     def put(self, path: str, body: object = None, timeout: float | None = None) -> Any:
         """Send `body` as JSON and return the decoded response. Raises ConsulError unless the status is 200."""

@@ -29,6 +29,11 @@ class Watch(Thread):
         self._consul = consul.clone()
         self._path = path + ("&" if "?" in path else "?") + ("stale&" if stale else "")
         self._on_change = on_change
+        self._repeats = False
+
+    def repeat(self) -> None:
+        """Pass the next response to `on_change` even if nothing has changed."""
+        self._repeats = True
 
     def run(self) -> None:
         pause = Event()
@@ -41,7 +46,8 @@ class Watch(Thread):
                 pause.wait(delay)
                 continue
             delay = RETRY_DELAY
-            if new_index != index or index == 0:
+            if new_index != index or index == 0 or self._repeats:
+                self._repeats = False
                 self._on_change(value)
             # Restoring a snapshot can lower the index. Consul's documentation requires a reset to 0 in that case.
             index = new_index if new_index >= index else 0

@@ -19,6 +19,7 @@ from ..protocol import keys
 from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
 from ..protocol.monitoring import OrchestratorStats
+from ..protocol.timing import TimingProfile, configured_profile
 from .catalog import CatalogMirror
 from .cluster_view import ClusterView
 from .election.lock import FencedLock, NotPrimaryError
@@ -43,7 +44,9 @@ class Orchestrator:
 
     _cycles, _cycle_seconds = 0, 0.0  # totals as primary since this process started
 
-    def __init__(self, consul: Consul, host: str, preferred: str | None, state: Path, runtime: Path) -> None:
+    def __init__(
+        self, consul: Consul, host: str, preferred: str | None, state: Path, runtime: Path, timing: TimingProfile
+    ) -> None:
         """Create the orchestrator and start its watches.
 
         Args:
@@ -52,12 +55,13 @@ class Orchestrator:
             preferred: The host with `primary: true` in hosts.yml, if any.
             state: A persistent directory.
             runtime: A directory that systemd removes when the unit stops.
+            timing: Sets the lease and the lock-delay.
         """
         self._consul, self._host, self._preferred = consul, host, preferred
         self._session_file = session_file(runtime)
         self._stored_session: str | None = None  # the session ID in that file
-        self._session = Session(consul, host)
-        self._lock = FencedLock(consul, self._session, host, state / "epoch", TermLog(state / TERM_LOG_FILE))
+        self._session = Session(consul, host, timing)
+        self._lock = FencedLock(consul, self._session, host, state / "epoch", TermLog(state / TERM_LOG_FILE), timing)
         self._view = ClusterView(consul)
         self._standby = Standby(consul, self._session, self._view, host)
         self._primary_loop = PrimaryLoop(consul, self._lock, self._view)
@@ -91,10 +95,11 @@ class Orchestrator:
     def _wait_time(self) -> float:
         """Return the seconds until the next tick if nothing changes.
 
-        The primary wakes up for its next heartbeat, and retries a failed one quickly, before the lease expires.
+        The primary wakes up for its next heartbeat, and retries a failed one quickly, before the lease expires. A standby
+        polls a free lock, because no watch reports the end of the lock-delay.
         """
         if not self._is_primary:
-            return POLL_INTERVAL
+            return RETRY_DELAY if self._view.is_lock_free() else POLL_INTERVAL
         return min(POLL_INTERVAL, max(RETRY_DELAY, self._heartbeat_at + HEARTBEAT_INTERVAL - now()))
 
     def stop(self) -> None:
@@ -123,7 +128,7 @@ class Orchestrator:
 
     def _tick(self) -> None:
         if self._is_primary and not self._lock.held:
-            raise NotPrimaryError("no write was committed for 3 s")
+            raise NotPrimaryError("no write was committed before the lease expired")
         if not self._is_primary:
             self._stand_by()
         elif now() >= self._heartbeat_at + HEARTBEAT_INTERVAL:
@@ -231,12 +236,14 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the orchestrator until it is stopped, and return the exit code.
 
     Args:
-        settings: `host`, `preferred` (a host or null), the directories `state` and `runtime`, and optionally `told`,
-            the directory for statistics.
+        settings: `host`, `preferred` (a host or null), the directories `state` and `runtime`, and optionally `timing`
+            and `told`, the directory for statistics.
         token: The agent's Consul token.
     """
     directories = Path(settings["state"]), Path(settings["runtime"])
-    orchestrator = Orchestrator(Consul(token), settings["host"], settings["preferred"], *directories)
+    orchestrator = Orchestrator(
+        Consul(token), settings["host"], settings["preferred"], *directories, configured_profile(settings)
+    )
     StatsExporter(settings.get("told"), lambda: to_data(orchestrator.stats())).start()
     orchestrator.run()
     return 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from typing import Any, TypeVar
@@ -59,10 +60,16 @@ _WATCHES = {
     "confirmations": (f"/v1/kv/{keys.CONFIRMATIONS}?recurse", False),
     "health": ("/v1/health/state/any", False),
 }
+# The KV prefixes that `refresh_consistent` reads.
+REFRESHED_PREFIXES = tuple(
+    path.removeprefix("/v1/kv/").partition("?")[0] for path, stale in _WATCHES.values() if "/kv/" in path and not stale
+)
 
 
 class ClusterView:
     """The latest value of each watch. The event `changed` is set whenever a value changes."""
+
+    _watches: tuple[Watch, ...] = ()
 
     def __init__(self, consul: Consul) -> None:
         self.changed = Event()
@@ -70,8 +77,11 @@ class ClusterView:
         self._values: dict[str, Any] = {}
         self._decoded: dict[object, tuple[Any, Any]] = {}  # reader -> its last input and result
         self._reports: dict[str, tuple[str | None, WorkerReport]] = {}  # host -> stored value and its report
-        for name, (path, stale) in _WATCHES.items():
-            Watch(consul, path, lambda value, name=name: self._update(name, value), stale).start()  # type: ignore[misc]
+        self._watches = tuple(
+            Watch(consul, path, partial(self._update, name), stale) for name, (path, stale) in _WATCHES.items()
+        )
+        for watch in self._watches:
+            watch.start()
 
     def _update(self, name: str, value: Any) -> None:
         self._values[name] = value
@@ -85,6 +95,8 @@ class ClusterView:
         for name, (path, stale) in _WATCHES.items():
             if not stale:
                 self._values[name] = self._consul.get(f"{path}{'&' if '?' in path else '?'}consistent")[1]
+        for watch in self._watches:  # a slow read may have replaced a newer value
+            watch.repeat()
 
     def is_ready(self) -> bool:
         """Return whether every watch has received its first response."""

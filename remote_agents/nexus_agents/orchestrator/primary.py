@@ -31,7 +31,7 @@ from .assignments import (
 )
 from .autoscaler import Autoscaler, live_reports
 from .catalog import CatalogEntry, catalog_entries
-from .cluster_view import ClusterView, WorkerLiveness, observed_instances
+from .cluster_view import REFRESHED_PREFIXES, ClusterView, WorkerLiveness, observed_instances
 from .dependencies import ApprovedVersions, Dependencies, approval_operation, read_approved_versions
 from .election.lock import MAX_OPERATIONS, FencedLock
 from .jobs import JobInputs, JobStep
@@ -51,6 +51,20 @@ from .volume_store import backfill_operations, find_volume_copies, limit_actions
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
 MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
+_RELOADED_PREFIXES = (
+    *REFRESHED_PREFIXES,
+    keys.NETWORK_TABLE,
+    keys.ADDRESS_LEDGER,
+    keys.ASSIGNMENTS,
+    keys.REPLICA_COUNTS,
+    keys.PLACEMENT_FAILURES,
+    keys.APPROVED_VERSIONS,
+    keys.BLOCKED_SERVICES,
+    keys.SHORTAGES,
+    keys.ANONYMOUS_VOLUMES,
+    keys.HOST_REQUEST_STATUS,
+    keys.STALE_REPORTS,
+)
 _JOB_RUNNING = RemainingService(code=RemainingReason.JOB_RUNNING, reason="until its run ends")
 _RELEASE_RUNNING = RemainingService(code=RemainingReason.RELEASE_RUNNING, reason="until its release command ends")
 
@@ -108,7 +122,9 @@ class PrimaryLoop:
 
     def _cycle(self) -> str:
         if self._assignments is None or self._network.was_modified():
-            self._assignments = self._reload_state()
+            # Between clouds, one request per key would take longer than the lease.
+            with self._consul.prefetched(_RELOADED_PREFIXES):
+                self._assignments = self._reload_state()
         self._lock.prune_events()
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal, TypeAlias
 
 from .codec import LENIENT, OPTIONAL, wire
+from .timing import TimingProfile
 
 Verdict: TypeAlias = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
 # How a measurement compares to its limit. `kept`: met; `close`: met within the error bar; `broken`: exceeded; `never`: the
@@ -38,6 +39,15 @@ SCHEDULED_FAULTS: Mapping[str, ScheduledFault] = {
     "stop-primary": ScheduledFault(DrillGuarantee("a standby takes over within 2 s", 2)),
     "kill-primary": ScheduledFault(DrillGuarantee("a primary is active again within 5 s", 5)),
 }
+_HANDOVER_DRILLS = ("stop-primary", "kill-primary", "freeze-primary")
+
+
+def guarantee_for(key: str, guarantee: DrillGuarantee, timing: TimingProfile) -> DrillGuarantee:
+    """Return the built-in guarantee with this key as it applies under a timing profile."""
+    if key not in _HANDOVER_DRILLS or not timing.handover_allowance or guarantee.recover_s is None:
+        return guarantee
+    limit = guarantee.recover_s + timing.handover_allowance
+    return replace(guarantee, text=f"{guarantee.text} ({limit:g} s with {timing.name} timing)", recover_s=limit)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

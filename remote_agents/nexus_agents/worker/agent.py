@@ -23,6 +23,7 @@ from ..protocol.codec import LENIENT, ProtocolError, decode, try_from_data
 from ..protocol.network import InstanceHealth
 from ..protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import ServiceSpec
+from ..protocol.timing import configured_profile
 from . import network, systemd
 from .drain import Drains
 from .files import staging
@@ -35,7 +36,6 @@ from .images.present import find_present
 from .images.pulls import Pull
 from .jobs import JobRunner
 from .lifecycle import (
-    DRAIN_TIME,
     WITHDRAWAL_TIMEOUT,
     Drain,
     Evaluation,
@@ -94,7 +94,8 @@ class WorkerAgent:
         self._histories: dict[str, InstanceHistory] = {}
         self._reasons = FailureReasons()
         self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
-        self._drains = Drains(self._runtime_dir / "drains.json", settings["address"])
+        self._drain_time = configured_profile(settings).drain_time
+        self._drains = Drains(self._runtime_dir / "drains.json", settings["address"], self._drain_time)
         self._is_launching = False
         self._leaving: set[str] = set()  # instances whose units are removed once they have stopped
         self._address_holders: dict[str, str] = {}  # address -> the instance that uses it
@@ -139,7 +140,7 @@ class WorkerAgent:
                     report.epoch, {n: r if r.run else replace(r, passing=False) for n, r in report.services.items()}
                 )
             self._publisher.announce_shutdown(WITHDRAWAL_TIMEOUT)
-            sleep(DRAIN_TIME)
+            sleep(self._drain_time)
         log("stopped; services keep running")
 
     def stop(self) -> None:
@@ -277,6 +278,7 @@ class WorkerAgent:
                     blocker=self._start_blocker(spec) if spec and _needs_start(spec, unit) else None,
                     drain=Drain(
                         withdrawn_at=self._publisher.withdrawn_at(name),
+                        minimum=self._drain_time,
                         timeout=self._drains.settings(name).timeout,
                         open_requests=partial(self._drains.open_requests, name, unit),
                     ),

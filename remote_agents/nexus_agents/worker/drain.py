@@ -51,13 +51,15 @@ def drain_settings(spec: ServiceSpec) -> DrainSettings:
     )
 
 
-def awaits_response(connection: Connection, activity: Activity | None, settings: DrainSettings, elapsed: float) -> bool:
+def awaits_response(
+    connection: Connection, activity: Activity | None, settings: DrainSettings, elapsed: float, minimum: float = DRAIN_TIME
+) -> bool:
     """Return whether the stop should wait for a client other than a load balancer, `elapsed` seconds into the drain."""
     if activity is None:  # it is opening or closing
         return connection.undelivered > 0
     sent_ago, received_ago = activity.sent_ago, activity.received_ago
     # A stop-first service is unavailable during its drain, so a pool's later requests must not extend that.
-    if settings.stop_first and max(sent_ago, received_ago) < elapsed - DRAIN_TIME:
+    if settings.stop_first and max(sent_ago, received_ago) < elapsed - minimum:
         return False
     if connection.unaccepted or connection.unread or connection.undelivered:
         return True
@@ -90,10 +92,11 @@ class Drains:
     Args:
         file: Where they are stored. It must outlive the agent but not a reboot.
         host_address: This host's mesh address.
+        minimum: The seconds for which a withdrawn instance can still get new connections.
     """
 
-    def __init__(self, file: Path, host_address: str) -> None:
-        self._file, self._host_address = file, host_address
+    def __init__(self, file: Path, host_address: str, minimum: float = DRAIN_TIME) -> None:
+        self._file, self._host_address, self._minimum = file, host_address, minimum
         self._settings = InstanceRecords(file, dict[str, DrainSettings], "drain settings")
         self._time_left = TIME_BUDGET
 
@@ -139,4 +142,4 @@ class Drains:
         if balanced or not connections:
             return balanced
         activity = read_activity(pid, self._file.with_suffix(".sockets"))
-        return sum(awaits_response(c, activity.get(c.id), settings, elapsed) for c in connections)
+        return sum(awaits_response(c, activity.get(c.id), settings, elapsed, self._minimum) for c in connections)

@@ -8,13 +8,14 @@ from typing import Literal
 
 from ..protocol.reports import InstanceState, WaitReason
 from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, CheckKind, ServiceSpec
+from ..protocol.timing import LAN
 from .images.pulls import RETRY_DELAY, Pull, pull_target
 
 CRASH_LIMIT = 5  # consecutive restarts without a passing check that make a crash loop
 INITIAL_BACKOFF, MAX_BACKOFF = 5.0, 300.0  # seconds; the back-off doubles with each crash loop
 START_GRACE = 60.0  # seconds allowed until the check first passes, unless start_period is longer
 MIN_UPTIME = 5.0  # seconds that an instance without a check must stay up before it counts as running
-DRAIN_TIME = 1.0  # minimum seconds from the withdrawal to the stop; a load balancer needs up to 0.7 s to apply it
+DRAIN_TIME = LAN.drain_time  # the default of `Drain.minimum`
 WITHDRAWAL_TIMEOUT = 5.0  # seconds to wait for Consul to store a withdrawal; a Raft election takes 3 to 5 s
 NOT_STARTED_NOTE = "failed to start; see systemctl status"
 Verb = Literal["pull", "start", "restart", "stop", "kill", "pause"]
@@ -128,12 +129,14 @@ class Drain:
 
     Attributes:
         withdrawn_at: Since when Consul has not listed it, or None if it still may.
+        minimum: The seconds from the withdrawal to the earliest stop.
         timeout: The seconds that its open requests get.
         open_requests: Takes the seconds since the drain began, and returns their number, or None if that is unknown.
             Counting is expensive, so it is called only when the decision depends on it.
     """
 
     withdrawn_at: float | None = 0.0
+    minimum: float = DRAIN_TIME
     timeout: float = DEFAULT_DRAIN_TIMEOUT
     open_requests: Callable[[float], int | None] = lambda _: 0
 
@@ -311,7 +314,7 @@ def _drain_then(step: Step, unit: Unit, history: InstanceHistory, now: float, dr
 def _drain_note(step: Step, history: InstanceHistory, since: float, now: float, drain: Drain) -> str:
     """Return the note of an instance that must continue to drain, or an empty string if it may stop."""
     withdrawn_at = since + WITHDRAWAL_TIMEOUT if drain.withdrawn_at is None else max(since, drain.withdrawn_at)
-    if history.passed and now - withdrawn_at < DRAIN_TIME:
+    if history.passed and now - withdrawn_at < drain.minimum:
         return step.reason
     if now - since >= drain.timeout or (count := drain.open_requests(now - since)) == 0:
         return ""

@@ -1,6 +1,6 @@
 """Test this host's links to its mesh peers.
 
-Sent on stdin, followed by a line `main("nexus-wg", ["10.77.2.1", …], 40.0)`. Prints a JSON list with
+Sent on stdin, followed by a line `main("nexus-wg", ["10.77.2.1", …], 40.0, 0.03)`. Prints a JSON list with
 `[STATE, ENDPOINT, SECONDS]` for each peer; see `fabfile.network.links`. Nothing is written to the host.
 """
 
@@ -17,6 +17,7 @@ import time
 
 INTERVAL = 0.2  # seconds between the pings to a peer that has not replied
 CONNECT_TIMEOUT = 4.0  # seconds; allows two lost SYN packets
+SAMPLING_TIME = 3.0  # seconds for which a slow link is measured again
 GOSSIP_PORT = 8301
 SESSION_LIFETIME = 180  # seconds; WireGuard's Reject-After-Time
 HEADERS = 28  # bytes of IPv4 and ICMP headers
@@ -59,6 +60,15 @@ def ping(addresses: list[str], mtu: int, timeout: float) -> tuple[set[str], dict
     return answered, round_trips
 
 
+def resample(round_trips: dict[str, float], mtu: int, near: float) -> dict[str, float]:
+    """Return the shortest of several samples for each round trip above `near`. A handshake or a busy host delays some."""
+    shortest, deadline = dict(round_trips), time.monotonic() + SAMPLING_TIME
+    while (slow := [address for address in shortest if shortest[address] > near]) and time.monotonic() < deadline:
+        for address, seconds in ping(slow, mtu, 1.0)[1].items():
+            shortest[address] = min(shortest[address], seconds)
+    return shortest
+
+
 def find_filtered(addresses: list[str]) -> set[str]:
     """Return the peers whose firewall blocks Consul's port. A refused connection only means that Consul is not running."""
     poller, pending, filtered = select.poll(), {}, set()
@@ -89,7 +99,7 @@ def read_sessions(device: str) -> dict[str, tuple[str, bool]]:
     }
 
 
-def main(device: str, addresses: list[str], timeout: float) -> None:
+def main(device: str, addresses: list[str], timeout: float, near: float) -> None:
     try:
         with socket.socket() as probe:
             reply = fcntl.ioctl(probe, 0x8921, struct.pack("16s24x", device.encode()))  # SIOCGIFMTU
@@ -98,6 +108,7 @@ def main(device: str, addresses: list[str], timeout: float) -> None:
         print(json.dumps([["no-interface", "", None]] * len(addresses)))
         return
     answered, round_trips = ping(addresses, mtu, timeout)
+    round_trips = resample(round_trips, mtu, near)
     filtered, sessions = find_filtered(list(round_trips)), read_sessions(device)
     results = []
     for address in addresses:

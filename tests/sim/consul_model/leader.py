@@ -22,11 +22,13 @@ class LeaderHandler:
 
     def serve(self, request: Request, server: Server) -> None:
         raft = self._agent.raft
-        if request.method == "GET":
+        if request.method == "GET" or "consistent" in request.query:
             if "consistent" in request.query and not (server is raft.leader and raft.has_majority(server)):
                 request.answer(500, 0, "leadership lost")
-                return
-            self._agent.reads.serve(request)
+            elif request.path == "/v1/txn":
+                self._agent.reads.serve_trees(request)
+            else:
+                self._agent.reads.serve(request)
         elif request.path.startswith("/v1/session/renew/"):
             self._renew(request, server)
         elif (entry := self._entry(request, server)) is not None:

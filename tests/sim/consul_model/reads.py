@@ -41,6 +41,14 @@ class Reads:
             ) * self._agent.scheduler.rng.uniform(1.0, 1.0625)
             self._agent.scheduler.at(request.expires, self._agent.process, self._expired, (watched, request))
 
+    def serve_trees(self, request: Request) -> None:
+        """Respond to a transaction of `get-tree` operations."""
+        if server := self._agent.server:
+            prefixes = tuple(operation["KV"]["Key"] for operation in json.loads(request.body or "[]"))
+            keys = sorted(key for key in server.store.kv if key.startswith(prefixes))
+            results = [{"KV": entry} for key in keys for entry in server.store.read_key(key)[1] or ()]
+            self._answer_read(request, 0, json.dumps({"Results": results}))
+
     def _expired(self, arg: tuple[str, Request]) -> None:
         watched, request = arg
         if request in self._waiting.get(watched, ()):

@@ -13,6 +13,7 @@ from typing import Any
 
 from ...common.router_files import BLACK_HOLE
 from ...protocol import codec, routes
+from ...protocol.timing import configured_profile
 from ..routes import (
     CATCH_ALL,
     InvalidRouteError,
@@ -81,6 +82,7 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "bind": the IP address to listen on.
             - "peers": the ADDRESS:PORT of each other load balancer's HTTP server.
             - "trusted_proxies": a list of networks.
+            - "timing": the name of the timing profile.
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
             - "hold", "upstreams", "black_hole": `is_current`, `directory` and `black_hole` of `DeliverySettings`.
             - "static": the directory of the symlinks that `static_files` maintains.
@@ -171,6 +173,7 @@ def _service_routes(
         is_current=bool(settings.get("hold")),
         black_hole=settings.get("black_hole") or f"{BLACK_HOLE}:0",
         proxy_options={**common, "stream_close_delay": streams} if streams else common,
+        dial_timeout=configured_profile(settings).dial_timeout,
     )
     main = ambiguous_path_routes(routes, all_routes)
     for route in routes:

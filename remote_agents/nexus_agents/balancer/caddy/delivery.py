@@ -69,6 +69,7 @@ class DeliverySettings:
     is_current: bool  # Caddy 2.11.2 or later: it has `{file.*}`, can discard a body, and retains one after a failed dial
     black_hole: str  # an ADDRESS:PORT to which connections time out
     proxy_options: Json  # for each `reverse_proxy` handler
+    dial_timeout: float  # seconds
 
 
 def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
@@ -248,7 +249,7 @@ def _proxy(route: Route, scheme: Scheme, settings: DeliverySettings) -> Json:
     transport: Json = {
         "protocol": "http",
         "versions": ["h2c", "2"] if scheme is Scheme.H2C else ["1.1"],
-        "dial_timeout": "1s",
+        "dial_timeout": f"{settings.dial_timeout:g}s",
         "response_header_timeout": _duration(route.timeout),
         "keep_alive": {"enabled": False},
         "compression": False,  # or Caddy requests gzip and decompresses it for clients that do not accept it

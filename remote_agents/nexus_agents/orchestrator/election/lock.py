@@ -22,6 +22,7 @@ from ...common.runtime import now, wall_time
 from ...protocol import keys
 from ...protocol.codec import to_data
 from ...protocol.leadership import Event, EventKind, Heartbeat, PrimaryLock
+from ...protocol.timing import LAN, TimingProfile
 from .session import WRITE_TIMEOUT, Lease, Session
 from .term_log import TermLog
 
@@ -42,7 +43,13 @@ class FencedLock:
     """One orchestrator's handle on the primary lock. Not thread-safe."""
 
     def __init__(
-        self, consul: Consul, session: Session, host: str, epoch_file: Path, term_log: TermLog | None = None
+        self,
+        consul: Consul,
+        session: Session,
+        host: str,
+        epoch_file: Path,
+        term_log: TermLog | None = None,
+        timing: TimingProfile = LAN,
     ) -> None:
         """Create a handle that does not hold the lock yet.
 
@@ -52,13 +59,14 @@ class FencedLock:
             host: This manager's name.
             epoch_file: Stores this host's latest epoch, so that it survives the restore of a Consul snapshot.
             term_log: Records the start and end of each leadership term.
+            timing: Must be the profile of `session`, whose lock-delay outlasts the lease.
         """
         self._term_log = term_log
         self._consul, self._session, self._host, self._epoch_file = consul, session, host, epoch_file
         self._lock_session: str | None = None  # the session that acquired the lock for the current term
         self._epoch_index = 0  # the epoch key's ModifyIndex in this term; any later election changes it
         self._events, self._heartbeats, self._unpruned = 0, 0, 0
-        self._lease = Lease()
+        self._lease = Lease(timing.lease)
         self.epoch = 0
 
     @property

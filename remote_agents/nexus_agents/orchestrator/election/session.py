@@ -17,19 +17,19 @@ from ...common.consul import Consul, ConsulError
 from ...common.notify import log
 from ...common.runtime import Event, Thread, now
 from ...protocol import keys
+from ...protocol.timing import LAN, TimingProfile
 
 # All in seconds.
 RENEW_INTERVAL = 1.0  # between two renewals of the session
 RENEW_TIMEOUT = 1.0
-LEASE_DURATION = 3.0  # L, from the start of the last committed write; R is standby.HEARTBEAT_INTERVAL
-WRITE_TIMEOUT = 1.0  # A
-LOCK_DELAY = 4.0  # D
+WRITE_TIMEOUT = 1.0  # A; R is standby.HEARTBEAT_INTERVAL, and the timing profile has L and D
 
 
 class Lease:
     """A lease that counts from the start of the last committed write. Times are seconds on one monotonic clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, duration: float) -> None:
+        self._duration = duration
         self._renewed_at = float("-inf")
 
     def renew(self, started_at: float) -> None:
@@ -40,16 +40,16 @@ class Lease:
 
     def remaining(self, at: float) -> float:
         """Return the seconds for which this host may still act. Zero or less means that the lease has expired."""
-        return self._renewed_at + LEASE_DURATION - at
+        return self._renewed_at + self._duration - at
 
 
 class Session(Thread):
     """A thread that renews this host's session and its health check, and replaces the session if it is invalidated."""
 
-    def __init__(self, consul: Consul, host: str) -> None:
+    def __init__(self, consul: Consul, host: str, timing: TimingProfile = LAN) -> None:
         super().__init__(name="session", daemon=True)
         self._consul = consul.clone()
-        self._host = host
+        self._host, self._timing = host, timing
         self._id: str | None = None
         self._registered = False
         self._stopped = Event()
@@ -93,7 +93,7 @@ class Session(Thread):
         return {
             "Name": f"{keys.ORCHESTRATOR_SERVICE} of {self._host}",
             "TTL": "10s",
-            "LockDelay": f"{LOCK_DELAY:g}s",
+            "LockDelay": f"{self._timing.lock_delay:g}s",
             "Behavior": "release",
             "NodeChecks": ["serfHealth"],
             "ServiceChecks": [{"ID": keys.ORCHESTRATOR_CHECK}],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -482,6 +483,9 @@ class FakeStore:
         self.sizes: list[int] = []
         self.released = False
         self.holder = "s-1"
+
+    def prefetched(self, _: Iterable[str]) -> nullcontext[None]:
+        return nullcontext()
 
     def get(self, path: str) -> tuple[int, Any]:
         prefix, _, query = path.removeprefix("/v1/kv/").partition("?")

@@ -19,11 +19,12 @@ from nexus_agents.orchestrator.election import session as election_session
 from nexus_agents.orchestrator.election import term_log
 from nexus_agents.orchestrator.election.lock import FencedLock, NotPrimaryError
 from nexus_agents.orchestrator.election.promotion import PromotionRequest, PromotionTracker
-from nexus_agents.orchestrator.election.session import LEASE_DURATION, Session
+from nexus_agents.orchestrator.election.session import Session
 from nexus_agents.orchestrator.election.standby import HEARTBEAT_INTERVAL
 from nexus_agents.orchestrator.election.term_log import TERM_LOG_FILE, TermLog
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.leadership import Event, EventKind
+from nexus_agents.protocol.timing import LAN
 from tests.support.consul.real_api import real_consul
 
 
@@ -108,7 +109,7 @@ def test_failed_caller_condition_does_not_drop_the_lock(cluster: FakeCluster, lo
 def test_session_renewal_does_not_extend_the_lease(cluster: FakeCluster, session: Session, lock: FencedLock) -> None:
     """A Consul leader that lost its quorum still accepts renewals."""
     cluster.quorum = False
-    cluster.at += LEASE_DURATION - 0.1
+    cluster.at += LAN.lease - 0.1
     session._renew()
     assert any("session/renew" in path for path in cluster.requests)
     assert lock.held
@@ -127,9 +128,9 @@ def test_heartbeat_extends_the_lease_from_the_start_of_the_write(cluster: FakeCl
     fence, _, heartbeat = cluster.written[-1]
     assert (fence["Verb"], fence["Key"], fence["Session"]) == ("check-session", keys.PRIMARY_LOCK, "s-1")
     assert heartbeat["Key"] == keys.HEARTBEAT
-    cluster.at = 1002.0 + LEASE_DURATION - 0.1
+    cluster.at = 1002.0 + LAN.lease - 0.1
     assert lock.held
-    cluster.at = 1002.0 + LEASE_DURATION
+    cluster.at = 1002.0 + LAN.lease
     assert not lock.held
 
 
@@ -180,7 +181,7 @@ def test_term_log_records_start_extension_and_end(cluster: FakeCluster, lock: Fe
 
     first = last_line()
     assert (first["epoch"], first["session"], first["ended"]) == (1, "s-1", "")
-    assert first["until"] - first["since"] == pytest.approx(LEASE_DURATION, abs=0.5)
+    assert first["until"] - first["since"] == pytest.approx(LAN.lease, abs=0.5)
     cluster.at += 0.02
     lock.heartbeat()
     assert last_line()["until"] > first["until"]
@@ -223,7 +224,7 @@ def test_reacquired_lock_has_a_new_lease(cluster: FakeCluster, lock: FencedLock)
     assert not lock.held
     cluster.at += 1.0
     lock.acquire()
-    cluster.at += LEASE_DURATION - 0.1
+    cluster.at += LAN.lease - 0.1
     assert lock.held
 
 

@@ -6,8 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nexus_agents.orchestrator.agent import RETRY_DELAY
-from nexus_agents.orchestrator.election.session import LEASE_DURATION, LOCK_DELAY, WRITE_TIMEOUT
+from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import CONFIRM_AFTER, HEARTBEAT_INTERVAL, SUSPECT_AFTER, HeartbeatMonitor
+from nexus_agents.protocol.timing import LAN
 
 
 def confirmed_at(
@@ -33,7 +34,7 @@ def test_stalled_primary_is_detected_within_the_failover_guarantee() -> None:
     confirmed = confirmed_at({0.0: 1, 2.0: 2}, 30)
     assert confirmed is not None
     assert SUSPECT_AFTER + CONFIRM_AFTER <= confirmed - 2.0 <= SUSPECT_AFTER + CONFIRM_AFTER + 0.5
-    assert confirmed - 2.0 + LOCK_DELAY < 15
+    assert confirmed - 2.0 + LAN.lock_delay < 15
 
 
 @given(st.lists(st.integers(1, int(HEARTBEAT_INTERVAL * 10)), min_size=5, max_size=60))
@@ -65,10 +66,10 @@ def test_heartbeat_between_two_confirmations_clears_the_suspicion() -> None:
 
 def test_lock_delay_covers_the_lease_and_the_last_write() -> None:
     """An evicted primary may still have a lease, so the lock must stay unavailable until its last write has ended."""
-    assert LEASE_DURATION + WRITE_TIMEOUT <= LOCK_DELAY
+    assert LAN.lease + WRITE_TIMEOUT <= LAN.lock_delay
     assert CONFIRM_AFTER > HEARTBEAT_INTERVAL
 
 
 def test_lease_outlasts_one_lost_heartbeat() -> None:
-    assert LEASE_DURATION >= HEARTBEAT_INTERVAL + WRITE_TIMEOUT
-    assert LEASE_DURATION > HEARTBEAT_INTERVAL + WRITE_TIMEOUT + RETRY_DELAY
+    assert LAN.lease >= HEARTBEAT_INTERVAL + WRITE_TIMEOUT
+    assert LAN.lease > HEARTBEAT_INTERVAL + WRITE_TIMEOUT + RETRY_DELAY
