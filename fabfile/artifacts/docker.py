@@ -6,90 +6,40 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
-from ..common.paths import display_path
-from ..config.model.image import ImageBuild
-from ..config.yaml.file_reader import PathRefusedError
-from .dockerignore import is_excluded
-from .project_paths import ProjectPaths, scan_file
+from ..config.model.image import ImageBuild, docker_arch, host_arch
 
 _SHOW_OUTPUT_AFTER_SECONDS = 5.0  # faster builds print nothing
 _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
-def build_image(
-    build: ImageBuild,
-    directory: Path,
-    state: Path,
-    tag: str,
-    arch: str | None,
-    report: Reporter,
-    output: Reporter | None = None,
-) -> None:
+def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: Reporter) -> None:
     """Build and tag an image, as Docker Compose does.
 
     Args:
-        directory: The directory of services.yml.
-        state: The cluster's state directory, which must not be in the build context.
-        arch: The architecture of the target hosts, as Docker names it. None builds for the local one.
-        output: Receives the output of a slow build, instead of `report`.
+        context: The result of `check_context`.
+        arch: The architecture of the target hosts.
+        output: Receives the output of a slow build.
 
     Raises:
-        NexusError: The build context is refused, or the build fails. A failure includes the last lines of output.
+        NexusError: The build failed. The message includes the last lines of output.
     """
-    paths, context_path = ProjectPaths(directory, state), Path(build.context).expanduser()
-    try:
-        context = paths.resolve(context_path)
-        paths.resolve(context_path / build.dockerfile)
-    except PathRefusedError as error:
-        raise NexusError(f"cannot build the image {tag}: {sanitize_line(str(error))}", "see build in services.yml") from None
-    if not context.is_dir():
-        raise NexusError(f"cannot build the image {tag}: directory {build.context} not found", "see build in services.yml")
-    for name in _scan_context(paths, context, build.dockerfile, tag):
-        report(f"warning: {sanitize_line(name)} in the build context of {tag} looks like a secret; add it to .dockerignore")
-    platform = ["--platform", f"linux/{arch}"] if arch and arch != _local_arch() else []
-    args = [part for name, value in build.args.items() for part in ("--build-arg", f"{name}={value}")]
-    target = ["--target", build.target] if build.target else []
+    platform = ["--platform", f"linux/{docker_arch(arch)}"]
     file = ["--file", str(context / build.dockerfile)]
-    _run_build(["docker", "build", "--tag", tag, *file, *platform, *args, *target, str(context)], tag, output or report)
+    _run_build(["docker", "build", "--tag", tag, *file, *platform, *build_options(build, arch), str(context)], tag, output)
 
 
-def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str) -> Iterator[str]:
-    """Yield the likely secrets that `COPY . .` would copy. Raises NexusError for state files and private keys."""
-    # BuildKit prefers it to .dockerignore; the legacy builder ignores it.
-    dockerfile_ignore = context / f"{dockerfile}.dockerignore"
-    ignore_files = {
-        file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
-        for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
-    }
-    pending = [context]
-    while pending:
-        for path in sorted(pending.pop().iterdir()):
-            name = path.relative_to(context)
-            including = [file for file, text in ignore_files.items() if not is_excluded(text, name.parts)]
-            # Docker copies a link, not its target. What this user cannot read, the Docker client cannot send.
-            if not including or path.is_symlink() or not os.access(path, os.R_OK):
-                continue
-            try:
-                if path.is_dir():
-                    if paths.is_state(path):
-                        raise PathRefusedError(name, "is a state directory, with the cluster's secrets")
-                    pending.append(path)
-                elif path.is_file():
-                    paths.check_hard_link(name, path)
-                    if scan_file(str(name), path):
-                        yield str(name)
-            except PathRefusedError as error:
-                raise NexusError(
-                    f"cannot build the image {tag}: in its build context, {sanitize_line(str(error))}",
-                    f"add the line {sanitize_line(str(name))} at the end of {display_path(including[0])}",
-                ) from None
+def build_options(build: ImageBuild, arch: str) -> list[str]:
+    """Return the options of `docker build` for the arguments and the stage. Only BuildKit would set TARGETARCH itself."""
+    values = {"TARGETARCH": docker_arch(arch), **build.args}
+    args = [part for name, value in values.items() for part in ("--build-arg", f"{name}={value}")]
+    return [*args, "--target", build.target] if build.target else args
 
 
 def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
@@ -118,8 +68,9 @@ def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
         raise NexusError("\n".join([f"building the image {tag} failed", *last]), hint)
 
 
-def _local_arch() -> str:
-    return _run_docker("version", "--format", "{{.Server.Arch}}").decode().strip()
+def local_arch() -> str:
+    """Return the architecture of the daemon. Raises NexusError if Docker is missing or not running."""
+    return host_arch(_run_docker("version", "--format", "{{.Server.Arch}}").decode().strip())
 
 
 def inspect_image(image: str) -> Any:

@@ -3,8 +3,42 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
+
+_TOKEN = re.compile(r"\*\*/?|\[[^]]+]|\\.|.")
+_WILDCARDS = {"**/": "(.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+
+
+class PathPatterns:
+    """The lines of a .dockerignore file, applied to single paths. Raises re.error for an invalid character range."""
+
+    def __init__(self, lines: Iterable[str]) -> None:
+        self._rules = []
+        for line in lines:
+            if not line.startswith("#") and (line := line.strip()):
+                pattern = posixpath.normpath(line.removeprefix("!").strip()).lstrip("/")
+                regex = re.compile("".join(map(_translate, _TOKEN.findall(pattern))) + "(/.*)?", re.DOTALL)
+                self._rules.append((regex, pattern.split("/"), line.startswith("!")))
+
+    def matches(self, path: str) -> bool:
+        """Return whether the last pattern that applies to the path or one of its parents has no `!`."""
+        return next((not negated for regex, _, negated in reversed(self._rules) if regex.fullmatch(path)), False)
+
+    def has_exception_inside(self, directory: str) -> bool:
+        """Return whether a `!` pattern may apply to something in the directory."""
+        return any(negated and _may_match_inside(pattern, directory.split("/")) for _, pattern, negated in self._rules)
+
+    def leads_to_match(self, path: str) -> bool:
+        """Return whether a pattern may name the path itself, or something below it."""
+        parts = path.split("/")
+        return any(len(parts) <= len(pattern) and _may_match_inside(pattern, parts) for _, pattern, _ in self._rules)
+
+
+def _translate(token: str) -> str:
+    is_range = token.startswith("[") and token.endswith("]")
+    return token if is_range else _WILDCARDS.get(token, re.escape(token[-1]))
 
 
 def is_excluded(text: str, parts: Sequence[str]) -> bool:

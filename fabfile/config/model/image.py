@@ -1,17 +1,29 @@
-"""Images built by or taken from the operator's Docker."""
+"""Images that a deploy builds and uploads without a registry."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 
 # The registry in the name of such an image on the workers. The domain is reserved (RFC 2606), so it can never be pulled.
 LOCAL_IMAGE_REGISTRY = "nexus.invalid"
+WORKER_BUILD_TAG = ":inputs-"  # precedes the digest in the ID of a build on a worker
+
+
+def docker_arch(arch: str) -> str:
+    """Return Docker's name for a host's architecture."""
+    return "arm" if arch == "armv7" else arch
+
+
+def host_arch(arch: str) -> str:
+    """Return the inverse of `docker_arch`."""
+    return "armv7" if arch == "arm" else arch
 
 
 @dataclass(frozen=True, slots=True)
 class ImageBuild:
-    """Settings for building an image with the operator's Docker.
+    """Settings for building an image.
 
     Attributes:
         context: The build context, relative to services.yml.
@@ -33,7 +45,7 @@ class LocalImage:
         local_name: Its name in the operator's Docker.
         id: Its ID in the operator's Docker.
         name: Its name on the workers. This depends only on the content, so a changed image gets a new name.
-        arch: Its architecture as Docker names it, such as amd64 or arm.
+        arch: Its architecture as hosts report it, such as amd64 or armv7.
         layers: The digests of its uncompressed layers, base layer first.
         size: Its uncompressed size in bytes.
         volumes: The directories that it declares as volumes.
@@ -48,6 +60,34 @@ class LocalImage:
     volumes: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerBuild:
+    """A build that the operator's Docker cannot do."""
+
+    settings: ImageBuild
+    directory: Path  # the build context
+    digest: str  # of its inputs at the time of the plan
+    arch: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerImage:
+    """An image that one worker provides for the others of its architecture."""
+
+    name: str
+    origin: str  # the worker that has it or builds it
+    build: WorkerBuild | None  # None if `origin` already has it
+    copies: tuple[str, ...]  # the other hosts that lack it
+
+    @property
+    def description(self) -> str:
+        """The work as text: `IMAGE: build for arm64 on a1, copy to a2`."""
+        steps = [f"build for {self.build.arch} on {self.origin}" if self.build else f"take from {self.origin}"]
+        if self.copies:
+            steps.append(f"copy to {', '.join(self.copies)}")
+        return f"{self.name}: {', '.join(steps)}"
+
+
 @dataclass(frozen=True, slots=True)
 class ImagePlan:
     """The resolved images of a deploy and the uploads that they require.
@@ -55,7 +95,14 @@ class ImagePlan:
     Attributes:
         summary_lines: One line per image, for display.
         uploads: Each image to upload, with the names of the hosts that lack it.
+        from_workers: The missing images that workers build, or have built.
     """
 
     summary_lines: tuple[str, ...] = ()
     uploads: tuple[tuple[LocalImage, tuple[str, ...]], ...] = ()
+    from_workers: tuple[WorkerImage, ...] = ()
+
+    @property
+    def has_work(self) -> bool:
+        """Whether any host gets an image."""
+        return bool(self.uploads or self.from_workers)

@@ -1,20 +1,27 @@
-"""Upload local images to hosts, extract their assets, and prune old images."""
+"""Upload images to hosts or build them there, extract their assets, and prune old images."""
 
 from __future__ import annotations
 
+import gzip
 import json
+import re
+import shutil
 import tempfile
+import zlib
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from ...artifacts import docker
+from ...artifacts.build_context import read_context
 from ...artifacts.image_archive import ImageArchive
-from ...common.errors import HostError, parsing_host_data
-from ...common.formatting import format_bytes
+from ...common.errors import HostError, NexusError, parsing_host_data
+from ...common.formatting import format_bytes, sanitize_line
 from ...common.scripts import load_shell_script
 from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Host
-from ...config.model.image import ImagePlan, LocalImage
+from ...config.model.image import ImagePlan, LocalImage, WorkerBuild, WorkerImage, docker_arch
 from ...config.model.service import Services
 from ...facts.model import Facts
 from ...facts.paths import AGENT_ZIPAPP
@@ -24,11 +31,14 @@ from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ..plan.observe import fetch_published_services
 from ..progress import ProgressListener, run_with_progress
-from .model import ImageAssets, assets_to_extract, count_shared_layers
+from .model import ImageAssets, assets_to_extract, count_shared_layers, image_repository, parse_local_image
 
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
+_STREAM_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)  # for a build or a download
+_MIN_FREE_BYTES = 1 << 26  # a download stops before it fills the disk
+_ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 # $1: the file that marks the image as managed by Nexus Ops, so that it can be pruned later
 _LOAD_SCRIPT = 'gzip -dc | docker load --quiet || exit 1; if [ -d "${1%/*/*}" ]; then mkdir -p "${1%/*}"; touch "$1"; fi'
 _MANAGED_IMAGES_DIRECTORY = "/var/lib/nexus-worker/images"
@@ -46,13 +56,87 @@ def find_missing_images(
 
 
 def upload_images(fleet: Fleet, images: ImagePlan, progress: ProgressListener) -> None:
-    """Upload each image to the hosts that lack it. Raises MultipleErrors if any host fails."""
+    """Upload each image to the hosts that lack it. Raises NexusError if a build or a host fails."""
+    for item in images.from_workers:
+        with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
+            if item.build:
+                _build_on_worker(fleet[item.origin], item.name, item.build, Path(directory), progress)
+            if item.copies:
+                _copy_from_worker(fleet, item, Path(directory), progress)
     for image, hosts in images.uploads:
         progress.wave(f"image {image.local_name}", hosts)
         with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
             file = Path(directory) / "saved.tar"
             docker.save_image(image.id, file)
             _upload_image(fleet, image, ImageArchive(image, file), hosts, progress)
+
+
+def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: Path, progress: ProgressListener) -> None:
+    host, title, file = remote.host.name, f"{image_repository(name)} for {build.arch}", temporary / "context.tar.gz"
+    context = read_context(build.settings, build.directory)
+    if context.digest != build.digest:
+        raise NexusError(f"the build context of {title} changed after the plan was made", "run the command again")
+    context.pack(file)
+    progress.wave(f"build {title}", [host])
+    tail: deque[str] = deque(maxlen=_ERROR_TAIL_LINES)
+
+    def on_line(line: str) -> None:
+        tail.append(sanitize_line(line))
+        if line.startswith("Step ") or (line.startswith("#") and " [" in line[:6]):  # the classic builder, and BuildKit
+            progress.step(host, tail[-1])
+
+    script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
+    arguments = [name, docker_arch(build.arch), str(int(context.needs_buildkit))]
+    with file.open("rb") as reader:
+        result = remote.run(
+            [*script, *arguments, *docker.build_options(build.settings, build.arch)],
+            iter(lambda: reader.read(1 << 17), b""),
+            on_line=on_line,
+            limit=_STREAM_LIMIT,
+        )
+    if result.code:
+        progress.failed(host, "the build failed")
+        if result.connection_lost or not tail:
+            raise command_error(remote.host, result)
+        lines = [f"building the image {title} on {host} failed", *tail, sanitize_line(result.stderr.strip())]
+        is_killed = any("code: 137" in line for line in tail)
+        raise NexusError(
+            "\n".join(filter(None, lines)),
+            f"{host} has too little free memory; enable emulation in this machine's Docker, so that it builds the image"
+            if is_killed
+            else f"no service was changed; fix the build, or use labels to keep the service off {build.arch} workers",
+        )
+    progress.done(host, f"built {title}")
+
+
+def _copy_from_worker(fleet: Fleet, item: WorkerImage, temporary: Path, progress: ProgressListener) -> None:
+    """Copy an image through this machine. The archive is rewritten, so that its origin cannot replace other images."""
+    remote, compressed, file = fleet[item.origin], temporary / "saved.tar.gz", temporary / "saved.tar"
+    progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
+    with parsing_host_data(item.origin, f"the image {item.name}"):
+        [inspected] = json.loads("".join(_run_images_script(remote, "inspect", item.name)))
+        image = replace(parse_local_image(image_repository(item.name), inspected), name=item.name)
+        if not all(re.fullmatch("sha256:[0-9a-f]+", layer) for layer in image.layers):  # they become file names here
+            raise ValueError("invalid layer digest")
+    with compressed.open("wb") as writer:
+
+        def write(chunk: bytes) -> None:
+            if writer.write(chunk) and shutil.disk_usage(temporary).free < _MIN_FREE_BYTES:
+                raise HostError(item.origin, f"its image does not fit in {temporary.parent}", "free space, or set TMPDIR")
+
+        result = remote.run(
+            ["sh", "-c", 'docker save "$1" | gzip -1', "save", item.name], limit=_STREAM_LIMIT, on_chunk=write
+        )
+    if result.code:
+        raise command_error(remote.host, result)
+    try:
+        with gzip.open(compressed) as reader, file.open("wb") as writer:
+            shutil.copyfileobj(reader, writer)
+    except (OSError, EOFError, zlib.error) as error:
+        raise HostError(
+            item.origin, f"cannot unpack its image: {error}", f"check the free space in {temporary.parent}"
+        ) from error
+    _upload_image(fleet, image, ImageArchive(image, file), item.copies, progress)
 
 
 def _upload_image(

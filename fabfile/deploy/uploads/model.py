@@ -19,7 +19,7 @@ from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.inventory.registries import has_local_image
 from ...config.model.cluster import Host
-from ...config.model.image import LOCAL_IMAGE_REGISTRY, LocalImage
+from ...config.model.image import LOCAL_IMAGE_REGISTRY, LocalImage, docker_arch, host_arch
 from ...config.model.service import Published, Service, Services
 from ...config.model.versions import version_digest
 from ...facts.model import Facts
@@ -41,7 +41,6 @@ _RUNTIME_CONFIG_KEYS = (
     "Volumes",
     "WorkingDir",
 )
-_DOCKER_ARCHES = {"armv7": "arm"}  # architectures that Docker names differently
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +168,7 @@ def parse_local_image(reference: str, inspected: Any) -> LocalImage:
     digest = hashlib.sha256(content.encode()).hexdigest()
     name = f"{LOCAL_IMAGE_REGISTRY}/{image_repository(reference)}:{digest[:32]}"
     size, volumes = int(inspected.get("Size") or 0), tuple(sorted(config.get("Volumes", {})))
-    return LocalImage(reference, inspected["Id"], name, inspected["Architecture"], layers, size, volumes)
+    return LocalImage(reference, inspected["Id"], name, host_arch(inspected["Architecture"]), layers, size, volumes)
 
 
 def image_repository(image: str) -> str:
@@ -220,25 +219,15 @@ def eligible_hosts(
     return tuple(host.name for host in hosts if host.name in facts and can_run_on(spec, host, placements))
 
 
-def common_arch(names: Collection[str], facts: Mapping[str, Facts]) -> str | None:
-    """Return Docker's name for the architecture of these hosts, or None unless they have exactly one."""
-    arches = {_docker_arch(facts[name]) for name in names} - {None}
-    return arches.pop() if len(arches) == 1 else None
-
-
-def check_image_arch(image: LocalImage, service: Service, names: Iterable[str], facts: Mapping[str, Facts]) -> None:
-    """Raise RefusedError if one of the named hosts has a different architecture than the image."""
-    if mismatched := [name for name in names if _docker_arch(facts[name]) not in (image.arch, None)]:
-        arch = _docker_arch(facts[mismatched[0]])
+def check_image_arch(image: LocalImage, service: Service, architectures: Collection[str]) -> None:
+    """Raise RefusedError if the image can run on none of the service's workers, which have these architectures."""
+    if architectures and image.arch not in architectures:
         raise RefusedError(
             Refusal.ARCHITECTURE_MISMATCH,
-            f"the image {image.local_name} of {service.name} is for {image.arch}, but {', '.join(mismatched)} is {arch}",
-            f"rebuild it with docker build --platform linux/{arch}, or select matching workers with labels",
+            f"the image {image.local_name} of {service.name} is for {image.arch}, "
+            f"but its workers are {' and '.join(sorted(architectures))}",
+            f"rebuild it with docker build --platform linux/{docker_arch(min(architectures))}",
         )
-
-
-def _docker_arch(fact: Facts) -> str | None:
-    return _DOCKER_ARCHES.get(fact.arch or "", fact.arch)
 
 
 def count_shared_layers(layers: Sequence[str], images: Iterable[Sequence[str]]) -> int:

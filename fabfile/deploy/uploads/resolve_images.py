@@ -1,28 +1,27 @@
-"""Build local images and resolve image tags to digests."""
+"""Resolve the images of services, and plan how the workers get them."""
 
 from __future__ import annotations
 
-import base64
-import json
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
-from itertools import product
+from typing import TYPE_CHECKING
 
+from nexus_agents.protocol.capacity import can_run_on
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.errors import HostError, NexusError, parsing_host_data
 from ...common.formatting import Reporter
-from ...config.model.cluster import Cluster, Host
-from ...config.model.image import ImagePlan, LocalImage
+from ...config.model.cluster import Host
+from ...config.model.image import WORKER_BUILD_TAG, ImagePlan, WorkerImage
 from ...config.model.service import Published, Service, Services
 from ...config.services.warnings import find_anonymous_volume_warnings
-from ...console.activity import collapsed_output
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
 from . import model
+from .registry_images import resolve_tags, with_registry_architectures
+from .variants import published_variants, with_variants
 
-_TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
+if TYPE_CHECKING:
+    from .build_images import ImageBuilder
 
 
 def resolve_service_images(
@@ -41,159 +40,94 @@ def resolve_service_images(
     Raises:
         NexusError: An image cannot be built or is not found.
     """
-    local = model.services_with_local_images(services)
     mutable = [service for service in services if model.has_mutable_tag(service)]
-    images = _build_local_images(local, services, fleet.cluster, facts, published, report) if local else {}
-    tags = _resolve_tags(fleet, mutable, facts, published, report) if mutable else {}
-    specs = [replace(s.spec(), image=images[s.name].name) for s in local] + model.with_earlier_images(services, published)
-    if not specs and not tags:
-        return services, ImagePlan()
-    summary = [f"{s.name}: local image {images[s.name].local_name} is {images[s.name].name}" for s in local]
-    summary += [f"{s.name}: {s.image} is {tags[s.name].partition('@')[2]}" for s in mutable if "@" in tags[s.name]]
-    uploads = _plan_uploads(fleet, specs, images.values(), selected, facts, published, report) if specs else ()
-    for warning in find_anonymous_volume_warnings(services, {name: image.volumes for name, image in images.items()}):
-        report(f"warning: {warning}")
-    names = {name: image.name for name, image in images.items()}
-    return model.with_images(services, {**names, **tags}), ImagePlan(tuple(summary), uploads)
+    services, plan = _resolve_local_images(fleet, services, selected, facts, published, report)
+    if mutable:
+        tags = resolve_tags(fleet, mutable, facts, published, report)
+        summary = [f"{s.name}: {s.image} is {tags[s.name].partition('@')[2]}" for s in mutable if "@" in tags[s.name]]
+        services, plan = model.with_images(services, tags), replace(plan, summary_lines=(*plan.summary_lines, *summary))
+    return with_registry_architectures(fleet, services, facts, published, report), plan
 
 
-def _build_local_images(
-    local: Collection[Service],
-    services: Services,
-    cluster: Cluster,
-    facts: Mapping[str, Facts],
-    published: Published | None,
-    report: Reporter,
-) -> dict[str, LocalImage]:
-    """Return the image of each service. An image that several services build in the same way is built once."""
-    from ...artifacts import docker  # lazy: only needed for local images
-
-    images: dict[str, LocalImage] = {}
-    built: dict[str, LocalImage] = {}
-    for service in local:
-        names = model.eligible_hosts(service.spec(), cluster.hosts, facts, published)
-        key = repr((service.image, service.image_build))
-        if key not in built:
-            reference = service.image or ""
-            if service.image_build and services.source:
-                report(f"{service.name}: building {reference}")
-                arch = model.common_arch(names, facts)
-                with collapsed_output(f"building {service.name}") as output:
-                    docker.build_image(
-                        service.image_build, services.source.parent, cluster.state, reference, arch, report, output
-                    )
-            try:
-                built[key] = model.parse_local_image(reference, docker.inspect_image(reference))
-            except (LookupError, TypeError, AttributeError) as error:
-                raise NexusError(f"cannot parse the output of docker image inspect {reference}: {error!r}") from error
-        model.check_image_arch(built[key], service, names, facts)
-        images[service.name] = built[key]
-    return images
-
-
-def _plan_uploads(
+def _resolve_local_images(
     fleet: Fleet,
-    specs: Collection[ServiceSpec],
-    built: Collection[LocalImage],
+    services: Services,
     selected: Collection[Host],
     facts: Mapping[str, Facts],
     published: Published | None,
     report: Reporter,
-) -> tuple[tuple[LocalImage, tuple[str, ...]], ...]:
-    """Return each local image of `specs` with the eligible hosts that lack it and have Docker, or get it in this deploy."""
+) -> tuple[Services, ImagePlan]:
+    local, earlier = model.services_with_local_images(services), model.with_earlier_images(services, published)
+    if not local and not earlier:
+        return services, ImagePlan()
+    from .build_images import ImageBuilder  # lazy: only needed for local images
+
+    cluster, selected_names = fleet.cluster, {host.name for host in selected}
+    with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready" or name in selected_names}
+
+    def workers(spec: ServiceSpec) -> tuple[str, ...]:
+        return model.eligible_hosts(spec, cluster.hosts, with_docker, published)
+
+    def architectures(service: Service) -> Collection[str]:
+        """Without a reachable worker, keep the published architectures, so that the version stays the same."""
+        current = (published or Published()).services.get(service.name.partition(".")[0], service)
+        return {arch for name in workers(service.spec()) if (arch := facts[name].arch)} or current.architectures
+
+    directory = (services.source or cluster.source).parent
+    builder = ImageBuilder(directory=directory, state=cluster.state, report=report, variants=published_variants(published))
+    names = builder.resolve(local, {service.name: architectures(service) for service in local})
+    required: dict[str, list[str]] = {}
+    for spec in (*(replace(s.spec(), image=names[s.name]) for s in local), *earlier):
+        for host in workers(spec):
+            if spec.image and can_run_on(builder.variants[spec.image], facts[host].arch):
+                required.setdefault(host, []).append(spec.image)
+    variants = {name: builder.variants[name] for name in names.values()}
+    volumes = {
+        s: builder.local[b].volumes for s, name in names.items() for b in variants[name].values() if b in builder.local
+    }
+    for warning in find_anonymous_volume_warnings(services, volumes):
+        report(f"warning: {warning}")
+    summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local)
+    plan = replace(_plan_transfers(fleet, builder, required, facts), summary_lines=summary)
+    return with_variants(model.with_images(services, names), variants), plan
+
+
+def _summarize(service: Service, name: str, architectures: Collection[str]) -> str:
+    suffix = f" for {' and '.join(sorted(architectures))}" if len(architectures) > 1 else ""
+    return f"{service.name}: local image {service.image} is {name}{suffix}"
+
+
+def _plan_transfers(
+    fleet: Fleet, builder: ImageBuilder, required: Mapping[str, Collection[str]], facts: Mapping[str, Facts]
+) -> ImagePlan:
+    """Decide where each host gets the images that it lacks. `required` has the image names of each host."""
     from .images import find_missing_images
 
-    selected_names = {host.name for host in selected}
-    required: dict[str, list[str]] = {}
-    for spec in specs:
-        for name in model.eligible_hosts(spec, fleet.cluster.hosts, facts, published):
-            if spec.image and (facts[name].docker == "ready" or name in selected_names):
-                required.setdefault(name, []).append(spec.image)
     missing = find_missing_images(fleet, required, facts)
-    lacking = {
-        spec.image: hosts
-        for spec in specs
-        if spec.image and (hosts := tuple(h for h in required if spec.image in missing[h]))
+    users: dict[tuple[str, str], list[str]] = {}  # by image name and architecture; the largest host comes first
+    for host in sorted(required, key=lambda name: -facts[name].memory_kb):
+        for name in dict.fromkeys(required[host]):
+            users.setdefault((name, str(facts[host].arch)), []).append(host)
+    ids = {
+        (name, arch): builder.variants[name].get(arch, name)
+        for (name, arch), hosts in users.items()
+        if any(name in missing[host] for host in hosts)
     }
-    images = {image.name: image for image in built}
-    images |= _find_earlier_images(lacking.keys() - images.keys())
-    for name in sorted(lacking.keys() - images.keys()):
-        report(
-            f"warning: {', '.join(lacking[name])} cannot run an earlier version after a revert or rollback: this machine "
-            f"does not have {name}; deploy from the machine that built it, or deploy a new version"
-        )
-    return tuple((images[name], hosts) for name, hosts in lacking.items() if name in images)
-
-
-def _find_earlier_images(names: Collection[str]) -> dict[str, LocalImage]:
-    """Return the images that the operator's Docker still has, by their names on the workers, which identify the content."""
-    from ...artifacts import docker
-
-    found = {}
-    with suppress(NexusError):  # this machine may have no Docker
-        for name, entry in product(names, docker.inspect_all_images() if names else ()):
-            with suppress(LookupError, TypeError, AttributeError):  # such as an image without layers
-                if (image := model.parse_local_image(name, entry)).name == name:
-                    found[name] = image
-    return found
-
-
-def _resolve_tags(
-    fleet: Fleet, mutable: Collection[Service], facts: Mapping[str, Facts], published: Published | None, report: Reporter
-) -> dict[str, str]:
-    """Return each service's image pinned to the tag's current digest, as resolved by an eligible worker."""
-    resolved: dict[str, str] = {}
-    lookups: dict[str, tuple[str, str]] = {}
-    for service in mutable:
-        image = service.image or ""
-        workers = [
-            n
-            for n in model.eligible_hosts(service.spec(), fleet.cluster.hosts, facts, published)
-            if facts[n].docker == "ready"
-        ]
-        if image not in lookups:
-            lookups[image] = (
-                _query_digest(fleet, workers[0], image) if workers else ("", "no eligible worker has Docker yet")
+    builder.find_earlier(ids.values())
+    uploads, from_workers = [], []
+    for (name, arch), build_id in ids.items():
+        lacking = tuple(host for host in users[name, arch] if name in missing[host])
+        holders = [host for host in users[name, arch] if host not in lacking]
+        if image := builder.local.get(build_id):
+            if image.arch == arch:  # an older release did not record the architecture
+                uploads.append((replace(image, name=name), lacking))
+        elif holders and WORKER_BUILD_TAG in build_id:  # workers are not trusted to provide any other image
+            from_workers.append(WorkerImage(name=name, origin=holders[0], build=None, copies=lacking))
+        elif build := builder.deferred.get(build_id):
+            from_workers.append(WorkerImage(name=name, origin=lacking[0], build=build, copies=lacking[1:]))
+        else:
+            builder.report(
+                f"warning: {', '.join(lacking)} cannot run an earlier version after a revert or rollback: this machine "
+                f"does not have {name}; deploy from the machine that built it, or deploy a new version"
             )
-        digest, reason = lookups[image]
-        if digest:
-            resolved[service.name] = model.pin_image(image, digest)
-            continue
-        pinned = model.published_pinned_image(published, service)
-        if workers and not pinned:
-            raise NexusError(
-                f"{service.name}: cannot resolve {image} to a digest: {reason}",
-                "if the registry requires a login, add it under registries in hosts.yml",
-            )
-        fallback = "keeping the deployed digest" if pinned else "each worker pulls the tag until the next deploy resolves it"
-        report(f"warning: {service.name}: cannot resolve {image} to a digest ({reason}): {fallback}")
-        resolved[service.name] = pinned or image
-    return resolved
-
-
-def _query_digest(fleet: Fleet, host: str, image: str) -> tuple[str, str]:
-    """Return the tag's digest and an error message, one of which is empty. The login is sent over stdin."""
-    from ...common.scripts import load_python_script
-
-    script = f"{load_python_script('resolve_tags')}\nmain({[(image, _registry_auth(fleet.cluster, image))]!r})\n"
-    try:
-        result = fleet[host].run(["python3", "-I", "-"], [script.encode()], timeout=_TAG_LOOKUP_TIMEOUT, repeat=True)
-        with parsing_host_data(host, f"the digest of {image}"):
-            [[digest, reason]] = json.loads(result.stdout)
-            return str(digest), str(reason)
-    except HostError as error:
-        return "", error.first_line
-
-
-def _registry_auth(cluster: Cluster, image: str) -> str:
-    """Return the X-Registry-Auth header for the image's registry, or "" if hosts.yml has no login for it."""
-    from ...config.inventory.registries import docker_auth_key, image_registry
-    from ...workspace.vault.store import Vault
-
-    name = image_registry(image)
-    registry, secrets = cluster.registries.get(name), Vault(cluster.state).load()
-    if registry is None or secrets is None or secrets.services is None:
-        return ""
-    password = secrets.services.values[registry.password].value
-    login = {"username": registry.username, "password": password, "serveraddress": docker_auth_key(name)}
-    return base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
+    return ImagePlan(uploads=tuple(uploads), from_workers=tuple(from_workers))

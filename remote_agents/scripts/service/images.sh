@@ -5,13 +5,14 @@
 #                                        the containerd image store
 #        images.sh ROOT start            start Docker if it is installed but not running
 #        images.sh ROOT layers           print one JSON list of layers per image, base layer first
+#        images.sh ROOT inspect IMAGE    print the output of `docker image inspect`
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
 #        images.sh ROOT tidy IMAGE…      remove unneeded managed images and print `removed IMAGE` for each; the given images
 #                                        are retained, because this or another host may need them
 #
 # An image is managed if it has a file in /var/lib/nexus-worker/images, named after it with `+` for each slash. Docker does
-# not remove an image that a container uses.
+# not remove an image that a container uses. The untagged stages of a build are its cache, and are retained for a day.
 set -eu
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
@@ -26,6 +27,10 @@ lacking() {
 # An instance's unit starts Docker automatically, but the image is needed earlier. The next Docker command reports a failure.
 start() {
   if [ -z "$root" ]; then systemctl start docker.service >/dev/null 2>&1 || :; fi
+}
+
+inspect() {
+  docker image inspect "$1"
 }
 
 layers() {
@@ -69,7 +74,7 @@ image_id() {
 tidy() {
   [ -d "$records_dir" ] || return 0
   needed_ids=
-  find "$records_dir" -type f -printf '%f\n' | LC_ALL=C sort | tr + / | awk '{
+  find "$records_dir" -type f ! \( -name 'sha256:*' -mtime -1 \) -printf '%f\n' | LC_ALL=C sort | tr + / | awk '{
     name = $1; sub(/@.*/, "", name); sub(/:[^\/:]*$/, "", name)
     at = index($1, "@"); print $1, at ? name substr($1, at) : $1
   }' | while read -r image reference; do

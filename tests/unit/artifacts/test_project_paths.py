@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from fabfile.artifacts import docker
 from fabfile.artifacts.archive_scan import MAX_UNPACKED_BYTES, scan_archive
+from fabfile.artifacts.build_context import check_context
 from fabfile.artifacts.project_paths import ProjectPaths
 from fabfile.common.errors import NexusError
 from fabfile.common.secret_detection import has_private_key
@@ -78,7 +79,8 @@ class Project:
         output: list[str] = []
         services = build_and_pack_sources(self.cluster, load_services_file(self.cluster), output.append)
         if build := services.service("web").image_build:
-            docker.build_image(build, self.path, self.cluster.state, "web", None, output.append)
+            context = check_context(build, self.path, self.cluster.state, "web", output.append)
+            docker.build_image(build, context, "web", "amd64", output.append)
         return [line for line in (*output, *find_service_warnings(services, self.cluster)) if "looks like a secret" in line]
 
 

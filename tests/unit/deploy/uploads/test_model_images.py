@@ -60,10 +60,9 @@ def test_image_for_other_architecture_is_refused() -> None:
     service = parser.parse_services("services: {web: {image: app, local: true}}", Path("services.yml")).entries[0]
     facts = {"w1": bare_facts(), "mw1": bare_facts(machine="aarch64")}
     assert uploads_model.eligible_hosts(service, CLUSTER.hosts, facts, None) == ("w1", "mw1")
-    assert uploads_model.common_arch(("w1",), facts) == "amd64"
-    assert uploads_model.common_arch(("w1", "mw1"), facts) is None
-    with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("app", "web", "arm64", "w1", "amd64")):
-        uploads_model.check_image_arch(image, service, ("w1", "mw1"), facts)
+    uploads_model.check_image_arch(image, service, ("amd64", "arm64"))
+    with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("app", "web", "arm64", "amd64")):
+        uploads_model.check_image_arch(image, service, ("amd64",))
 
 
 def test_registry_login_goes_only_to_workers_that_need_it() -> None:

@@ -18,7 +18,7 @@ from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published, Services
 from fabfile.config.model.versions import ServiceVersions
 from fabfile.config.services import parser
-from fabfile.deploy.uploads import images, resolve_images
+from fabfile.deploy.uploads import images, registry_images
 from fabfile.deploy.uploads.images import upload_images
 from fabfile.deploy.uploads.resolve_images import resolve_service_images
 from fabfile.ssh.fleet import Fleet
@@ -29,6 +29,7 @@ from tests.support.samples.cluster import bare_facts
 
 LAYERS = ["sha256:aa", "sha256:bb"]
 IMAGE = [{"Id": "sha256:1", "Architecture": "amd64", "RootFS": {"Layers": LAYERS}, "Config": {"Cmd": ["run"]}, "Size": 9}]
+NATIVE = "--platform linux/amd64 --build-arg TARGETARCH=amd64"
 # The same script fakes the local and the remote Docker. Each keeps its state in the directory of $0.
 _DOCKER = """#!/bin/sh
 here=${0%/*}
@@ -108,7 +109,7 @@ def test_built_image_is_named_by_content(dockers: DockerPair) -> None:
     assert images.summary_lines == (f"web: local image web is {name}",)
     [(image, hosts)] = images.uploads
     assert (image.name, hosts) == (name, ("m1",))
-    build = f"build --tag web --file {dockers.local}/Dockerfile --build-arg A=b c; d --target run {dockers.local}"
+    build = f"build --tag web --file {dockers.local}/Dockerfile {NATIVE} --build-arg A=b c; d --target run {dockers.local}"
     assert log(dockers.local) == ["version --format {{.Server.Arch}}", build, "image inspect -- web"]
 
 
@@ -117,7 +118,7 @@ def test_release_target_is_built_and_uploaded_too(dockers: DockerPair) -> None:
     spec = services.service("web").spec()
     assert spec.release_image.startswith("nexus.invalid/web-release:")
     assert [image.name for image, _ in images.uploads] == [spec.image, spec.release_image]
-    assert f"build --tag web-release --file {dockers.local}/Dockerfile --target migrate {dockers.local}" in log(
+    assert f"build --tag web-release --file {dockers.local}/Dockerfile {NATIVE} --target migrate {dockers.local}" in log(
         dockers.local
     )
 
@@ -187,7 +188,7 @@ def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: py
     If no host has Docker yet, the tag stays unpinned.
     """
     response = ("sha256:" + "1" * 64, "")
-    monkeypatch.setattr(resolve_images, "_query_digest", lambda *_: response)
+    monkeypatch.setattr(registry_images, "_query_registry", lambda *_: registry_images.Lookup(*response))
     fields = "image: 'r.test/app:latest', pull: always"
     services, images = dockers.resolve(fields)
     pinned = f"r.test/app:latest@{response[0]}"

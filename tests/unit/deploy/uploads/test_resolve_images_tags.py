@@ -16,7 +16,8 @@ from fabfile.common.scripts import load_python_script
 class _FakeDocker(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         authorized = self.path == "/distribution/r.test/app:1/json" and self.headers["X-Registry-Auth"] == "me"
-        body = {"Descriptor": {"digest": "sha256:1"}} if authorized else {"message": "unauthorized"}
+        platforms = [{"os": "linux", "architecture": "arm64"}, {"os": "windows", "architecture": "amd64"}]
+        body = {"Descriptor": {"digest": "sha256:1"}, "Platforms": platforms} if authorized else {"message": "unauthorized"}
         content = json.dumps(body).encode()
         self.send_response(200 if authorized else 401)
         self.send_header("Content-Length", str(len(content)))
@@ -37,7 +38,7 @@ def test_each_tag_resolves_to_digest_or_error(tmp_path: Path) -> None:
 
     with socketserver.ThreadingUnixStreamServer(path, _FakeDocker) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        assert resolve() == [["sha256:1", ""], ["", "unauthorized"]]
+        assert resolve() == [["sha256:1", "", ["arm64"]], ["", "unauthorized", []]]
         server.shutdown()
     (tmp_path / "docker.sock").unlink()
     assert "Docker is unreachable" in str(resolve())

@@ -1,0 +1,186 @@
+"""Check the context of an image build, and pack it for a build on a worker."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import posixpath
+import re
+import stat
+import tarfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from io import BytesIO
+from pathlib import Path
+
+from ..common.errors import NexusError
+from ..common.formatting import Reporter, sanitize_line
+from ..common.paths import display_path
+from ..config.model.image import ImageBuild
+from ..config.yaml.file_reader import PathRefusedError
+from .dockerignore import PathPatterns, is_excluded
+from .project_paths import ProjectPaths, scan_file
+
+_HINT = "see build in services.yml"
+_BUILDKIT_SYNTAX = re.compile(
+    r"^(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY)\s.*<<-?[\"']?[a-z]|FROM\s+--platform=\$)",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class BuildContext:
+    """The inputs of a build.
+
+    Attributes:
+        dockerfile: The content of the Dockerfile.
+        names: The files and directories that the build can read, relative to `directory`.
+        digest: The SHA-256 of all inputs except base images. It is the same in any copy of the project.
+    """
+
+    directory: Path
+    dockerfile: bytes
+    names: tuple[str, ...]
+    digest: str
+
+    @property
+    def needs_buildkit(self) -> bool:
+        """Whether the Dockerfile uses syntax that Docker's classic builder lacks."""
+        return any(map(_BUILDKIT_SYNTAX.match, _instructions(self.dockerfile)))
+
+    def pack(self, file: Path) -> None:
+        """Write a tar.gz with `Dockerfile` and the directory `context`. Raises NexusError."""
+        try:
+            with tarfile.open(file, "w:gz", compresslevel=1) as tar:
+                header = tarfile.TarInfo("Dockerfile")
+                header.size = len(self.dockerfile)
+                tar.addfile(header, BytesIO(self.dockerfile))
+                for name in ("", *self.names):
+                    tar.add(self.directory / name, f"context/{name}", recursive=False)
+        except OSError as error:
+            raise NexusError(f"cannot pack the build context: {sanitize_line(str(error))}", _HINT) from error
+
+
+def read_context(build: ImageBuild, directory: Path) -> BuildContext:
+    """List and hash the inputs of a build. `directory` is the result of `check_context`. Raises NexusError."""
+    try:
+        dockerfile = (directory / build.dockerfile).read_bytes()
+        candidates = (directory / f"{build.dockerfile}.dockerignore", directory / ".dockerignore")
+        ignore = next((file.read_text(encoding="utf-8-sig", errors="replace") for file in candidates if file.is_file()), "")
+        names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
+        names = _copied_names(directory, names, _copied_patterns(dockerfile))
+        files = [(name, *_fingerprint(directory / name)) for name in names]
+    except (OSError, re.error) as error:
+        raise NexusError(f"cannot read the build context {build.context}: {sanitize_line(str(error))}", _HINT) from error
+    inputs = json.dumps([dockerfile.hex(), sorted(build.args.items()), build.target, files])
+    return BuildContext(directory, dockerfile, tuple(names), hashlib.sha256(inputs.encode()).hexdigest())
+
+
+def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]:
+    for entry in list(os.scandir(root / prefix)):
+        name, is_directory = prefix + entry.name, entry.is_dir(follow_symlinks=False)
+        is_ignored = ignored.matches(name)
+        if not is_ignored and (is_directory or entry.is_symlink() or entry.is_file()):
+            yield name
+        if is_directory and (not is_ignored or ignored.has_exception_inside(name)):
+            yield from _list_files(root, f"{name}/", ignored)
+
+
+def _instructions(dockerfile: bytes) -> list[str]:
+    lines = (line.strip() for line in dockerfile.decode("utf-8-sig", "replace").splitlines())
+    return "\n".join(line for line in lines if line and not line.startswith("#")).replace("\\\n", " ").splitlines()
+
+
+def _copied_patterns(dockerfile: bytes) -> list[str]:
+    """Return the sources of COPY and ADD, or an empty list if the build may read any file."""
+    patterns = []
+    for line in _instructions(dockerfile):
+        verb, *words = line.split()
+        mounts = [word for word in words if word.startswith("--mount=")]
+        if verb.upper() == "ONBUILD" or any(not re.search("from=|type=(cache|tmpfs|secret|ssh)", m) for m in mounts):
+            return []
+        if verb.upper() in ("COPY", "ADD") and not any(word.startswith("--from=") for word in words):
+            arguments = [word for word in words if not word.startswith("--")]
+            sources = [posixpath.normpath(f"/{word}").lstrip("/") for word in arguments[:-1]]
+            if line.endswith("`") or not sources or not all(re.fullmatch(r"[\w.*?/@+-]+", s) for s in sources):
+                return []
+            patterns += sources
+    return patterns
+
+
+def _copied_names(directory: Path, names: list[str], patterns: list[str]) -> list[str]:
+    """Omit the files that the Dockerfile does not copy, so that editing them creates no new version."""
+    if not patterns:
+        return names
+    copied = PathPatterns(patterns)
+    if any(copied.leads_to_match(name) and (directory / name).is_symlink() for name in names):
+        return names  # Docker follows a link in the path of a source
+    return [name for name in names if copied.matches(name)]
+
+
+def _fingerprint(path: Path) -> tuple[int, str]:
+    mode = path.lstat().st_mode
+    if stat.S_ISLNK(mode):
+        return stat.S_IFLNK, str(path.readlink())
+    digest = hashlib.sha256()
+    if stat.S_ISREG(mode):
+        with path.open("rb") as file:
+            while chunk := file.read(1 << 20):
+                digest.update(chunk)
+    return mode & ~stat.S_IWGRP, digest.hexdigest()  # the usual umasks, 002 and 022, differ in this bit
+
+
+def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, report: Reporter) -> Path:
+    """Return the directory of the build context, and warn about likely secrets in it.
+
+    Args:
+        directory: The directory of services.yml.
+        state: The cluster's state directory, which must not be in the build context.
+
+    Raises:
+        NexusError: The build context is missing or refused.
+    """
+    paths, context_path = ProjectPaths(directory, state), Path(build.context).expanduser()
+    try:
+        context = paths.resolve(context_path)
+        paths.resolve(context_path / build.dockerfile)
+    except PathRefusedError as error:
+        raise NexusError(f"cannot build the image {tag}: {sanitize_line(str(error))}", _HINT) from None
+    if not context.is_dir():
+        raise NexusError(f"cannot build the image {tag}: directory {build.context} not found", _HINT)
+    for name in _scan_context(paths, context, build.dockerfile, tag):
+        report(f"warning: {sanitize_line(name)} in the build context of {tag} looks like a secret; add it to .dockerignore")
+    return context
+
+
+def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str) -> Iterator[str]:
+    """Yield the likely secrets that `COPY . .` would copy. Raises NexusError for state files and private keys."""
+    # BuildKit prefers it to .dockerignore; the legacy builder ignores it.
+    dockerfile_ignore = context / f"{dockerfile}.dockerignore"
+    ignore_files = {
+        file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
+        for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
+    }
+    pending = [context]
+    while pending:
+        for path in sorted(pending.pop().iterdir()):
+            name = path.relative_to(context)
+            including = [file for file, text in ignore_files.items() if not is_excluded(text, name.parts)]
+            # Docker copies a link, not its target. What this user cannot read, the Docker client cannot send.
+            if not including or path.is_symlink() or not os.access(path, os.R_OK):
+                continue
+            try:
+                if path.is_dir():
+                    if paths.is_state(path):
+                        raise PathRefusedError(name, "is a state directory, with the cluster's secrets")
+                    pending.append(path)
+                elif path.is_file():
+                    paths.check_hard_link(name, path)
+                    if scan_file(str(name), path):
+                        yield str(name)
+            except PathRefusedError as error:
+                raise NexusError(
+                    f"cannot build the image {tag}: in its build context, {sanitize_line(str(error))}",
+                    f"add the line {sanitize_line(str(name))} at the end of {display_path(including[0])}",
+                ) from None

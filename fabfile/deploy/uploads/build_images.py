@@ -1,0 +1,150 @@
+"""Build each local image for the architectures of its workers, or leave a build to one of those workers.
+
+A build on a worker runs during the rollout, because planning changes no host and the worker may not have Docker yet. Its
+ID is therefore a digest of its inputs, whereas the ID of an image in the operator's Docker is a digest of its content.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cache
+from itertools import product
+from pathlib import Path
+
+from nexus_agents.protocol.spec import content_hash
+
+from ...artifacts import docker
+from ...artifacts.build_context import check_context, read_context
+from ...common.errors import NexusError
+from ...common.formatting import Reporter
+from ...config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
+from ...config.model.service import Service
+from ...console.activity import collapsed_output
+from . import model
+from .variants import Builds, name_version
+
+
+@dataclass(slots=True, kw_only=True)
+class ImageBuilder:
+    """The images of one deploy.
+
+    Attributes:
+        directory: The directory of services.yml.
+        state: The cluster's state directory.
+        variants: The builds of each image name. It starts with the published ones.
+        local: The images in the operator's Docker, by the ID of the build.
+        deferred: The builds that are left to workers, likewise.
+    """
+
+    directory: Path
+    state: Path
+    report: Reporter
+    variants: dict[str, Builds]
+    local: dict[str, LocalImage] = field(default_factory=dict)
+    deferred: dict[str, WorkerBuild] = field(default_factory=dict)
+
+    def resolve(self, services: Collection[Service], architectures: Mapping[str, Collection[str]]) -> dict[str, str]:
+        """Return the name of each service's image on the workers. Services that use the same image share its builds.
+
+        Args:
+            architectures: Those of each service's workers.
+
+        Raises:
+            NexusError: An image cannot be built, is not found, or can run on none of its workers.
+        """
+        recipes = {_reference(s): s.image_build for s in services if s.image_build}
+        groups: dict[str, list[Service]] = {}
+        for service in services:
+            build = service.image_build or recipes.get(_reference(service))
+            groups.setdefault(repr((_reference(service), build)), []).append(replace(service, image_build=build))
+        names = {}
+        for group in groups.values():
+            first = group[0]
+            if first.image_build:
+                builds = self._build(first, first.image_build, {arch for s in group for arch in architectures[s.name]})
+            else:
+                image = self._inspect(first.image or "")
+                for service in group:
+                    model.check_image_arch(image, service, architectures[service.name])
+                builds = {image.arch: image.name}
+            name, all_builds = name_version(builds, self.variants.items())
+            self.variants[name] = all_builds
+            names |= {service.name: name for service in group}
+        return names
+
+    def find_earlier(self, ids: Collection[str]) -> None:
+        """Add those of the builds to `local` that the operator's Docker still has."""
+        missing = [name for name in ids if name not in self.local and WORKER_BUILD_TAG not in name]
+        with suppress(NexusError):  # this machine may have no Docker
+            for name, entry in product(missing, docker.inspect_all_images() if missing else ()):
+                with suppress(LookupError, TypeError, AttributeError):  # such as an image without layers
+                    if (image := model.parse_local_image(name, entry)).name == name:
+                        self.local[name] = image
+
+    def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
+        """Return the ID of the build for each architecture, or for this machine's if there is none."""
+        reference = service.image or ""
+        directory = check_context(build, self.directory, self.state, reference, self.report)
+        digest = cache(lambda: read_context(build, directory).digest)
+        prefix = f"{LOCAL_IMAGE_REGISTRY}/{model.image_repository(reference)}{WORKER_BUILD_TAG}"
+        on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
+
+        def defer(arch: str) -> str:
+            name = prefix + content_hash([arch, digest()])[:32]
+            self.deferred[name] = WorkerBuild(settings=build, directory=directory, digest=digest(), arch=arch)
+            return name
+
+        builds = {arch: name for arch in architectures if on_workers and (name := defer(arch)) in on_workers}
+        pending = set(architectures) - builds.keys()
+        if builds and not pending:
+            return builds
+        try:
+            native = docker.local_arch()
+        except NexusError as error:
+            if not pending:
+                raise
+            self.report(f"{service.name}: a worker builds {reference} ({error.message})")
+            return builds | {arch: defer(arch) for arch in pending}
+        # The classic builder moves the tags of base images to the platform of a build. The native build moves them back.
+        for arch in sorted(pending - {native}):
+            tag = reference if len(architectures) == 1 else f"{model.image_repository(reference)}:nexus-{arch}"
+            builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or defer(arch)
+        if native in pending or not pending:
+            self.report(f"{service.name}: building {reference}")
+            with collapsed_output(f"building {service.name}") as output:
+                docker.build_image(build, directory, reference, native, output)
+            image = self._inspect(reference)
+            model.check_image_arch(image, service, architectures)
+            builds.setdefault(image.arch, image.name)
+        return builds
+
+    def _try_foreign(self, service: str, build: ImageBuild, directory: Path, tag: str, arch: str) -> str | None:
+        """Build for another architecture, and return the build's ID. Returns None if this machine cannot.
+
+        Missing or faulty emulation looks like any other failure, so it is the worker that reports an invalid Dockerfile.
+        """
+        self.report(f"{service}: building {tag} for {arch}")
+        with collapsed_output(f"building {service} for {arch}") as output:
+            try:
+                docker.build_image(build, directory, tag, arch, output)
+                if (image := self._inspect(tag)).arch == arch:
+                    return image.name
+                reason = f"the result is for {image.arch}"
+            except NexusError as error:
+                reason = error.message.splitlines()[-1]
+        self.report(f"{service}: a worker builds for {arch}, because this machine cannot ({reason})")
+        return None
+
+    def _inspect(self, reference: str) -> LocalImage:
+        try:
+            image = model.parse_local_image(reference, docker.inspect_image(reference))
+        except (LookupError, TypeError, AttributeError) as error:
+            raise NexusError(f"cannot parse the output of docker image inspect {reference}: {error!r}") from error
+        self.local[image.name] = image
+        return image
+
+
+def _reference(service: Service) -> str:
+    return (service.image or "").removesuffix(":latest")

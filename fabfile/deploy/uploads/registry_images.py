@@ -1,0 +1,124 @@
+"""Query registries for the digests and architectures of images, through a worker's Docker."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Collection, Mapping
+from typing import NamedTuple, get_args
+
+from ...common.errors import HostError, NexusError, parsing_host_data
+from ...common.formatting import Reporter
+from ...config.model.cluster import Arch, Cluster
+from ...config.model.image import LOCAL_IMAGE_REGISTRY, host_arch
+from ...config.model.service import Published, Service, Services
+from ...facts.model import Facts
+from ...ssh.fleet import Fleet
+from . import model
+from .variants import images_of, with_variants
+
+_TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
+
+
+class Lookup(NamedTuple):
+    """A registry's answer. Either `digest` or `error` is empty."""
+
+    digest: str = ""
+    error: str = ""
+    architectures: tuple[str, ...] = ()
+
+
+def with_registry_architectures(
+    fleet: Fleet,
+    services: Services,
+    facts: Mapping[str, Facts],
+    published: Published | None,
+    report: Reporter,
+    docker_installs: Collection[str] = (),
+) -> Services:
+    """Limit the services whose workers differ in architecture to the architectures of their registry images.
+
+    The result is recorded in the spec even if the query fails, so each image is queried once.
+
+    Args:
+        docker_installs: The hosts that have received Docker since the probe.
+    """
+    published = published or Published()
+    specs = (*(published.needed or ()), *published.services.values(), *services)
+    pulled = {image for s in services for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/")}
+    known = {image: builds for spec in specs for image, builds in spec.variants.items() if image in pulled}
+    for service in (s for s in services if s.image):
+        hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
+        ready = [name for name in hosts if facts[name].docker == "ready" or name in docker_installs]
+        if not ready or len({facts[name].arch for name in hosts}) < 2:
+            continue
+        for image in sorted(pulled.intersection(images_of(service)) - known.keys()):
+            lookup = _query_registry(fleet, ready[0], image)
+            known[image] = dict.fromkeys(lookup.architectures, "")
+            if not lookup.architectures:
+                report(
+                    f"warning: {service.name}: cannot determine the architectures of {image} "
+                    f"({lookup.error or 'the registry lists none'}); if it lacks one, select its workers with labels"
+                )
+    return with_variants(services, known) if known else services
+
+
+def resolve_tags(
+    fleet: Fleet, mutable: Collection[Service], facts: Mapping[str, Facts], published: Published | None, report: Reporter
+) -> dict[str, str]:
+    """Return each service's image pinned to the tag's current digest, as resolved by an eligible worker."""
+    resolved: dict[str, str] = {}
+    lookups: dict[str, Lookup] = {}
+    for service in mutable:
+        image = service.image or ""
+        workers = [
+            n
+            for n in model.eligible_hosts(service.spec(), fleet.cluster.hosts, facts, published)
+            if facts[n].docker == "ready"
+        ]
+        if image not in lookups:
+            lookups[image] = (
+                _query_registry(fleet, workers[0], image) if workers else Lookup(error="no eligible worker has Docker yet")
+            )
+        digest, reason, _ = lookups[image]
+        if digest:
+            resolved[service.name] = model.pin_image(image, digest)
+            continue
+        pinned = model.published_pinned_image(published, service)
+        if workers and not pinned:
+            raise NexusError(
+                f"{service.name}: cannot resolve {image} to a digest: {reason}",
+                "if the registry requires a login, add it under registries in hosts.yml",
+            )
+        fallback = "keeping the deployed digest" if pinned else "each worker pulls the tag until the next deploy resolves it"
+        report(f"warning: {service.name}: cannot resolve {image} to a digest ({reason}): {fallback}")
+        resolved[service.name] = pinned or image
+    return resolved
+
+
+def _query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
+    """Look up an image from a worker. The login is sent over stdin."""
+    from ...common.scripts import load_python_script
+
+    script = f"{load_python_script('resolve_tags')}\nmain({[(image, _registry_auth(fleet.cluster, image))]!r})\n"
+    try:
+        result = fleet[host].run(["python3", "-I", "-"], [script.encode()], timeout=_TAG_LOOKUP_TIMEOUT, repeat=True)
+        with parsing_host_data(host, f"the digest of {image}"):
+            [[digest, reason, arches]] = json.loads(result.stdout)
+            return Lookup(str(digest), str(reason), tuple(sorted({*map(host_arch, arches)} & {*get_args(Arch)})))
+    except HostError as error:
+        return Lookup(error=error.first_line)
+
+
+def _registry_auth(cluster: Cluster, image: str) -> str:
+    """Return the X-Registry-Auth header for the image's registry, or "" if hosts.yml has no login for it."""
+    from ...config.inventory.registries import docker_auth_key, image_registry
+    from ...workspace.vault.store import Vault
+
+    name = image_registry(image)
+    registry, secrets = cluster.registries.get(name), Vault(cluster.state).load()
+    if registry is None or secrets is None or secrets.services is None:
+        return ""
+    password = secrets.services.values[registry.password].value
+    login = {"username": registry.username, "password": password, "serveraddress": docker_auth_key(name)}
+    return base64.urlsafe_b64encode(json.dumps(login).encode()).decode()

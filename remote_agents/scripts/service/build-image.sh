@@ -1,0 +1,64 @@
+#!/bin/sh
+# Build an image on a worker, within the CPU and memory that its services leave.
+#
+# usage: build-image.sh ROOT IMAGE ARCH BUILDKIT OPTION…
+#
+# stdin is a tar.gz with `Dockerfile` and the directory `context`. ARCH is the expected architecture, as Docker names it.
+# BUILDKIT is 1 or 0; only the classic builder applies a memory limit. The options are passed to `docker build`.
+set -eu
+PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+export PATH
+
+# Print the options that confine the build. Without its own limit, it would cause services to be killed first.
+limits() {
+  systemctl start nexus.slice
+  if [ "$(docker info --format '{{.CgroupDriver}}')" = systemd ]; then parent=nexus.slice; else parent=/nexus.slice; fi
+  echo "--cgroup-parent $parent --cpu-shares 256"
+  max=$(systemctl show --value --property MemoryMax nexus.slice)
+  case $max in '' | *[!0-9]*) return 0 ;; esac
+  # The page cache does not count, because the kernel reclaims it.
+  cat "$root/sys/fs/cgroup/nexus.slice/memory.stat" "$root/sys/fs/cgroup/memory/nexus.slice/memory.stat" 2>/dev/null |
+    awk -v max="$max" '
+      { bytes[$1] = $2 }
+      END {
+        used = ("anon" in bytes) ? bytes["anon"] + bytes["shmem"] : bytes["total_rss"] + bytes["total_shmem"]
+        free = (max - used) * 0.9 / 1048576
+        if (free < 16) free = 16
+        printf "--memory %dm --memory-swap %dm\n", free, free
+      }'
+}
+
+# Earlier stages and failed builds leave untagged images. Mark them as managed, so that images.sh removes them later.
+finish() {
+  for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
+    if grep -qsxF " ---> $(printf %.12s "${id#sha256:}")" "$work/log"; then touch "$records_dir/$id"; fi
+  done
+  rm -rf "$work"
+}
+
+main() {
+  root=$1 image=$2 arch=$3 DOCKER_BUILDKIT=$4
+  export DOCKER_BUILDKIT
+  shift 4
+  records_dir=$root/var/lib/nexus-worker/images
+  mkdir -p "$records_dir"
+  rm -rf "$root"/var/lib/nexus-worker/build.*   # left by a power loss; the cluster lock allows one build at a time
+  work=$(mktemp -d "$root/var/lib/nexus-worker/build.XXXXXX")
+  trap finish EXIT
+  trap 'exit 129' HUP INT TERM PIPE
+  (umask 022 && tar -xzp --no-same-owner --warning=no-timestamp -C "$work")
+  systemctl start docker.service
+  options=$(limits)
+  # shellcheck disable=SC2086 # several options
+  docker build --force-rm --iidfile "$work/id" --file "$work/Dockerfile" $options "$@" "$work/context" 2>&1 | tee "$work/log"
+  [ -s "$work/id" ] || exit 1
+  built=$(docker image inspect --format '{{.Architecture}}' "$(cat "$work/id")")
+  if [ "$built" != "$arch" ]; then
+    echo "the result is for $built: the base image is not available for $arch"
+    exit 1
+  fi
+  touch "$records_dir/$(printf %s "$image" | tr / +)"
+  docker tag "$(cat "$work/id")" "$image"
+}
+
+main "$@"
