@@ -71,20 +71,17 @@ _DEBUG_MODE_FILES = ("*.py", "*/app.py", "*/settings.py", "Dockerfile", "Procfil
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
-def describe_application(
-    directory: Path, environment: Mapping[str, str], *, domain: str = "", build_labels: Mapping[str, str] | None = None
-) -> Application:
+def describe_application(directory: Path, environment: Mapping[str, str], *, domain: str = "") -> Application:
     """Return the files and secrets that the application in `directory` needs.
 
     Args:
         domain: The web service's domain. Without one, it serves every domain and address over HTTP.
-        build_labels: The labels of the workers that can run locally built images.
 
     Raises:
         InputError: The application's files are invalid or cannot be converted.
     """
     detector = _Detector(directory, environment, domain)
-    return detector.review() if os.path.lexists(directory / SERVICES_FILE) else detector.describe(build_labels or {})
+    return detector.review() if os.path.lexists(directory / SERVICES_FILE) else detector.describe()
 
 
 class _Detector:
@@ -105,7 +102,6 @@ class _Detector:
         entries = as_mapping(as_mapping(parse_yaml(text, merges=True).value).get("services"))
         project = ProjectDraft([ServiceDraft(name, dict(as_mapping(keys))) for name, keys in entries.items()])
         self._exclude_private_files(project)
-        app.builds_image = any(map(_builds_image, project.services))
         try:
             services = parse_services(text, Path(SERVICES_FILE), self._files.read, self._environment)
         except InputError as error:
@@ -117,15 +113,11 @@ class _Detector:
             app.steps.append(f"Set domain: {self._domain} in {SERVICES_FILE}, which init does not change")
         return app
 
-    def describe(self, build_labels: Mapping[str, str]) -> Application:
+    def describe(self) -> Application:
         """Return a new services.yml and what it needs."""
         app = self._app
         app.found, project = self._detect()
         self._exclude_private_files(project)
-        for draft in project.services:
-            if build_labels and _builds_image(draft):
-                draft.keys["labels"] = {**build_labels, **draft.keys.get("labels", {})}
-                draft.note_decision("labels", "an image is built for one architecture, and the hosts have several")
         result = convert_drafts(project, app.found, self._files, self._environment)
         app.notes += [
             f"{' '.join(filter(None, (note.service, note.key)))}: {note.text}"
@@ -356,7 +348,6 @@ class _Detector:
 
     def _summarize(self, project: ProjectDraft) -> None:
         app = self._app
-        app.builds_image = any(map(_builds_image, project.services))
         if unset := [name for name in list_required_variables(project) if not self._lookup(name)]:
             app.steps.append(f"Set {', '.join(unset)} in {DOTENV_FILE}")
         for draft in project.services:

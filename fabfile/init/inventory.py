@@ -57,7 +57,6 @@ def propose_roles(memory_kb: Sequence[int]) -> list[tuple[Role, ...]]:
 
 def propose_hosts(hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: Mapping[str, str]) -> list[Host]:
     """Complete the hosts' entries. `addresses` has the IP address that SSH connects to, for directly reachable hosts."""
-    is_mixed = len({fact.arch for fact in facts.values()}) > 1
     proposed = []
     for host, roles in zip(hosts, propose_roles([facts[host.name].memory_kb for host in hosts]), strict=True):
         fact = facts[host.name]
@@ -67,7 +66,6 @@ def propose_hosts(hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: 
                 host,
                 roles=roles,
                 advertise=_nat_address(host, fact, addresses),
-                labels={"arch": str(fact.arch)} if is_mixed else {},
                 firewall_coexist=bool(blocking) and FIREWALLD_NAME not in blocking,
             )
         )
@@ -166,7 +164,7 @@ def render_hosts_file(name: str, hosts: Sequence[Host], key: str) -> str:
         "hosts:",
     ]
     for host in hosts:
-        keys = ("ssh", "user", "port", "roles", "advertise", "labels", "firewall_coexist")
+        keys = ("ssh", "user", "port", "roles", "advertise", "firewall_coexist")
         entry = {key: value for key in keys if (value := getattr(host, key))}
         lines.append(f"  {render_value(host.name)}: {render_value(entry)}")
     return "\n".join(lines) + "\n"

@@ -64,8 +64,6 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         files[HOSTS_FILE], cluster = _render(request, inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster)), env)
     else:
         resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
-    if arch := cluster.hosts[0].labels.get("arch"):
-        application = describe_application(directory, env, domain=request.domain, build_labels={"arch": arch})
     _drop_stored_secrets(cluster, application)
 
     patterns = {**application.ignore, ".gitignore": (".nexus/", ".env", *application.ignore.get(".gitignore", ()))}
@@ -73,8 +71,6 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     undeployed = [host for host in cluster.hosts if host.name in facts and not facts[host.name].current]
     steps += [*inventory.host_steps(undeployed, facts, listening), *application.steps]
     steps += [f"Run: inv secrets.set {name}" for name in application.missing_secrets]
-    if application.builds_image and not shutil.which("docker"):
-        steps.append("Install Docker on this machine: the deploy builds the image here")
     if env.get("NEXUS_HOSTS") and (directory / env["NEXUS_HOSTS"]).resolve() != cluster.source.resolve():
         steps.append("Unset NEXUS_HOSTS, which selects another inventory")
     urls, dns_steps = _entry_points(cluster, application.domains)

@@ -101,8 +101,8 @@ def test_dockerfile_port(text: str, port: int | None) -> None:
 
 def test_dockerfile(tmp_path: Path) -> None:
     files = {"Dockerfile": 'FROM a\nCOPY node_modules .\nVOLUME ["/data"]\nCMD run', "Procfile": "web: other"}
-    app, services = describe(tmp_path, files, build_labels={"arch": "arm64"})
-    assert (services["web"]["volumes"], services["web"]["labels"]) == (["web-data:/data"], {"arch": "arm64"})
+    app, services = describe(tmp_path, files)
+    assert services["web"]["volumes"] == ["web-data:/data"]
     assert {".nexus", "hosts.yml", ".env"} <= set(app.ignore[".dockerignore"])
     assert "node_modules" not in app.ignore[".dockerignore"]
     assert "EXPOSE" in app.steps[0]

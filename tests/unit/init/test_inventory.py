@@ -61,7 +61,7 @@ def test_rendered_hosts_parse_back() -> None:
     assert list(facts) == ["no", "host2", "host3", "host4", "host5", "host6"]
     facts["no"] = bare_facts(machine="aarch64", unmanaged_firewalls=(UnmanagedFirewall("iptables", True),))
     hosts = inventory.propose_hosts(hosts, facts, {"no": PUBLIC})
-    assert (hosts[0].advertise, hosts[0].labels, hosts[0].firewall_coexist) == (PUBLIC, {"arch": "arm64"}, True)
+    assert (hosts[0].advertise, hosts[0].labels, hosts[0].firewall_coexist) == (PUBLIC, {}, True)
     cluster, warnings = load_hosts_text(
         inventory.render_hosts_file("2026", hosts, ""), DIRECTORY / "hosts.yml", {}, DIRECTORY
     )
