@@ -339,7 +339,7 @@ MUTANTS = (
         "start-first update replaces a healthy replica in place",
         "orchestrator.placement.rollout",
         "_rolling_step",
-        "if surge or desired.can_overlap or _has_only_failed(placement):",
+        "if surge or not replaceable or _has_only_failed(placement):",
         "if _has_only_failed(placement):",
         ("P15",),
         workers=True,

@@ -12,7 +12,7 @@ from ..protocol.assignments import Assignment
 from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind
 from ..protocol.spec import ServiceSpec
-from .placement.model import Action, DesiredService
+from .placement.model import Action
 
 MAX_TRANSACTION_BYTES = 400_000  # of values per transaction; Consul's limit for the whole request is 512 KiB
 Assignments = dict[str, dict[str, ServiceSpec]]  # host -> instance -> spec
@@ -30,29 +30,6 @@ def assignment_operation(host: str, epoch: int, services: Specs, unreadable: Unr
 def value_bytes(operations: Sequence[Mapping[str, Any]]) -> int:
     """Return the size that counts towards MAX_TRANSACTION_BYTES."""
     return sum(len(operation.get("Value", "")) for operation in operations)
-
-
-def desired_services(specs: Specs, counts: Mapping[str, int]) -> dict[str, DesiredService]:
-    """Return the planner's input for the specs. `counts` has the autoscaler's replica counts."""
-    desired = {}
-    for name, spec in specs.items():
-        count = None if spec.replicas.all else counts.get(name, spec.replicas.min)
-        volumes = () if count is None else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
-        desired[name] = DesiredService(
-            name=name,
-            revision=spec.revision,
-            count=count,
-            labels=spec.labels,
-            in_place=spec.in_place,
-            exclusive=spec.in_place and spec.exclusive,
-            volumes=volumes,
-            start_period=spec.check.start_period or 0.0,
-            stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),
-            can_overlap=spec.can_overlap,
-            host_bound=spec.is_host_bound,
-            host_network=spec.uses_host_ports,
-        )
-    return desired
 
 
 def apply_actions(assignments: Assignments, actions: Sequence[Action], specs: Specs) -> Assignments:

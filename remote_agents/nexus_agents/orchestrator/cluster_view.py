@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
@@ -304,7 +304,7 @@ class WorkerLiveness:
                 reachable = gossip.get(name, "critical") != "critical"
                 alive = name in self.joined and self._is_alive(name, not reachable, now)
                 flapping = is_flapping(self.deaths.get(name, ()), now)
-                workers[name] = Worker(name, alive, {"host": name, **host.labels}, flapping, reachable=reachable)
+                workers[name] = replace(Worker.from_host(name, host), alive=alive, flapping=flapping, reachable=reachable)
         return workers
 
     def _is_alive(self, name: str, down: bool, now: float) -> bool:

@@ -9,7 +9,6 @@ This module does no I/O. Times are Unix seconds.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -25,8 +24,7 @@ from ..protocol.spec import DEFAULT_JOB_TIMEOUT, Schedule, ServiceSpec
 from .assignments import Assignments, Specs
 from .cron import ScheduleError, latest_due, next_due
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState
-from .placement.replicas import current_placement
-from .placement.volumes import VolumePlanner
+from .placement.planner import plan_one_off
 
 MAX_HISTORY = 5  # past runs retained per job
 MAX_REASON_LENGTH = 300  # characters
@@ -385,13 +383,10 @@ def _choose_worker(name: str, inputs: JobInputs) -> tuple[str | None, str]:
     workers = {n: w if n in inputs.capable_hosts else replace(w, alive=False) for n, w in inputs.observed.workers.items()}
     observed = replace(inputs.observed, workers=workers, capacity=dict.fromkeys(inputs.refusals, 0))
     refusal = next((reason for (job, _), reason in inputs.refusals.items() if job == name), "")
-    load = Counter({host: len(services) for host, services in inputs.assignments.items()})
-    if service.volumes:
-        if refusal:
-            return None, refusal
-        plan = VolumePlanner(observed, inputs.desired, load).plan(service)
-        host = next((action.host for action in plan.actions if action.kind == "place"), None)
-        return host, "" if host else plan.wait_reason or " ".join(plan.notes)
-    placement = current_placement(service, observed, load)
-    free = (*placement.free, *placement.last_resort)
-    return (free[0], "") if free else (None, refusal or "no live worker can run it")
+    if service.volumes and refusal:
+        return None, refusal
+    plan = plan_one_off(service, observed, inputs.desired)
+    if plan.step and plan.step.kind == "place":
+        return plan.step.host, ""
+    reason = plan.shortage.describe() if plan.shortage else plan.wait_reason or " ".join(plan.notes)
+    return None, refusal or reason or "no live worker can run it"

@@ -13,6 +13,7 @@ from typing import Any
 
 from ..common.consul import Consul, set_operation
 from ..protocol import keys
+from ..protocol.capacity import Shortage
 from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.leadership import Event, EventKind
@@ -62,11 +63,12 @@ def anonymous_volume_warnings(
 
 @dataclass(frozen=True, slots=True)
 class Notices:
-    """The values of `keys.BLOCKED_SERVICES`, `ANONYMOUS_VOLUMES` and `HOST_REQUEST_STATUS`. A new primary reloads them."""
+    """The values of `keys.BLOCKED_SERVICES`, `ANONYMOUS_VOLUMES`, `HOST_REQUEST_STATUS` and `SHORTAGES`."""
 
     waiting: Mapping[str, str] = field(default_factory=dict)
     anonymous_volumes: Mapping[str, AnonymousVolumes] = field(default_factory=dict)
     maintenance: HostRequestStatus = field(default_factory=HostRequestStatus)
+    shortages: Mapping[str, Shortage] = field(default_factory=dict)
 
     def write_operations(self, before: Notices) -> list[dict[str, Any]]:
         """Return the KV operations for the values that differ from `before`."""
@@ -74,6 +76,7 @@ class Notices:
             keys.BLOCKED_SERVICES: (self.waiting, before.waiting),
             keys.ANONYMOUS_VOLUMES: (self.anonymous_volumes, before.anonymous_volumes),
             keys.HOST_REQUEST_STATUS: (self.maintenance, before.maintenance),
+            keys.SHORTAGES: (self.shortages, before.shortages),
         }
         return [set_operation(key, to_data(current)) for key, (current, previous) in values.items() if current != previous]
 
@@ -93,14 +96,15 @@ class Notices:
 
 def read_notices(consul: Consul) -> Notices:
     """Read the published notices, ignoring invalid entries. Raises ConsulError."""
-    waiting, anonymous_volumes, request_status = (
+    waiting, anonymous_volumes, request_status, shortages = (
         consul.read(key, consistent=True)[1]
-        for key in (keys.BLOCKED_SERVICES, keys.ANONYMOUS_VOLUMES, keys.HOST_REQUEST_STATUS)
+        for key in (keys.BLOCKED_SERVICES, keys.ANONYMOUS_VOLUMES, keys.HOST_REQUEST_STATUS, keys.SHORTAGES)
     )
     return Notices(
         valid_entries(str, waiting),
         valid_entries(AnonymousVolumes, anonymous_volumes),
         try_from_data(HostRequestStatus, request_status) or HostRequestStatus(),
+        valid_entries(Shortage, shortages),
     )
 
 

@@ -24,7 +24,6 @@ from .assignments import (
     action_event,
     apply_actions,
     assignment_operation,
-    desired_services,
     fit_transaction,
     refresh_assignments,
     value_bytes,
@@ -40,7 +39,8 @@ from .network_store import NETWORK_OPERATIONS, NetworkStore
 from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
 from .placement.backoff import BackoffTracker
-from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
+from .placement.claims import ClaimTracker, release_claims
+from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker, desired_services
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
 from .restarts import RestartTracker, apply_restarts
 from .rollouts.store import RolloutStore
@@ -77,6 +77,7 @@ class PrimaryLoop:
         self._liveness = WorkerLiveness()
         self._autoscaler = Autoscaler()
         self._backoffs = BackoffTracker()
+        self._claims = ClaimTracker()
         self._assignments: Assignments | None = None  # None if they must be reloaded
         self._unreadable: Unreadable = {}
         self._notices = Notices()
@@ -94,6 +95,7 @@ class PrimaryLoop:
         self._liveness.dead_since.clear()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
         self._tracker, self._restarts = RolloutTracker(), RestartTracker()
+        self._claims = ClaimTracker()
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -168,9 +170,10 @@ class PrimaryLoop:
         self._repair_addresses(self._assignments, inputs)
         measured = live_reports(reports, workers, self._assignments)
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
-        observed = self._observe(workers, reports, unreadable)
+        observed = self._with_claims(self._observe(workers, reports, unreadable), specs)
         releases = self._view.releases()
         specs, held, release_step = self._order_versions(specs, counts, releases, observed)
+        observed = replace(observed, claims={**observed.claims, **release_claims(release_step.started)})
         if self._track_rollouts(published.services, {n: s for n, s in specs.items() if n not in held}, observed, reports):
             inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
         reverted = reverted_specs(published.services, self._rollouts.records)
@@ -190,6 +193,7 @@ class PrimaryLoop:
             {**plan.waiting, **release_step.waiting},
             collect_anonymous_volumes(specs, reports, self._notices.anonymous_volumes),
             maintenance_status(drains, pauses, drain_blockers, plan.missing_replicas),
+            plan.shortages,
         )
         extra = [set_operation(keys.PLACEMENT_FAILURES, to_data(self._backoffs.dump()))] if backoffs_changed else []
         extra += [set_operation(keys.REPLICA_COUNTS, self._autoscaler.dump())] if scale_reasons else []
@@ -203,6 +207,7 @@ class PrimaryLoop:
         if release_step.event:
             self.invalidate()  # reload the release record to get its new ModifyIndex
         if self._assignments is not None:
+            observed = self._with_claims(observed, published.services) if plan.actions else observed
             self._run_jobs(specs, with_jobs, observed, inputs)
         if self._assignments is not None:
             self._track_restarts(specs, observed, reports)
@@ -335,6 +340,12 @@ class PrimaryLoop:
             volume_copies=copies,
             unreadable=unreadable,
         )
+
+    def _with_claims(self, observed: ObservedState, published: Specs) -> ObservedState:
+        """Add the memory claims of the current assignments and release commands."""
+        claims = self._claims.update(observed, self._assignments or {}, published, self._rollouts.records)
+        running = (release.record for release in self._view.releases().values() if release.is_running)
+        return replace(observed, claims=claims | release_claims(running))
 
     def _service_assignments(self) -> Assignments:
         """Return the assignments without job runs, which are not deployed versions of a service."""

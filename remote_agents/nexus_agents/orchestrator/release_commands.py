@@ -19,10 +19,10 @@ from ..protocol.leadership import Event, EventKind
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import Replicas, ServiceSpec
 from .assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
+from .placement.memory import MemoryBudget
 from .placement.model import DesiredService, Instance, ObservedState
-from .placement.replicas import current_placement, is_up
-from .placement.rollout import plan_service
-from .placement.volumes import VolumePlanner
+from .placement.planner import plan_one_off
+from .placement.replicas import is_up
 from .volume_store import placement_operations
 
 MAX_REASON_LENGTH = 300  # characters
@@ -68,6 +68,7 @@ class ReleaseStep:
     operations: tuple[Mapping[str, Any], ...] = ()
     event: Event | None = None
     waiting: Mapping[str, str] = field(default_factory=dict)
+    started: tuple[assignments.ReleaseRecord, ...] = ()  # the command that the change assigns
 
 
 def read_releases(entries: Iterable[Mapping[str, Any]]) -> dict[str, IndexedRelease]:
@@ -194,7 +195,7 @@ def next_release_step(
         waiting.update({name: wait_reason[:MAX_REASON_LENGTH]} if wait_reason and pending else {})
         steps += [step] if step else []
     first = steps[0] if steps else ReleaseStep()
-    return ReleaseStep(first.operations, first.event, waiting)
+    return replace(first, waiting=waiting)
 
 
 def _is_shared_release_running(name: str, specs: Specs, releases: IndexedReleases) -> bool:
@@ -251,18 +252,11 @@ class _ReleasePlanner:
         The step also places the service's volumes, because the command may be the first to write to them.
         """
         name = spec.name
-        service, load = self.desired[name], {host: len(revisions) for host, revisions in self.observed.assignments.items()}
-        if service.volumes:
-            plan = VolumePlanner(self.observed, self.desired, load).plan(service)
-            actions, wait_reason = plan.actions, plan.wait_reason
-        else:
-            placement = current_placement(service, self.observed, load)
-            # Ignore surplus replicas. The previous version keeps one for as long as a move cannot finish.
-            placement = replace(placement, count=max(placement.count, len(placement.well_placed)))
-            actions, wait_reason = plan_service(placement), ""
-        first = next((action for action in actions if action.kind != "remove"), None)
-        if first is None:
-            return None, wait_reason
+        plan = plan_one_off(self.desired[name], self.observed, self.desired)
+        if plan.shortage and not plan.shortage.temporary:
+            return None, f"is waiting: {plan.shortage.describe()}"
+        if (first := plan.step) is None or self._must_queue(name, first.host):
+            return None, plan.wait_reason
         record = assignments.ReleaseRecord(
             revision=spec.revision,
             run_id=f"{self.epoch}-{self.at:.3f}",
@@ -278,7 +272,16 @@ class _ReleasePlanner:
         if value_bytes(step.operations) > MAX_TRANSACTION_BYTES:
             return None, "is waiting: it is too large for a release command; move long env values and arguments into files"
         volume_operations = placement_operations([first], self.desired, self.observed.volume_placements)
-        return ReleaseStep((*step.operations, *volume_operations), step.event), ""
+        return ReleaseStep((*step.operations, *volume_operations), step.event, started=(record,)), ""
+
+    def _must_queue(self, name: str, host: str) -> bool:
+        """Return whether the command must wait for another one, because the worker lacks the memory for it.
+
+        Where two copies do not fit, the command shares the request of the instance that will be replaced. Otherwise such a
+        service could never be updated. A worker runs one such command at a time.
+        """
+        others = any(n != name and r.is_running and r.record.host == host for n, r in self.releases.items())
+        return others and MemoryBudget(self.observed, self.desired).free_now(host) < self.desired[name].request_mb
 
     def forget(self, name: str, release: IndexedRelease) -> ReleaseStep:
         hosts = {release.record.host} if release.is_running else set[str]()

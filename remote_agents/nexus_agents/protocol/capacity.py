@@ -45,10 +45,12 @@ class ShortageReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shortage:
-    """Why instances of a service wait until the cluster changes. The primary writes it in `keys.SHORTAGES`."""
+    """Why instances of a service wait. The primary writes it in `keys.SHORTAGES`."""
 
     reason: ShortageReason = field(default=ShortageReason.UNKNOWN, metadata=LENIENT)
     instances: int = 1  # how many cannot be placed or updated
+    # It may end without an operator: after a drain, an update, a job run or a release command.
+    temporary: bool = field(default=False, metadata=OPTIONAL)
     # Only for MEMORY.
     request_mb: int = field(default=0, metadata=OPTIONAL)  # of one instance
     host: str = field(default="", metadata=OPTIONAL)  # the eligible worker with the most free memory

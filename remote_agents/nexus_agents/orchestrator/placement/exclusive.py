@@ -36,6 +36,6 @@ def stop_before_starting(placement: ServicePlacement, observed: ObservedState, s
 def _next_to_move(placement: ServicePlacement, observed: ObservedState) -> Replica | None:
     """Return the replica to stop, or None while an earlier replacement is not up."""
     candidates = [r for r in placement.misplaced or placement.well_placed if r.host not in observed.stale]
-    old = min(candidates, key=lambda r: (r.health, -r.rank, -r.load, r.host), default=None)
+    old = min(candidates, key=lambda r: (r.replaceable, r.health, -r.crowding, -r.load, r.host), default=None)
     allows_downtime = old is not None and placement.drained.get(old.host, False)
     return old if all(r.up or (allows_downtime and r.state in FAILING_STATES) for r in placement.well_placed) else None

@@ -11,8 +11,11 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ...protocol import keys
+from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, request_mb
 from ...protocol.hosts import RemainingService
+from ...protocol.network import ClusterHost
 from ...protocol.reports import InstanceReport, InstanceState
+from ...protocol.spec import ServiceSpec
 
 InstanceReports = Mapping[str, Mapping[str, InstanceReport]]  # by host and instance
 
@@ -29,6 +32,8 @@ class Worker:
         paused: An operator is working on it. It gets no new instances, and its instances are not moved or changed,
             even if they are down.
         reachable: Consul's gossip check passes now. An unreachable worker is still `alive` for a few seconds.
+        architecture: As the operator has published it, or None if unknown.
+        allocatable_mb: Its memory for services, or None if unknown.
     """
 
     name: str
@@ -39,6 +44,34 @@ class Worker:
     allow_downtime: bool = False
     paused: bool = False
     reachable: bool = True
+    architecture: str | None = None
+    allocatable_mb: int | None = None
+
+    @classmethod
+    def from_host(cls, name: str, host: ClusterHost) -> Worker:
+        """Return a live worker with the properties that the operator has published."""
+        labels = {"host": name, **host.labels}
+        return cls(name, True, labels, architecture=host.architecture, allocatable_mb=host.allocatable_mb)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it can get new instances."""
+        return self.alive and not self.drained and not self.paused
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryClaim:
+    """The memory that is counted for an instance, a job run or a release command.
+
+    Attributes:
+        used_mb: What it may use now.
+        lasting_mb: What it keeps. 0 if it ends automatically.
+        shrinks: The published version requests less.
+    """
+
+    used_mb: int
+    lasting_mb: int
+    shrinks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +121,7 @@ class ObservedState:
         unreadable: Desired services whose spec cannot be decoded. They have not been removed, so they are left unchanged.
         capacity: (service, host) -> how many more instances fit there. Unlimited if missing. See `admission`.
         stale: The hosts whose worker agent has stopped reporting. See `stale_reports`.
+        claims: By (instance, host). See `claims`.
     """
 
     workers: Mapping[str, Worker]
@@ -99,6 +133,7 @@ class ObservedState:
     unreadable: frozenset[str] = frozenset()
     capacity: Mapping[tuple[str, str], int] = field(default_factory=dict)
     stale: frozenset[str] = frozenset()
+    claims: Mapping[tuple[str, str], MemoryClaim] = field(default_factory=dict)
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""
@@ -125,6 +160,8 @@ class DesiredService:
         host_network: It listens on its host's addresses, which makes `in_place` the default.
         restarting: The (instance, host) to replace even if they have the desired revision. Requires `can_overlap`.
         exclusive: Moves to another host are stop-first too. Requires `in_place`.
+        request_mb: The memory that is counted for each instance.
+        architectures: Those on which it can run. Empty means all.
     """
 
     name: str
@@ -141,6 +178,37 @@ class DesiredService:
     host_network: bool = False
     restarting: frozenset[tuple[str, str]] = frozenset()
     exclusive: bool = False
+    request_mb: int = DEFAULT_REQUEST_MB
+    architectures: tuple[str, ...] = ()
+
+    def matches(self, worker: Worker) -> bool:
+        """Return whether the worker has the service's labels and one of its architectures."""
+        return self.labels.items() <= worker.labels.items() and can_run_on(self.architectures, worker.architecture)
+
+
+def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]) -> dict[str, DesiredService]:
+    """Return the planner's input for the specs. `counts` has the autoscaler's replica counts."""
+    desired = {}
+    for name, spec in specs.items():
+        count = None if spec.replicas.all else counts.get(name, spec.replicas.min)
+        volumes = () if count is None else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
+        desired[name] = DesiredService(
+            name=name,
+            revision=spec.revision,
+            count=count,
+            labels=spec.labels,
+            in_place=spec.in_place,
+            exclusive=spec.in_place and spec.exclusive,
+            volumes=volumes,
+            start_period=spec.check.start_period or 0.0,
+            stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),
+            can_overlap=spec.can_overlap,
+            host_bound=spec.is_host_bound,
+            host_network=spec.uses_host_ports,
+            request_mb=request_mb(spec),
+            architectures=spec.architectures,
+        )
+    return desired
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,11 +238,12 @@ class PlacementPlan:
     Attributes:
         notes: Information for operators, one line each.
         summary: One short line for the journal.
-        waiting: Service -> why it cannot run until the state of its volumes changes.
+        waiting: Service -> why it cannot run until its volumes or the workers change.
         drain_blockers: Drained host -> service -> why it is still there after the actions.
         missing_replicas: Service -> how many instances cannot be placed because workers are drained.
         incomplete: The services that need more replicas, including a surge replica, than the eligible workers can take.
         deferred: The placements that wait for an old instance to stop. They must fit, but are not written.
+        shortages: The services that lack memory or a worker of their architecture. `waiting` has the lasting ones too.
     """
 
     actions: tuple[Action, ...]
@@ -185,3 +254,4 @@ class PlacementPlan:
     missing_replicas: Mapping[str, int] = field(default_factory=dict)
     incomplete: frozenset[str] = frozenset()
     deferred: tuple[Action, ...] = ()
+    shortages: Mapping[str, Shortage] = field(default_factory=dict)

@@ -1,17 +1,20 @@
 """Plan the next assignment changes for all services.
 
-Each service's replicas are spread evenly across workers. A healthy instance moves only to restore that spread, never to
-even out the load. The result does not depend on the order of the input.
+Each service's replicas are spread across workers, in proportion to their memory once each has one. A healthy instance moves
+only to restore that spread, never to even out the load. The result does not depend on the order of the input.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from ...protocol import keys
+from ...protocol.capacity import Shortage
 from ...protocol.hosts import RemainingReason, RemainingService
 from .exclusive import stop_before_starting
+from .memory import MemoryBudget
 from .model import Action, DesiredService, ObservedState, PlacementPlan
 from .replicas import ServicePlacement, current_placement
 from .rollout import (
@@ -22,6 +25,7 @@ from .rollout import (
     service_notes,
     volume_drain_blockers,
 )
+from .shortages import delay, find_shortage, mark_temporary
 from .volumes import VolumePlanner
 
 MAX_SUMMARY_ITEMS = 6  # services, and actions, that a summary names
@@ -50,23 +54,30 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         if w.alive and w.flapping
     ]
     all_notes += [f"{name} is left unchanged: its spec cannot be read" for name in sorted(observed.unreadable)]
-    placements, waiting, volume_planner = list[ServicePlacement](), dict[str, str](), VolumePlanner(observed, desired, load)
+    placements, waiting, shortages = list[ServicePlacement](), dict[str, str](), dict[str, Shortage]()
+    memory = MemoryBudget(observed, desired)
+    volume_planner = VolumePlanner(observed, desired, load, memory)
     remaining: dict[str, dict[str, RemainingService]] = {
         name: {} for name, worker in observed.workers.items() if worker.drained
     }
     deferred: list[Action] = []
-    for name, service in sorted(desired.items()):
+    for name in _by_priority(observed, desired, assigned) if memory.is_limited else sorted(desired):
+        service = desired[name]
         if service.volumes:
             volume_plan = volume_planner.plan(service)
-            placement, steps, notes = volume_plan.placement, volume_plan.actions, volume_plan.notes
+            placement, notes, shortage = volume_plan.placement, volume_plan.notes, volume_plan.shortage
+            steps, delayed = memory.admit(service, volume_plan.actions)
             waiting.update({name: volume_plan.wait_reason} if volume_plan.wait_reason else {})
             blockers = volume_drain_blockers(service, observed, steps)
         else:
-            placement = current_placement(service, observed, load)
-            steps, later = stop_before_starting(placement, observed, plan_service(placement))
+            placement = current_placement(service, observed, load, memory)
+            steps, delayed = memory.admit(service, plan_service(placement))
+            steps, later = stop_before_starting(placement, observed, steps)
             deferred += () if service.held else later
-            notes = service_notes(placement, steps)
-            blockers = drain_blockers(placement, (*steps, *later))
+            notes, shortage = service_notes(placement, steps), find_shortage(placement, observed, memory)
+            blockers = drain_blockers(placement, (*steps, *later, *delayed))
+        if shortage or (delayed and not service.held):
+            shortages[name] = shortage or delay(service, observed, memory, delayed)
         for host, blocker in blockers.items():
             remaining[host][name] = blocker
         steps = () if service.held else steps
@@ -82,16 +93,74 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
     missing_replicas = {
         p.desired.name: count for p in placements if (count := count_missing_from_drains(p, observed, actions))
     }
+    shortages = mark_temporary(shortages, observed, desired)
+    all_notes += [f"{name} is waiting: {shortage.describe()}" for name, shortage in shortages.items()]
+    waiting |= {name: f"is waiting: {s.describe()}" for name, s in shortages.items() if not s.temporary}
     return PlacementPlan(
         actions=tuple(actions),
         notes=tuple(all_notes),
-        summary=_summarize(placements, actions),
+        summary=_summarize(sorted(placements, key=lambda p: p.desired.name), actions),
         waiting=waiting,
         drain_blockers=remaining,
         missing_replicas=missing_replicas,
         incomplete=frozenset(p.desired.name for p in placements if lacks_capacity(p)),
         deferred=tuple(deferred),
+        shortages=shortages,
     )
+
+
+def _by_priority(
+    observed: ObservedState, desired: Mapping[str, DesiredService], assigned: Mapping[str, Sequence[str]]
+) -> list[str]:
+    """Return the services in the order in which they get memory. `assigned` has each host's services, once per instance.
+
+    Repairs come before updates, and a service that is down before one that is degraded. Those with the fewest hosts to
+    choose from are next, and then the largest, because small instances can still fill the gaps.
+    """
+    usable = [worker for worker in observed.workers.values() if worker.is_usable]
+    running = Counter(name for worker in usable for name in assigned[worker.name])
+
+    def priority(name: str) -> tuple[int, ...]:
+        service = desired[name]
+        hosts = sum(map(service.matches, usable))
+        if service.count is None:
+            return running[name] >= hosts, False, 0, -service.request_mb
+        is_pinned = any(volume in observed.volume_placements for volume in service.volumes)
+        return running[name] >= service.count, running[name] > 0, 0 if is_pinned else hosts, -service.request_mb
+
+    return sorted(sorted(desired), key=priority)
+
+
+@dataclass(frozen=True, slots=True)
+class OneOffPlan:
+    """Where a job run or a release command can start now. Without a `step`, the other fields may explain why."""
+
+    step: Action | None
+    shortage: Shortage | None = None
+    wait_reason: str = ""
+    notes: tuple[str, ...] = ()
+
+
+def plan_one_off(service: DesiredService, observed: ObservedState, desired: Mapping[str, DesiredService]) -> OneOffPlan:
+    """Return the step that would place or replace the service's first instance. `desired` has all services."""
+    load = {host: len(revisions) for host, revisions in observed.assignments.items()}
+    memory = MemoryBudget(observed, desired)
+    if service.volumes:
+        plan = VolumePlanner(observed, desired, load, memory).plan(service)
+        steps, blocked = plan.actions, OneOffPlan(None, plan.shortage, plan.wait_reason, plan.notes)
+    else:
+        placement = current_placement(service, observed, load, memory)
+        # Ignore surplus replicas. The previous version keeps one for as long as a move cannot finish.
+        placement = replace(placement, count=max(placement.count, len(placement.well_placed)))
+        steps, blocked = plan_service(placement), OneOffPlan(None, find_shortage(placement, observed, memory))
+    steps, delayed = memory.admit(service, tuple(step for step in steps if step.kind != "remove")[:1])
+    if delayed:
+        return OneOffPlan(None, delay(service, observed, memory, delayed))
+    if blocked.shortage:
+        blocked = replace(
+            blocked, shortage=mark_temporary({service.name: blocked.shortage}, observed, desired)[service.name]
+        )
+    return OneOffPlan(steps[0]) if steps else blocked
 
 
 def _remove_obsolete(observed: ObservedState, desired: Mapping[str, DesiredService]) -> Iterator[Action]:

@@ -8,7 +8,9 @@ from dataclasses import dataclass, field, replace
 from itertools import count as count_from
 
 from ...protocol import keys
+from ...protocol.capacity import can_run_on
 from ...protocol.reports import InstanceState
+from .memory import MemoryBudget
 from .model import DesiredService, Instance, ObservedState, Worker
 
 # An instance in one of these states is not up, even if its check passes.
@@ -27,6 +29,8 @@ class Replica:
         rank: Its position among the service's replicas on its host, from 1. The highest rank is removed first.
         outdated: It must be replaced, because of its revision or a restart request.
         busy: It is not up, but only because its check has timed out.
+        weight: Its host's entry in `MemoryBudget.weights`.
+        replaceable: Its host has the memory to run the desired version instead.
     """
 
     host: str
@@ -38,6 +42,13 @@ class Replica:
     rank: int = 1
     outdated: bool = False
     busy: bool = False
+    weight: int = 1
+    replaceable: bool = True
+
+    @property
+    def crowding(self) -> float:
+        """The number of replicas that precede it on its host, relative to the host's size."""
+        return (self.rank - 1) / self.weight
 
     @property
     def is_broken(self) -> bool:
@@ -54,13 +65,13 @@ class Replica:
 class ServicePlacement:
     """The current replicas of one service, and the workers that could get more.
 
-    A worker is eligible if it is alive, has the service's labels, is not drained and has no backoff for the service.
+    A worker is eligible if it is alive, matches the service, is not drained and has no backoff for the service.
     Paused workers and their replicas are excluded from every field, including `count`.
 
     Attributes:
         count: The number of replicas that the service should have now.
         well_placed: Replicas on eligible workers.
-        misplaced: Replicas on live workers that lack the labels, are drained or have a backoff.
+        misplaced: Replicas on live workers that do not match, are drained or have a backoff.
         lost: Replicas on dead workers. Empty with `replicas: all`, where those assignments simply remain.
         free: An eligible host for each further replica, best first. For a stackable service, hosts repeat.
         stable: The eligible hosts that can take another replica and are not flapping, best first.
@@ -73,6 +84,10 @@ class ServicePlacement:
         unreachable: The eligible hosts that may be about to be declared dead.
         overlap_hosts: The eligible hosts on which a surge replica can start beside an old one.
         draining: The result of `draining_slots`.
+        full: The matching hosts that lack the memory for another replica.
+        full_now: The matching hosts that lack it at this moment.
+        weights: See `MemoryBudget.weights`.
+        incompatible: The hosts of an architecture on which the service cannot run.
     """
 
     desired: DesiredService
@@ -90,6 +105,10 @@ class ServicePlacement:
     unreachable: frozenset[str] = frozenset()
     overlap_hosts: frozenset[str] = frozenset()
     draining: frozenset[tuple[str, int]] = frozenset()
+    full: frozenset[str] = frozenset()
+    full_now: frozenset[str] = frozenset()
+    weights: Mapping[str, int] = field(default_factory=dict)
+    incompatible: frozenset[str] = frozenset()
 
     @property
     def per_host(self) -> Counter[str]:
@@ -106,12 +125,14 @@ class ServicePlacement:
         return max(0, self.count - len(self.well_placed) - len(self.misplaced) - len(self.free) - len(self.last_resort))
 
 
-def current_placement(desired: DesiredService, observed: ObservedState, load: Mapping[str, int]) -> ServicePlacement:
+def current_placement(
+    desired: DesiredService, observed: ObservedState, load: Mapping[str, int], memory: MemoryBudget
+) -> ServicePlacement:
     """Classify a service's replicas and candidate workers. `load` is the total number of assignments per host."""
-    workers, replicas = observed.workers, current_replicas(desired, observed, load)
+    workers, replicas = observed.workers, current_replicas(desired, observed, load, memory)
     paused_replicas = [r for r in replicas if workers[r.host].paused]
-    usable = {n for n, w in workers.items() if w.alive and not w.drained and not w.paused}
-    matching = {n for n in usable if desired.labels.items() <= workers[n].labels.items()}
+    matching = {n for n, w in workers.items() if w.is_usable and desired.matches(w)}
+    full = frozenset(host for host in matching if not memory.capacity(desired, host))
     backoffs = _applicable_backoffs(desired, observed, matching, replicas)
     eligible = matching - backoffs.keys()
     duplicates = tuple(r for r in replicas if r.rank > 1 and r.host in eligible and not desired.stackable)
@@ -129,7 +150,7 @@ def current_placement(desired: DesiredService, observed: ObservedState, load: Ma
         min_count = 0 if all(r.up for r in paused_replicas) else min(count, len(replicas))
         count = max(count - len(paused_replicas) + includes_surge(desired, paused_replicas), min_count)
     well_placed = tuple(filter(is_well_placed, replicas))
-    candidates = _Candidates(desired, observed, load, Counter(r.host for r in replicas))
+    candidates = _Candidates(desired, observed, load, memory, Counter(r.host for r in replicas))
     needed = max(1, count - len(well_placed))
     return ServicePlacement(
         desired=desired,
@@ -145,8 +166,14 @@ def current_placement(desired: DesiredService, observed: ObservedState, load: Ma
         unreachable=frozenset(h for h in eligible if not workers[h].reachable),
         backoffs={h: reason for h, reason in backoffs.items() if h in matching},
         drained={n: w.allow_downtime for n, w in workers.items() if w.alive and w.drained and not w.paused},
-        overlap_hosts=frozenset(h for h in eligible if desired.can_overlap and observed.capacity.get((desired.name, h), 1)),
+        overlap_hosts=frozenset(
+            h for h in eligible - full if desired.can_overlap and observed.capacity.get((desired.name, h), 1)
+        ),
         draining=draining_slots(desired, observed),
+        full=full,
+        full_now=frozenset(host for host in matching if memory.free_now(host) < desired.request_mb),
+        weights=memory.weights,
+        incompatible=frozenset(n for n, w in workers.items() if not can_run_on(desired.architectures, w.architecture)),
     )
 
 
@@ -199,21 +226,27 @@ class _Candidates:
     desired: DesiredService
     observed: ObservedState
     load: Mapping[str, int]
+    memory: MemoryBudget
     present: Counter[str]
 
     def spread(self, hosts: Collection[str], count: int, per_host: int | None = None) -> tuple[str, ...]:
-        """Return a host for each of up to `count` new replicas. Each goes to the host that has the fewest by then."""
-        options = []
+        """Return a host for each of up to `count` new replicas. Every host gets one, and then shares follow size."""
+        options, memory = [], self.memory
         for host in hosts:
             worker, present = self.observed.workers[host], self.present[host]
             limit = (per_host or count) if self.desired.stackable else 1 - present
+            limit = min(limit, memory.capacity(self.desired, host))
             for added in range(min(limit, self.observed.capacity.get((self.desired.name, host), limit))):
-                load = self.load.get(host, 0) + added
-                options.append((not worker.reachable, present + added, worker.flapping, load, host))
+                added_mb = (added + 1) * self.desired.request_mb
+                must_wait, crowding = added_mb > memory.free_now(host), (present + added) / memory.weights[host]
+                load = memory.pressure(host, added_mb), self.load.get(host, 0) + added
+                options.append((not worker.reachable, must_wait, crowding, worker.flapping, load, host))
         return tuple(option[-1] for option in sorted(options)[:count])
 
 
-def current_replicas(desired: DesiredService, observed: ObservedState, load: Mapping[str, int]) -> list[Replica]:
+def current_replicas(
+    desired: DesiredService, observed: ObservedState, load: Mapping[str, int], memory: MemoryBudget
+) -> list[Replica]:
     """Return a service's replicas, sorted by host and rank. Hosts that left the cluster are ignored."""
     replicas = []
     for host, worker in sorted(observed.workers.items()):
@@ -223,8 +256,21 @@ def current_replicas(desired: DesiredService, observed: ObservedState, load: Map
             state, up = _replica_state(worker, revision, instance)
             outdated = revision != desired.revision or (name, host) in desired.restarting
             busy = not up and instance is not None and instance.busy and instance.revision == revision
+            slot = keys.slot_of(name)
+            replaceable = not outdated or memory.fits_in_slot(desired, host, slot)
             on_host.append(
-                Replica(host, revision, state, up, load.get(host, 0), keys.slot_of(name), outdated=outdated, busy=busy)
+                Replica(
+                    host,
+                    revision,
+                    state,
+                    up,
+                    load.get(host, 0),
+                    slot,
+                    outdated=outdated,
+                    busy=busy,
+                    weight=memory.weights[host],
+                    replaceable=replaceable,
+                )
             )
         on_host.sort(key=lambda r: (not r.outdated, r.health, -r.slot), reverse=True)
         replicas += [replace(replica, rank=rank) for rank, replica in enumerate(on_host, 1)]

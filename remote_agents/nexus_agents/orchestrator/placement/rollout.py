@@ -10,8 +10,9 @@ instance stops. If no other worker can run it, the service continues with one re
 only if the operator allows downtime. `exclusive` reverses the order of moves for an explicit `update: stop-first`.
 
 Only two kinds of step reduce the number of instances that are up: an in-place update and a removal from a drained
-worker. Both require that all other instances are up. An update is in place if it is stop-first, or if the service is on
-the host network and no worker is free, but never for a version that has only failed so far.
+worker. Both require that all other instances are up. An update is in place if it is stop-first, if no worker has the
+memory for a surge replica, or if the service is on the host network and no worker is free, but never for a version that
+has only failed so far.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ def _remaining(replicas: Iterable[Replica], steps: Iterable[Action]) -> list[Rep
 def count_missing_from_drains(placement: ServicePlacement, observed: ObservedState, steps: Collection[Action]) -> int:
     """Return how many instances are unplaced only because workers are drained. Always 0 with `replicas: all`."""
     desired = placement.desired
-    drained_hosts = {h for h in placement.drained if desired.labels.items() <= observed.workers[h].labels.items()}
+    drained_hosts = {h for h in placement.drained if desired.matches(observed.workers[h])}
     remaining = [r.host for r in _remaining(placement.misplaced, (a for a in steps if a.service == desired.name))]
     capacity = len(placement.well_placed) + len(placement.free) + len(placement.last_resort) + len(remaining)
     drained_capacity = placement.count if desired.stackable and drained_hosts else len(drained_hosts - set(remaining))
@@ -170,12 +171,13 @@ def _has_surge_replica(placement: ServicePlacement) -> bool:
     """
     new, per_host = [r for r in placement.well_placed if not r.outdated], placement.per_host
     is_updating = len(new) < len(placement.well_placed)
-    return any(is_updating or per_host[r.host] < max(per_host.values()) for r in new if not r.up)
+    most = max(((per_host[r.host] - 1) / r.weight for r in new), default=0)
+    return any(is_updating or (per_host[r.host] - 1) / r.weight < most for r in new if not r.up)
 
 
 def _worst_first(replicas: Iterable[Replica]) -> list[Replica]:
     by_host = sorted(replicas, key=lambda r: r.host, reverse=True)
-    return sorted(by_host, key=lambda r: (not r.outdated, r.health, -r.rank, -r.load))
+    return sorted(by_host, key=lambda r: (not r.outdated, r.health, -r.crowding, r.replaceable, -r.load))
 
 
 def _removable(replicas: Iterable[Replica], excess: int, spare: int) -> list[Replica]:
@@ -195,28 +197,40 @@ def _rolling_step(placement: ServicePlacement) -> tuple[Action, ...]:
     if not old or blocking_replicas(placement):
         return ()
     # Assigning the same revision to the same slot would not restart anything.
-    down = [r for r in old if not r.up and r.revision != desired.revision]
+    replaceable = [r for r in old if r.replaceable and r.revision != desired.revision]
+    down = [r for r in replaceable if not r.up]
     surge = _surge_step(placement, old)
     expendable = [r for r in down if r.is_broken or not (surge or (r.busy and desired.can_overlap))]
     if expendable:
         return (_replace(desired, expendable[0], f"it is not ready ({expendable[0].state}), so it is updated first"),)
-    if surge or desired.can_overlap or _has_only_failed(placement):
+    if desired.can_overlap and not surge:
+        return _stop_first_step(placement, replaceable)
+    if surge or not replaceable or _has_only_failed(placement):
         return surge
     reason = "it must not run twice" if desired.in_place else "no worker is free for an extra instance"
-    return (_replace(desired, old[0], f"updated in place: {reason}"),)
+    return (_replace(desired, replaceable[0], f"updated in place: {reason}"),)
+
+
+def _stop_first_step(placement: ServicePlacement, replaceable: Sequence[Replica]) -> tuple[Action, ...]:
+    """Return the in-place update of a start-first service, if memory is the reason why it has no surge replica."""
+    is_proven = any(r.up and not r.outdated for r in placement.well_placed)
+    old = [r for r in _worst_first(replaceable) if r.host in placement.full and (is_proven or not placement.backoffs)]
+    return tuple(_replace(placement.desired, r, "updated in place: two copies do not fit in memory") for r in old[:1])
 
 
 def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Action, ...]:
     """Return the placement of a surge replica. Empty if the update is stop-first or no host can take one."""
     desired, per_host, candidates = placement.desired, placement.per_host, _worst_first(old)
-    if desired.in_place:
+    if desired.in_place and any(r.replaceable for r in old):  # otherwise it has outgrown its hosts, and must move
         return ()
     # The repair removes replicas in the same order, so each host ends up with as many as it had.
     beside = [r.host for r in candidates if r.host in placement.overlap_hosts]
     # Never move to a flapping worker, because the surge replica stays where it is placed.
     others = () if desired.host_bound else placement.stable
     empty = [host for host in others if not per_host[host] and candidates[0].revision != desired.revision]
-    hosts = sorted((*empty, *beside, *others), key=lambda host: host in placement.unreachable)
+    if candidates[0].rank == 1:  # or each update would move a single replica from a large host to a small one
+        empty = [host for host in empty if placement.weights[host] >= candidates[0].weight]
+    hosts = sorted((*empty, *beside, *others), key=lambda host: (host in placement.unreachable, host in placement.full_now))
     return _place(placement, hosts[:1], [surge_reason(desired, candidates[0])])
 
 
@@ -226,22 +240,29 @@ def surge_reason(desired: DesiredService, old: Replica) -> str:
     return f"extra instance to {purpose} without downtime"
 
 
+def is_update_stuck(placement: ServicePlacement) -> bool:
+    """Return whether an update has no next step, although it waits for no replica."""
+    is_updating = any(r.outdated for r in placement.well_placed) and len(placement.well_placed) <= placement.count
+    return is_updating and not blocking_replicas(placement) and not _rolling_step(placement)
+
+
 def lacks_capacity(placement: ServicePlacement) -> bool:
     """Return whether the eligible workers cannot take all replicas, or the surge replica of a start-first update."""
-    is_updating = placement.desired.can_overlap and any(r.outdated for r in placement.well_placed)
-    is_stuck = is_updating and not blocking_replicas(placement) and not _rolling_step(placement)
+    is_stuck = placement.desired.can_overlap and is_update_stuck(placement)
     return is_stuck or len(placement.well_placed) + len(placement.free) < placement.count
 
 
 def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
     """Start moving one replica of a healthy service to a host that has at least two fewer than another.
 
-    Each move reduces the difference and load plays no part, so replicas never move back and forth.
+    It must also have fewer relative to its size. Each move reduces that difference and load plays no part, so replicas
+    never move back and forth.
     """
     replicas, per_host = placement.well_placed, placement.per_host
     is_steady = len(replicas) == placement.count and all(r.up and not r.outdated for r in replicas)
-    most = max(per_host.values(), default=0)
+    most, crowding = max(per_host.values(), default=0), max((r.crowding for r in replicas), default=0)
     hosts = [host for host in placement.stable if per_host[host] + 1 < most and host not in placement.unreachable]
+    hosts = [host for host in hosts if per_host[host] / placement.weights[host] < crowding]
     return _place(placement, hosts[:1], ["to spread the replicas over the workers"]) if is_steady else ()
 
 
@@ -260,7 +281,9 @@ def blocking_replicas(placement: ServicePlacement) -> tuple[Replica, ...]:
     new_down = tuple(r for r in (*well_placed, *misplaced) if not r.outdated and not r.up)
     if new_down or not all(r.up for r in old):
         return new_down
-    return tuple(r for r in (*misplaced, *placement.lost) if not r.up)
+    # While the survivors are full, an update that requests less memory may be the only way to replace the lost replicas.
+    lost = () if placement.full and placement.desired.stackable else placement.lost
+    return tuple(r for r in (*misplaced, *lost) if not r.up)
 
 
 def service_notes(placement: ServicePlacement, steps: Collection[Action]) -> tuple[str, ...]:
@@ -292,10 +315,12 @@ def service_notes(placement: ServicePlacement, steps: Collection[Action]) -> tup
 
 def _unplaced_reason(placement: ServicePlacement) -> str:
     if placement.eligible:
-        state = "is full" if placement.desired.stackable else "already has one"
+        state = "is full" if placement.desired.stackable or placement.full - placement.per_host.keys() else "already has one"
         return f"every eligible worker {state}" + (f"; {_describe_drained(placement)}" if placement.drained else "")
     if placement.drained:
         return _describe_drained(placement)
+    if placement.incompatible:
+        return "no live worker has its architecture and labels"
     return f"no live worker has {_format_labels(placement.desired)}" if placement.desired.labels else "no worker is alive"
 
 
@@ -307,6 +332,8 @@ def _ineligible_reason(placement: ServicePlacement, host: str) -> str:
     """Return why a live host is not eligible, phrased to follow the host's name."""
     if host in placement.drained:
         return "is drained"
+    if host in placement.incompatible:
+        return "has another architecture"
     reason = placement.backoffs.get(host)
     return f"lacks {_format_labels(placement.desired)}" if reason is None else f"cannot run it ({reason})"
 

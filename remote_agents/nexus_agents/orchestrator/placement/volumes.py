@@ -8,12 +8,15 @@ never move them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ...protocol import keys
+from ...protocol.capacity import Shortage, can_run_on
+from .memory import MemoryBudget
 from .model import Action, DesiredService, ObservedState
 from .replicas import Replica, ServicePlacement, current_replicas, draining_slots, free_slot
 from .rollout import DUPLICATE_REASON, is_still_needed, surge_reason
+from .shortages import architecture_shortage, memory_shortage
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,13 +27,16 @@ class VolumeServicePlan:
     actions: tuple[Action, ...] = ()
     notes: tuple[str, ...] = ()
     wait_reason: str = ""
+    shortage: Shortage | None = None
 
 
 class VolumePlanner:
     """The planner for one planning step. The caller keeps `load`, the number of assignments per host, up to date."""
 
-    def __init__(self, observed: ObservedState, desired: Mapping[str, DesiredService], load: Mapping[str, int]) -> None:
-        self._observed, self._desired, self._load = observed, desired, load
+    def __init__(
+        self, observed: ObservedState, desired: Mapping[str, DesiredService], load: Mapping[str, int], memory: MemoryBudget
+    ) -> None:
+        self._observed, self._desired, self._load, self._memory = observed, desired, load, memory
         self._chosen: dict[tuple[str, ...], str | None] = {}
 
     def plan(self, service: DesiredService) -> VolumeServicePlan:
@@ -89,6 +95,8 @@ class VolumePlanner:
             note = "" if removals else f"{service.name} is waiting for {running} to stop, because its data is on {data_host}"
             return self._make_plan(service, data_host, "", removals, note)
         actions = (*removals, *self._local_steps(service, data_host, local))
+        if actions and (shortage := self._shortage(service, actions[-1])):
+            return replace(self._make_plan(service, data_host, "", actions[:-1]), shortage=shortage)
         missing_labels = " ".join(f"{k}={v}" for k, v in sorted(service.labels.items()) if worker.labels.get(k) != v)
         note = (
             f"{service.name} stays on {data_host}, which has its data and lacks {missing_labels}: inv volume.move"
@@ -97,17 +105,32 @@ class VolumePlanner:
         )
         return self._make_plan(service, data_host, "", actions, note)
 
+    def _shortage(self, service: DesiredService, step: Action) -> Shortage | None:
+        """Return why the data's host cannot take a step, or None if it can."""
+        if step.kind == "remove":
+            return None
+        if not can_run_on(service.architectures, self._observed.workers[step.host].architecture):
+            return architecture_shortage(service)
+        if self._memory.fits_in_slot(service, step.host, step.slot):
+            return None
+        claim = self._memory.claims(service, step.host).get(step.slot)
+        free = self._memory.free(step.host) + (claim.lasting_mb if claim else 0)
+        return memory_shortage(service, self._observed, {step.host: free})
+
     def _local_steps(self, service: DesiredService, host: str, replicas: Sequence[Replica]) -> tuple[Action, ...]:
         """Return the next steps towards one current replica on the data's host. `replicas` are those there, by rank."""
         slot = free_slot(service, host, {(host, r.slot) for r in replicas}, draining_slots(service, self._observed))
         if not replicas:
+            reserved = (number for number, claim in self._memory.claims(service, host).items() if claim.lasting_mb)
+            slot = min(reserved, default=slot)
             return (Action("place", service.name, host, service.revision, "its volumes are placed there", slot),)
         first, *others = replicas
         surplus = [r for r in others if not (service.can_overlap and is_still_needed(service, r, first))]
         removals = _removals(service, surplus, DUPLICATE_REASON)
         if not first.outdated:
             return removals
-        if service.can_overlap and not (first.is_broken and first.revision != service.revision):
+        stops_first = first.is_broken or not self._memory.capacity(service, host)
+        if service.can_overlap and not (stops_first and first.revision != service.revision):
             return (*removals, Action("place", service.name, host, service.revision, surge_reason(service, first), slot))
         reason = "updated in place on the host that has its data"
         return (*removals, Action("replace", service.name, host, service.revision, reason, first.slot))
@@ -139,7 +162,7 @@ class VolumePlanner:
         )
 
     def _replicas(self, service: DesiredService) -> list[Replica]:
-        return current_replicas(service, self._observed, self._load)
+        return current_replicas(service, self._observed, self._load, self._memory)
 
     def _still_running(self, service: DesiredService, data_host: str) -> str:
         """Return an instance of the group that another live worker still reports, such as `db on w2`, or an empty string."""
@@ -199,18 +222,26 @@ class VolumePlanner:
         best = min(used | claimants, key=lambda host: (self._host_rank(group, host), host), default=None)
         if best and self._count_assigned(group, best):
             return best
-        usable = [
-            worker for worker in observed.workers.values() if worker.alive and not worker.drained and not worker.paused
-        ]
+        usable = [worker for worker in observed.workers.values() if worker.is_usable]
+        needed_mb = sum(service.request_mb for service in group if service.count)
         candidates = [w for w in usable if all(s.labels.items() <= w.labels.items() for s in group if s.count)]
 
-        def rank(host: str) -> tuple[int, bool, int, str]:
+        def rank(host: str) -> tuple[float, ...]:
             """Prefer the host that already runs most of the group, so that adding a volume does not move a service."""
-            return -self._count_assigned(group, host), observed.workers[host].flapping, self._load.get(host, 0), host
+            worker, memory = observed.workers[host], self._memory
+            own_mb = sum(claim.lasting_mb for service in group for claim in memory.claims(service, host).values())
+            return (
+                not all(can_run_on(service.architectures, worker.architecture) for service in group),
+                max(0, needed_mb - own_mb - max(0, memory.free(host))),
+                -self._count_assigned(group, host),
+                worker.flapping,
+                memory.pressure(host, needed_mb),
+                self._load.get(host, 0),
+            )
 
         # A claim alone must not win, or a compromised worker could obtain a service and its secrets. Ignoring it could
         # start the service without its data, so the operator decides.
-        chosen = min((worker.name for worker in candidates), key=rank, default=best)
+        chosen = min(sorted(worker.name for worker in candidates), key=rank, default=best)
         return chosen if not claimants or chosen in claimants else None
 
     def _claimants(self, group: list[DesiredService]) -> set[str]:

@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ...protocol import keys
+from ...protocol.capacity import can_run_on
 from ...protocol.leadership import Event, EventKind
 from ...protocol.rollouts import MONITOR_PERIOD, FailureCause, Rollout, RolloutFailure, RolloutState
 from ...protocol.spec import ServiceSpec
@@ -231,7 +232,8 @@ def _version_failure(
         if healthy_hosts:
             may_move = failure.host not in healthy_hosts and len(avoided) <= MAX_PER_SERVICE
         else:  # try a second host only if that is quick and the old version serves meanwhile
-            is_covered = record.state is RolloutState.UPDATING and not spec.in_place
+            has_old = any(i.spec.revision != spec.revision for i in inputs.instances.get(spec.name, ()))
+            is_covered = record.state is RolloutState.UPDATING and has_old and not spec.in_place
             may_move = is_covered and len(avoided) == 1 and failure.cause is not FailureCause.NEVER_HEALTHY
         if not (may_move and _has_other_host(spec, avoided, inputs.observed)):
             return failure
@@ -244,6 +246,7 @@ def _has_other_host(spec: ServiceSpec, avoided: Collection[str], observed: Obser
         worker.reachable
         and not (worker.drained or worker.paused or host in avoided)
         and spec.labels.items() <= worker.labels.items()
+        and can_run_on(spec.architectures, worker.architecture)
         and not (spec.is_one_per_host and observed.assigned(spec.name, host))
         for host, worker in observed.workers.items()
     )

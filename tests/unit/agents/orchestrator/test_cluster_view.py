@@ -23,7 +23,6 @@ from nexus_agents.orchestrator.assignments import (
     MAX_TRANSACTION_BYTES,
     action_event,
     apply_actions,
-    desired_services,
     fit_transaction,
     refresh_assignments,
 )
@@ -41,7 +40,7 @@ from nexus_agents.orchestrator.election.lock import MAX_EVENTS, MAX_OPERATIONS, 
 from nexus_agents.orchestrator.election.promotion import PromotionRequest, PromotionTracker
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import Standby
-from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, Worker
+from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, Worker, desired_services
 from nexus_agents.orchestrator.primary import PrimaryLoop
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseRecord, ReleaseState

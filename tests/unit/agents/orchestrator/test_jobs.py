@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.orchestrator.assignments import desired_services
 from nexus_agents.orchestrator.jobs import (
     LOST_AFTER,
     MAX_HISTORY,
@@ -23,7 +22,7 @@ from nexus_agents.orchestrator.jobs import (
     read_jobs,
     read_stop_requests,
 )
-from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement
+from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement, desired_services
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.jobs import JobResult
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, JobRunReport

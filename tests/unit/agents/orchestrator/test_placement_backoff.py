@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nexus_agents.orchestrator import assignments
 from nexus_agents.orchestrator.placement.backoff import (
     BACKOFF_DURATION,
     MAX_FAILURES,
@@ -18,6 +17,7 @@ from nexus_agents.orchestrator.placement.backoff import (
     BackoffTracker,
 )
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, ObservedState, Worker
+from nexus_agents.orchestrator.placement.model import desired_services as from_specs
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.reports import InstanceState
@@ -79,7 +79,7 @@ def test_start_timeout_moves_the_instance(instance: Instance | None, reason: str
 
 def test_start_period_extends_the_start_timeout() -> None:
     specs = {"web": make_spec(check=HealthCheck(kind=CheckKind.TTL, start_period=300.0))}
-    desired, tracker = assignments.desired_services(specs, {}), BackoffTracker()
+    desired, tracker = from_specs(specs, {}), BackoffTracker()
     cluster = make_state("w1 w2", "web@w1", w1=Instance("r1", False, InstanceState.STARTING))
     for now, backoff_count in ((0.0, 0), (300.0 + START_TIMEOUT - 1, 0), (300.0 + START_TIMEOUT, 1)):
         tracker.update(cluster, desired, now, 1e9)

@@ -8,8 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from nexus_agents.orchestrator.admission import plan_within_limits
-from nexus_agents.orchestrator.assignments import desired_services
-from nexus_agents.orchestrator.placement.model import Action, DesiredService
+from nexus_agents.orchestrator.placement.model import Action, DesiredService, desired_services
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.stale_reports import avoid_stale_hosts
 from tests.unit.config.services.keys.test_rollout import parse

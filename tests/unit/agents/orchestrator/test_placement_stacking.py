@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nexus_agents.orchestrator.assignments import desired_services as from_specs
 from nexus_agents.orchestrator.autoscaler import measured_cpus
 from nexus_agents.orchestrator.placement.backoff import START_TIMEOUT, BackoffTracker
 from nexus_agents.orchestrator.placement.model import DesiredService, Instance, ObservedState
+from nexus_agents.orchestrator.placement.model import desired_services as from_specs
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.release_commands import next_release_step
 from nexus_agents.protocol.spec import NetworkMode, Replicas, VolumeMount

@@ -9,8 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nexus_agents.orchestrator.assignments import desired_services
-from nexus_agents.orchestrator.placement.model import DesiredService, Instance, ObservedState, VolumePlacement
+from nexus_agents.orchestrator.placement.model import (
+    DesiredService,
+    Instance,
+    ObservedState,
+    VolumePlacement,
+    desired_services,
+)
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.stale_reports import avoid_stale_hosts
 from nexus_agents.protocol.reports import InstanceState

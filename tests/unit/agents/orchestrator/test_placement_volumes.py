@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nexus_agents.orchestrator import assignments
 from nexus_agents.orchestrator.placement.backoff import START_TIMEOUT, BackoffTracker
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, ObservedState, VolumePlacement
+from nexus_agents.orchestrator.placement.model import desired_services as from_specs
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.volume_store import (
     backfill_operations,
@@ -256,7 +256,7 @@ def test_only_named_unshared_volumes_pin_a_service() -> None:
     volumes = tuple(VolumeMount(source=s, target="/x", shared=s == "nfs") for s in ("logs", "data", "nfs", "/srv"))
     one = make_spec(volumes=volumes, in_place=True)
     every = replace(one, replicas=Replicas(all=True, min=0))
-    desired = assignments.desired_services({"one": one, "every": every}, {})
+    desired = from_specs({"one": one, "every": every}, {})
     assert (desired["one"].volumes, desired["one"].in_place) == (("data", "logs"), True)
     assert (desired["every"].volumes, desired["every"].in_place) == ((), True)
 

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.orchestrator.assignments import desired_services
-from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement
+from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement, desired_services
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.release_commands import ReleaseStep, next_release_step, read_releases, ready_specs
 from nexus_agents.protocol import keys

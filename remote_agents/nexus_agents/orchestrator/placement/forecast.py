@@ -1,0 +1,89 @@
+"""Predict where the primary will place services, by running its planner until nothing changes.
+
+This is the only module of an agent that the operator's commands import, so that `plan` and `doctor` apply the same rules
+as the primary. It assumes that every instance becomes healthy, and that all services are updated at the same time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+
+from ...protocol.capacity import Shortage
+from ...protocol.network import ClusterHost
+from ...protocol.spec import ServiceSpec
+from .claims import ClaimTracker
+from .memory import MemoryBudget
+from .model import Instance, ObservedState, VolumePlacement, Worker, desired_services
+from .planner import plan_one_off, plan_placement
+
+MAX_STEPS = 2000  # an update takes two steps per replica
+
+
+@dataclass(frozen=True, slots=True)
+class Forecast:
+    """The state in which placement settles.
+
+    Attributes:
+        assignments: Host -> instance -> spec. A dead host keeps the instances that no other worker can take.
+        shortages: The services and jobs that do not fit.
+        stop_first: The services whose update is stop-first only because a second copy does not fit.
+        free_mb: By live worker of known size. Negative if it is overcommitted.
+    """
+
+    assignments: Mapping[str, Mapping[str, ServiceSpec]]
+    shortages: Mapping[str, Shortage]
+    stop_first: frozenset[str]
+    free_mb: Mapping[str, int]
+
+
+def forecast(
+    hosts: Mapping[str, ClusterHost],
+    specs: Mapping[str, ServiceSpec],
+    assignments: Mapping[str, Mapping[str, ServiceSpec]] | None = None,
+    *,
+    dead: Collection[str] = (),
+    drained: Collection[str] = (),
+    volume_hosts: Mapping[str, str] | None = None,
+    counts: Mapping[str, int] | None = None,
+) -> Forecast:
+    """Return the result of publishing `hosts` and `specs`.
+
+    Args:
+        assignments: The current ones, by host and instance.
+        dead: The hosts that are down.
+        drained: The hosts that are drained, without permission for downtime.
+        volume_hosts: The host of each volume that has one. Any other volume is where its service is assigned.
+        counts: The replica counts of autoscaled services. The default is their minimum.
+    """
+    workers = {
+        name: replace(Worker.from_host(name, host), alive=name not in dead, drained=name in drained)
+        for name, host in hosts.items()
+        if "worker" in host.roles
+    }
+    assigned = {h: {n: s for n, s in (assignments or {}).get(h, {}).items() if not s.is_job_run} for h in workers}
+    volumes = {name: VolumePlacement(host) for name, host in (volume_hosts or {}).items()}
+    with_jobs = desired_services(specs, counts or {})
+    desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
+    stop_first = set[str]()
+    for _ in range(MAX_STEPS):
+        revisions = {host: {name: spec.revision for name, spec in on_host.items()} for host, on_host in assigned.items()}
+        instances = {(n, h): Instance(r, passing=True) for h in workers.keys() - dead for n, r in revisions[h].items()}
+        observed = ObservedState(workers, revisions, instances, volume_placements=volumes)
+        observed = replace(observed, claims=ClaimTracker().update(observed, assigned, specs, {}))
+        plan = plan_placement(observed, desired)
+        if not plan.actions:
+            break
+        for action in plan.actions:
+            if action.kind == "remove":
+                del assigned[action.host][action.instance]
+                continue
+            assigned[action.host][action.instance] = replace(specs[action.service], slot=action.slot)
+            if action.kind == "replace" and desired[action.service].can_overlap:
+                stop_first.add(action.service)
+    shortages, memory = dict(plan.shortages), MemoryBudget(observed, desired)
+    for name in with_jobs.keys() - desired.keys():
+        if shortage := plan_one_off(replace(with_jobs[name], count=1), observed, with_jobs).shortage:
+            shortages[name] = shortage
+    free = {name: memory.free(name) for name, w in workers.items() if w.alive and w.allocatable_mb is not None}
+    return Forecast(assigned, shortages, frozenset(stop_first), free)

@@ -1,0 +1,110 @@
+"""Account for the workers' memory during one planning step. Sizes are in MiB.
+
+Decisions use the *settled* memory: what is free once draining instances, job runs, release commands and the replicas that
+are being replaced have ended. A step is then taken only when it also fits *now*. A passing shortage therefore delays an
+update, but does not make it stop-first. Nothing is ever removed to free memory.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+from ...protocol import keys
+from .model import Action, DesiredService, MemoryClaim, ObservedState
+
+UNLIMITED = 1 << 40  # the memory of a worker whose size is unknown
+_NO_CLAIM = MemoryClaim(0, 0)
+
+
+class MemoryBudget:
+    """The free memory of each worker. Pass each service's steps to `admit` before planning the next service.
+
+    Attributes:
+        is_limited: Whether the size of any worker is known.
+        weights: Each worker's size as a multiple of the smallest. It is rounded, so that similar hosts get equal shares.
+    """
+
+    def __init__(self, observed: ObservedState, desired: Mapping[str, DesiredService]) -> None:
+        self._observed = observed
+        self._sizes = {n: w.allocatable_mb for n, w in observed.workers.items() if w.allocatable_mb is not None}
+        smallest = max(1, min(self._sizes.values(), default=1))
+        self.is_limited = bool(self._sizes)
+        self.weights = {host: max(1, round(self._sizes.get(host, 0) / smallest)) for host in observed.workers}
+        self._used, self._settled = Counter[str](), Counter[str]()
+        self._claims: dict[str, dict[tuple[str, str], MemoryClaim]] = {}  # service -> (instance, host) -> claim
+        self._staying: dict[str, Counter[str]] = {}  # service -> its part of `_settled`
+        for (instance, host), claim in observed.claims.items():
+            self._used[host] += claim.used_mb
+            self._claims.setdefault(keys.service_of(instance), {})[instance, host] = claim
+            if keys.service_of(instance) in observed.unreadable:
+                self._settled[host] += claim.lasting_mb
+        for name in self._claims.keys() & desired.keys():
+            self._settle(desired[name], ())
+
+    def free(self, host: str) -> int:
+        """Return the settled free memory. It is negative on an overcommitted worker."""
+        return self._sizes.get(host, UNLIMITED) - self._settled[host]
+
+    def free_now(self, host: str) -> int:
+        """Return the memory that is free at this moment."""
+        return self._sizes.get(host, UNLIMITED) - self._used[host]
+
+    def capacity(self, service: DesiredService, host: str) -> int:
+        """Return how many more of the service's instances fit in the settled memory."""
+        return max(0, self.free(host)) // service.request_mb
+
+    def pressure(self, host: str, added_mb: int) -> float:
+        """Return a sort key for how full the worker would be, relative to its size."""
+        return (self._settled[host] + added_mb) / self.weights[host] if self.is_limited else 0.0
+
+    def claims(self, service: DesiredService, host: str) -> dict[int, MemoryClaim]:
+        """Return the service's claims on a worker, by slot."""
+        return {keys.slot_of(name): claim for (name, on), claim in self._claims.get(service.name, {}).items() if on == host}
+
+    def fits_in_slot(self, service: DesiredService, host: str, slot: int) -> bool:
+        """Return whether the desired version can take over a slot. If it needs no more, it can even on a full worker."""
+        claim = self._observed.claims.get((keys.instance_name(service.name, slot), host), _NO_CLAIM)
+        return service.request_mb <= max(claim.used_mb if claim.lasting_mb else 0, self.free(host) + claim.lasting_mb)
+
+    def admit(self, service: DesiredService, steps: tuple[Action, ...]) -> tuple[tuple[Action, ...], tuple[Action, ...]]:
+        """Reserve memory for a service's steps. Return those to take now, and those that wait for memory to be released."""
+        if not (steps and self.is_limited):
+            return steps, ()
+        delayed = []
+        for step in (step for step in steps if step.kind != "remove"):
+            # A worker stops the previous user of a slot before it starts the next one.
+            growth = service.request_mb - self._observed.claims.get((step.instance, step.host), _NO_CLAIM).used_mb
+            if growth > max(0, self.free_now(step.host)):
+                delayed.append(step)
+            elif not service.held:
+                self._used[step.host] += max(0, growth)
+        self._settle(service, steps)
+        if delayed:  # a replica on a dead worker stays assigned until its replacement is
+            steps = tuple(step for step in steps if step not in delayed and self._observed.workers[step.host].alive)
+        return steps, tuple(delayed)
+
+    def _settle(self, service: DesiredService, steps: Iterable[Action]) -> None:
+        """Count the instances that remain after the steps, without those that a surge replica is about to replace."""
+        observed, workers = self._observed, self._observed.workers
+        replicas = {}  # (instance, host) -> whether it is current, whether it passes, and its size
+        for key, claim in self._claims.get(service.name, {}).items():
+            if claim.lasting_mb and workers[key[1]].alive:
+                revision, instance = observed.assignments.get(key[1], {}).get(key[0]), observed.instances.get(key)
+                is_current = revision == service.revision and key not in service.restarting
+                replicas[key] = is_current, bool(instance and instance.passing), claim.lasting_mb
+        for step in steps:
+            replicas.pop((step.instance, step.host), None)
+            if step.kind != "remove":
+                replicas[step.instance, step.host] = True, False, service.request_mb
+        ranks, best_first = Counter[str](), []
+        for (_, host), (is_current, _, size) in sorted(replicas.items(), key=lambda item: item[1], reverse=True):
+            is_misplaced = workers[host].drained or not service.matches(workers[host])
+            if service.stackable or not ranks[host]:
+                best_first.append((is_misplaced, not is_current, ranks[host] / self.weights[host], host, size))
+            ranks[host] += 1
+        self._settled.subtract(self._staying.get(service.name, {}))
+        self._staying[service.name] = staying = Counter[str]()
+        for *_, host, size in sorted(best_first)[: service.count]:
+            staying[host] += size
+        self._settled.update(staying)
