@@ -129,6 +129,9 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         own_keys = {keys.host_facts_key(host): _WRITE, keys.ALERT_HEARTBEAT: _READ}
         prefixes = {keys.ALERT_OUTBOX: _WRITE, keys.SILENCES: _READ, keys.HOST_REQUESTS: _READ}
         return {**_READ_NODES, "key_prefix": prefixes, "key": own_keys}
+    if kind == "records":  # follows the primary, the domains and the load balancers, and reports the public DNS records
+        inputs = dict.fromkeys((keys.PRIMARY_LOCK, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS), _READ)
+        return {**_READ_NODES, "key_prefix": inputs, "key": {keys.DNS_STATUS: _WRITE}}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
         return {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one
@@ -138,7 +141,9 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
 
 def desired_acls(cluster: Cluster, secrets: Secrets) -> DesiredAcls:
     """Return all policies and tokens that the cluster needs, in a deterministic order."""
-    names = sorted(name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None))
+    names = sorted(
+        name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None, cluster.dns is not None)
+    )
     managers = [h.name for h in cluster.hosts_with_role("manager")]
     policies = [Policy(policy_name(name), _canonical_json(token_rules(name, managers))) for name in names]
     grants = [TokenSpec(name, secrets.tokens[name].accessor, policy_name(name)) for name in names]

@@ -26,6 +26,7 @@ SELECTABLE_UNITS = (
     "nexus-router",
     "nexus-dns",
     "nexus-alerts",
+    "nexus-records",
     "nexus-metrics",
     "nexus-firewall",
     "nexus-network",

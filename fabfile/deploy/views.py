@@ -37,6 +37,8 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
         f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
         "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
         "services": list(service_lines(plan)),
+        "placement": list(plan.placement_notes),
+        "DNS records": list(plan.record_changes),
     }
     for title, lines in sections.items():
         if lines:
@@ -89,6 +91,14 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
     if plan.service_changes or plan.retries:
         yield "services"
         yield from (f"  {line}" for line in service_lines(plan))
+        yield ""
+    if plan.placement_notes:
+        yield "placement"
+        yield from (f"  {line}" for line in plan.placement_notes)
+        yield ""
+    if plan.record_changes:
+        yield "DNS records"
+        yield from (f"  {line}" for line in plan.record_changes)
         yield ""
     yield from _procedure_lines(plan)
     if unchanged:
@@ -167,6 +177,7 @@ def image_lines(plan: DeployPlan) -> Iterator[str]:
     yield from plan.images.summary_lines
     for image, hosts in plan.images.uploads:
         yield f"+ {image.local_name} ({format_bytes(image.size)} at most) to {', '.join(hosts)}"
+    yield from (f"+ {image.description}" for image in plan.images.from_workers)
 
 
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
@@ -207,11 +218,13 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "acl_drift": list(plan.acl_drift),
         "published_hosts": list(plan.host_changes),
         "services": list(service_lines(plan)),
+        "placement": list(plan.placement_notes),
         "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
         "images": list(image_lines(plan)),
         "timing": plan.timing.name if plan.timing else None,
+        **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "passes": len(plan.levels),
         "hosts": [
             {

@@ -86,6 +86,21 @@ def _resolve_address(host: Host, facts: Facts | None, saved: HostAddress | None)
     return HostAddress(bind, advertise, mesh, others) if advertise else None
 
 
+def public_addresses(cluster: Cluster, host: Host, address: HostAddress | None) -> tuple[str, ...]:
+    """Return what the DNS records contain for a load balancer. Empty without `dns`, or if no suitable address is known.
+
+    A private or IPv6 address must be configured: its presence on an interface does not mean that users can reach it.
+    """
+    if not (cluster.dns and host.has_role("loadbalancer")):
+        return ()
+    if host.public or address is None:
+        return host.public
+    known = (host.advertise, *_public_ssh_address(host), address.bind, *address.others)
+    detected = (ip for ip in known if ip and ":" not in ip and ipaddress.ip_address(ip).is_global)
+    chosen = next(detected, address.advertise if host.advertise or cluster.is_lab else None)
+    return (chosen,) if chosen else ()
+
+
 def _public_ssh_address(host: Host) -> tuple[str, ...]:
     try:
         address = ipaddress.ip_address(host.ssh)

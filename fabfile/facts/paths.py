@@ -112,6 +112,13 @@ ALERTS_SETTINGS_FILE = "/etc/nexus/secret-alerts.json"
 ALERTS_TOKEN_FILE = "/etc/nexus/secret-alerts-token"
 ALERTS_PATHS = (ALERTS_SETTINGS_FILE, ALERTS_TOKEN_FILE, ALERTS_UNIT_FILE)
 
+# Public DNS records
+RECORDS_UNIT = "nexus-records.service"
+RECORDS_UNIT_FILE = SYSTEMD_DIRECTORY + RECORDS_UNIT
+RECORDS_SETTINGS_FILE = "/etc/nexus/secret-records.json"
+RECORDS_TOKEN_FILE = "/etc/nexus/secret-records-token"
+RECORDS_PATHS = (RECORDS_SETTINGS_FILE, RECORDS_TOKEN_FILE, RECORDS_UNIT_FILE)
+
 # Snapshots
 SNAPSHOT_TIMER = "nexus-snapshot.timer"
 SNAPSHOT_SCRIPT = "/usr/local/lib/nexus/snapshot.sh"
@@ -152,6 +159,7 @@ MANAGED_SERVICE_UNITS = (
     *AGENT_UNITS,
     METRICS_UNIT,
     "nexus-recover.service",
+    RECORDS_UNIT,
     ALERTS_UNIT,
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
@@ -163,6 +171,7 @@ _COMPONENT_PATHS = (
     *DRILL_PATHS,
     *CHECK_PATHS,
     *ALERTS_PATHS,
+    *RECORDS_PATHS,
     *METRICS_PATHS,
     *NETWORK_PATHS,
     *ROUTER_PATHS,
@@ -196,7 +205,14 @@ def router_units(host: Host) -> tuple[str, ...]:
     return (ROUTER_UNIT, DNS_UNIT) if host.has_role("worker") or host.has_role("loadbalancer") else ()
 
 
-def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False) -> tuple[str, ...]:
+def records_units(host: Host, dns: bool) -> tuple[str, ...]:
+    """Return the unit that maintains the public DNS records. Only managers have it, and only with `dns` in hosts.yml."""
+    return (RECORDS_UNIT,) if dns and host.has_role("manager") else ()
+
+
+def expected_units(
+    host: Host, firewall: bool = True, alerts: bool = False, mesh: bool = False, dns: bool = False
+) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
     firewall_unit = (FIREWALL_UNIT,) if firewall or mesh else ()  # the mesh is always filtered
     caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
@@ -209,5 +225,6 @@ def expected_units(host: Host, firewall: bool = True, alerts: bool = False, mesh
         *router_units(host),
         *agent_units,
         METRICS_UNIT,
+        *records_units(host, dns),
         *((ALERTS_UNIT,) if alerts else ()),
     )

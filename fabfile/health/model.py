@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 
 from nexus_agents.protocol import legacy
+from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.timing import TimingProfile
 
@@ -15,6 +16,7 @@ from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, expected_units
 from ..network.timing import deployed_profile
+from .dns import dns_problems
 from .drift import detect_drift, drift_report_lines
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
@@ -97,6 +99,7 @@ class ClusterHealth:
             *(problem for host in self.hosts if consul.leader for problem in _agent_problems(host)),
             *_registration_problems(consul),
             *_primary_problems(consul),
+            *(dns_problems(consul.services_health) if self.cluster.dns else ()),
             *(problem for service in consul.services_health.services for problem in _service_problems(service)),
             *(
                 Problem(
@@ -176,6 +179,7 @@ class ClusterHealth:
                 {"name": name, "passing": passing, "instances": instances}
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
             ],
+            **({"dns": to_data(consul.services_health.dns)} if self.cluster.dns else {}),
             "problems": list(self.problems),
         }
 
@@ -192,7 +196,9 @@ def evaluate_health(
         consul: The status reported by a Consul server.
     """
     units = {
-        host.name: expected_units(host, cluster.firewall, cluster.alerts is not None, cluster.has_mesh)
+        host.name: expected_units(
+            host, cluster.firewall, cluster.alerts is not None, cluster.has_mesh, cluster.dns is not None
+        )
         for host in cluster.hosts
     }
     hosts = (
@@ -353,7 +359,8 @@ def _waiting_problem(service: ServiceHealth) -> Problem:
     text = f"service {service.name} {service.waiting_reason}"
     if held := service.held_volume:
         return Problem(ProblemKind.VOLUME_LOCKED, text, {"name": service.name, "volume": held.name, "command": held.command})
-    return Problem(ProblemKind.SERVICE_WAITING, text, {"name": service.name, "why": service.waiting_reason})
+    kind = ProblemKind.NO_CAPACITY if service.shortage else ProblemKind.SERVICE_WAITING
+    return Problem(kind, text, {"name": service.name, "why": service.waiting_reason})
 
 
 def _instance_problem(name: str, note: InstanceNote) -> Problem:

@@ -10,7 +10,9 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys, legacy
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
+from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
+from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
@@ -20,6 +22,7 @@ from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
+from .capacity import Workload
 from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
@@ -36,6 +39,7 @@ KV_PREFIXES = (
     keys.REPLICA_COUNTS,
     keys.PLACEMENT_FAILURES,
     keys.BLOCKED_SERVICES,
+    keys.SHORTAGES,
     keys.VOLUMES,
     keys.PRIMARY_LOCK,
     keys.EPOCH,
@@ -52,6 +56,7 @@ KV_PREFIXES = (
     keys.STALE_REPORTS,
     keys.NETWORK,
     keys.CONFIRMATIONS,
+    keys.DNS_STATUS,
     keys.ADDRESS_LEDGER,
 )
 HOST_DOWN_LABEL = "host-down"
@@ -298,6 +303,7 @@ class ServiceHealth:
         rollout: The update to the desired revision, if it is unfinished or has failed.
         awaits: The services whose health or release command its new version needs. Empty once that version may start.
         postponed_reason: Set instead of `waiting_reason` while it keeps its old version because a dependency was reverted.
+        shortage: What the workers lack for its instances. Unless it is temporary, it is also the `waiting_reason`.
     """
 
     name: str
@@ -316,6 +322,7 @@ class ServiceHealth:
     rollout: Rollout | None = None
     awaits: tuple[str, ...] = ()
     postponed_reason: str = ""
+    shortage: Shortage | None = None
 
     @property
     def is_reverted(self) -> bool:
@@ -333,6 +340,13 @@ class ServiceHealth:
         outcome = f"was reverted to {record.previous.revision}" if self.is_reverted else "failed and was not reverted"
         cause = f": {record.failure.describe()}" if record.failure else ""
         return sanitize_line(f"version {record.revision} {outcome}{cause}")
+
+    @property
+    def delay_notes(self) -> list[str]:
+        """Why its instances wait for now, as during a drain or until a job ends. That is not a failure."""
+        if self.shortage is None or self.waiting_reason:
+            return []
+        return [sanitize_line(f"{self.name} is delayed: {self.shortage.describe()}")]
 
     @property
     def passing(self) -> int:
@@ -383,6 +397,7 @@ class ServiceHealth:
         outdated_hosts = ", ".join(summarize_places(i.host for i in self.instances if i.passing and not i.current))
         return [
             *[f"{self.name} {self.waiting_reason}"] * bool(self.waiting_reason),
+            *self.delay_notes,
             *[f"{self.name} is waiting for {', '.join(self.awaits)}"] * bool(self.awaits and not self.waiting_reason),
             *(f"{self.name} on {place}: {reason}" for place, reason in by_place.items()),
             *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
@@ -406,6 +421,7 @@ class ServiceHealth:
             ],
             "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
             "waits": self.waiting_reason or self.postponed_reason or None,
+            **({"shortage": to_data(self.shortage)} if self.shortage else {}),
             **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
             **({"static": True} if self.is_static else {}),
@@ -435,6 +451,7 @@ class ServicesHealth:
         paused: The description of each placement pause, by host name or `all`.
         drill_hold: The description of the hold on drills, or empty if drills are allowed.
         drift_reports: The result of each host's daily check, by host name.
+        dns: The last report on the public DNS records. It remains after `dns` is removed from hosts.yml.
     """
 
     services: tuple[ServiceHealth, ...] = ()
@@ -446,6 +463,8 @@ class ServicesHealth:
     drill_hold: str = ""
     drift_reports: Mapping[str, DriftReport] = field(default_factory=dict)
     network: NetworkHealth = field(default_factory=NetworkHealth)
+    dns: DnsStatus | None = None
+    workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 
 class CrashDetector:
@@ -490,6 +509,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
+    shortages = valid_entries(Shortage, values.get(keys.SHORTAGES))
     updates = parse_updates(
         desired.services, [s for a in assignments.values() for s in a.services.values()], waiting, values
     )
@@ -545,6 +565,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 revision=sanitize_line(spec.revision) if spec else "",
                 rollout=update.rollout,
                 awaits=tuple(map(sanitize_line, update.awaits)),
+                shortage=shortages.get(name),
             )
         )
     restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
@@ -556,6 +577,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     )
     epoch = _as_count(try_from_data(int, values.get(keys.EPOCH)))
     drill_hold, drift_reports = parse_drill_hold(values), parse_drift_reports(values)
+    hosts = network.hosts.hosts if network.hosts else {}
     return ServicesHealth(
         tuple(services),
         _parse_primary(entries),
@@ -566,17 +588,28 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         drill_hold,
         drift_reports,
         network,
+        dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
+        workload=Workload(
+            hosts=hosts,
+            specs=desired.services,
+            assignments={host: assignment.services for host, assignment in assignments.items()},
+            volume_hosts={name: placement.host for name, placement in volumes.items() if placement.host},
+            counts=replica_counts,
+            dead=frozenset(hosts.keys() - live),
+            drained=frozenset(state.host for state in drained),
+        ),
     )
 
 
 def maintenance_lines(health: ServicesHealth) -> list[str]:
-    """Describe the pauses, the drained hosts, the services that lack instances as a result, and the hold on drills."""
+    """Describe the pauses, the drained hosts, the services that lack instances for now, and the hold on drills."""
     paused = [f"{text}; inv resume" + f" --host {host}" * (host != keys.ALL_HOSTS) for host, text in health.paused.items()]
     shortfalls = [
         f"{s.name} is running {s.expected} of {s.desired} instances: no other worker is available"
         for s in health.services
         if s.shortfall
     ]
+    shortfalls += [note for service in health.services for note in service.delay_notes]
     held = [f"{health.drill_hold}; inv chaos.unhold"] * bool(health.drill_hold)
     return [*paused, *(f"{host.text}; inv host.undrain {host.host}" for host in health.drained), *shortfalls, *held]
 

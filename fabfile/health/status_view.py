@@ -13,6 +13,7 @@ from ..common.formatting import pluralize, sanitize_line
 from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..network.timing import describe_profile
+from .dns import describe_records
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
@@ -33,6 +34,7 @@ _NEXT_COMMANDS = {
     ProblemKind.SERVICE_DEGRADED: "inv service.logs {name}",
     ProblemKind.INSTANCE: "inv service.logs {name}",
     ProblemKind.JOB_FAILED: "inv service.logs {name}",
+    ProblemKind.NO_CERTIFICATE: "inv host.logs {host} --unit caddy",
     ProblemKind.VOLUME_LOCKED: "inv volume.list",
     ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
 }
@@ -62,6 +64,10 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if services.services:
         print()
         _print_services(services.services, urls)
+    if health.cluster.dns and (records := list(describe_records(services))):
+        print()
+        for line in records:
+            _print_wrapped("DNS: ", line)
     if verbose:
         _print_details(health)
 

@@ -25,6 +25,7 @@ from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import WARN_DAYS, days_left
 from ..workspace.vault.store import Vault
+from .dns import describe_records, dns_problems
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
 from .log_errors import (
@@ -41,6 +42,7 @@ from .log_errors import (
 from .model import ClusterHealth
 from .primary import fetch_events
 from .problems import Problem, ProblemKind
+from .public_ports import find_closed_ports, public_targets
 from .queries import manager_remotes
 from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, passing_endpoints, probe_endpoints
 from .routing import check_routing
@@ -87,6 +89,8 @@ def run_read_only_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckR
     yield _check_api(managers, unreachable)
     yield _check_ports(fleet, health)
     yield _check_routing(fleet, health)
+    if health.cluster.dns:
+        yield _check_public_dns(health)
     yield _check_logs(fleet, health)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
 
@@ -171,6 +175,15 @@ def _check_ports(fleet: Fleet, health: ClusterHealth) -> CheckResult:
     else:
         problem = Problem.plain(ProblemKind.PORTS_BLOCKED, report.detail)
     return CheckResult(name, False, "; ".join([*skipped, report.detail]), (problem,))
+
+
+def _check_public_dns(health: ClusterHealth) -> CheckResult:
+    name, services = "the DNS records point to working load balancers", health.consul.services_health
+    if services.primary is None:
+        return CheckResult(name, False, "they are not updated without a primary")
+    closed = find_closed_ports(public_targets(services))
+    errors = [problem.line for problem in (*dns_problems(services), *closed)]
+    return CheckResult(name, not errors, "; ".join(errors or describe_records(services)) or "no managed domains", closed)
 
 
 def _check_routing(fleet: Fleet, health: ClusterHealth) -> CheckResult:

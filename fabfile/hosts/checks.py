@@ -19,6 +19,7 @@ from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
+from ..health.capacity import Shortages, describe_shortages
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
 REMOVAL_DRAIN_REASON = "it leaves the cluster"  # same text as in 0.2.0; see protocol/legacy.py
@@ -40,6 +41,7 @@ class Removal:
         replacement_address: The new machine's address, if `host.replace` has already drained the host.
         command: The command that removes the host, as typed. Empty means `host.remove`.
         per_host_volumes: Volumes of services with `replicas: all`, of which each worker has its own.
+        shortages: The services that do not fit on the other workers.
     """
 
     cluster: Cluster
@@ -55,6 +57,7 @@ class Removal:
     replacement_address: str | None = None
     command: str = ""
     per_host_volumes: tuple[str, ...] = ()
+    shortages: Shortages = field(default_factory=dict)
 
     @property
     def arguments(self) -> str:
@@ -118,6 +121,16 @@ def check_last_balancer(removal: Removal, public_services: Collection[str]) -> N
             Refusal.OUTAGE_RISK,
             f"{removal.host.name} is the only load balancer: {', '.join(public_services)} would be unreachable",
             f"first run inv host.add ADDRESS --roles loadbalancer, or use {removal.command_line} --allow-downtime",
+        )
+
+
+def check_remaining_capacity(removal: Removal) -> None:
+    """Raise RefusedError if the instances of a live host do not fit on the other workers."""
+    if removal.shortages and not removal.dead:
+        raise RefusedError(
+            Refusal.NO_CAPACITY,
+            "\n".join(f"without {removal.host.name}, {line}" for line in describe_shortages(removal.shortages)),
+            f"first run inv add-worker ADDRESS, or use {removal.command_line} --allow-downtime",
         )
 
 
@@ -200,6 +213,8 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
             "services",
             f"{services}: {'already moved, or will be soon' if removal.dead else 'started elsewhere before stopping here'}",
         )
+    for line in describe_shortages(removal.shortages):
+        yield "capacity", f"without {host.name}, {line}"
     fate = "is lost with it" if removal.dead else "stays on its disk"
     for volume, users in sorted(removal.volumes.items()):
         yield "volume", f"{volume} {fate}; {_waiting_services_note(users)}"
@@ -215,6 +230,8 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
         advice = (
             f"point DNS to {', '.join(others)} first" if others else "it is the only one, so services become unreachable"
         )
+        if others and cluster.dns:
+            advice = "it is withdrawn from the managed records first"
         yield "users", f"connect to this load balancer while DNS points to it: {advice}"
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from ..common.errors import ApplyError
 from ..common.scripts import load_shell_script
+from ..deploy.desired.agents import RECORDS_ACCOUNT
 from ..deploy.desired.consul import API_ACCOUNT
 from ..facts.manifest import Account, Directory, File, Manifest, Unit
 from ..facts.paths import MANAGED_PATHS, MANAGED_UNITS
@@ -150,7 +151,7 @@ def fallback_manifest() -> str:
     paths, units = [p for p in MANAGED_PATHS if "caddy" in p], [u for u in MANAGED_UNITS if "caddy" in u]
     balancers = _build_manifest({"caddy": "/var/lib/caddy"}, paths, units)
     homes = {"consul": "/var/lib/consul", **{u: f"/var/lib/{u}" for u in ("nexus-orchestrator", "nexus-alerts")}}
-    homes[API_ACCOUNT.name] = API_ACCOUNT.home
+    homes |= {account.name: account.home for account in (API_ACCOUNT, RECORDS_ACCOUNT)}
     everywhere = _build_manifest(
         homes, [p for p in MANAGED_PATHS if p not in paths], [u for u in MANAGED_UNITS if u not in units]
     )

@@ -21,11 +21,12 @@ from ..config.model.cluster import Cluster, Host
 from ..config.yaml.schema import did_you_mean
 from ..console.output import print_message
 from ..consul_client.api import Consul, query_first_server
+from ..health.dns_wait import wait_until_withdrawn
 from ..health.maintenance import DrainedHost
 from ..health.primary import promote_manager
 from ..health.queries import fetch_services_health, manager_remotes
 from ..health.services import ServicesHealth
-from ..health.wait import poll
+from ..health.wait import poll, poll_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 
@@ -155,13 +156,16 @@ def hand_over_primary(fleet: Fleet, host: str, report: Callable[[str], None]) ->
 
 
 def evacuate(fleet: Fleet, host: Host) -> tuple[DrainedHost, str]:
-    """Hand over the primary role, and wait until the drained host is empty.
+    """Hand over the primary role, and wait until the drained host is empty and, with `dns`, gets no new users.
 
     Returns:
         The final drain state, and why the host is still the primary ("" if it is not).
     """
     primary = hand_over_primary(fleet, host.name, print_message) if host.has_role("manager") else ""
-    return wait_until_empty(fleet, host.name, lambda text: print_message(f"{host.name}: remaining: {text}")), primary
+    state = wait_until_empty(fleet, host.name, lambda text: print_message(f"{host.name}: remaining: {text}"))
+    if (dns := fleet.cluster.dns) and host.has_role("loadbalancer") and not state.remaining:
+        wait_until_withdrawn(poll_services(fleet), [host.name], dns.ttl, print_message, allow_downtime=state.allow_downtime)
+    return state, primary
 
 
 def require_host(cluster: Cluster, name: str) -> Host:

@@ -29,6 +29,7 @@ from ..deploy.plan import mesh_migration
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
+from ..health.capacity import shortages_without
 from ..health.queries import fetch_services_health, manager_remotes
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
@@ -44,7 +45,15 @@ from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_remov
 from .clean import clean_host, undo_faults
 from .drain import evacuate
 
-_AGENT_NAMES = ("nexus-orchestrator", "nexus-worker", "nexus-balancer", "nexus-router", "nexus-alerts", "nexus-metrics")
+_AGENT_NAMES = (
+    "nexus-orchestrator",
+    "nexus-worker",
+    "nexus-balancer",
+    "nexus-router",
+    "nexus-alerts",
+    "nexus-records",
+    "nexus-metrics",
+)
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 # Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
 _HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS)
@@ -91,6 +100,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         drained.replacement_address if drained else None,
         command,
         tuple(sorted({name for spec in specs for name in named_volumes(spec, "each")})) if host.has_role("worker") else (),
+        shortages=shortages_without(health.workload, host.name),
     )
 
 
@@ -98,7 +108,7 @@ def show_removal(removal: Removal) -> None:
     """Print the effects of the removal."""
     host, source = removal.host, removal.cluster.source
     print_message(f"removing {host.name} ({host.ssh}: {', '.join(host.roles)}) from {removal.cluster.name}:")
-    tokens = token_names(host, removal.cluster.alerts is not None)
+    tokens = token_names(host, removal.cluster.alerts is not None, removal.cluster.dns is not None)
     for topic, effect in describe_removal(removal, find_host_entry(read_config_text(source, ""), host.name), tokens):
         print_message(f"  {topic:<9} {effect}")
 

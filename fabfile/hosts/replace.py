@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
 from ..common.errors import InputError
@@ -11,14 +10,16 @@ from ..config.model.service import Services
 from ..console.output import print_message
 from ..deploy.plan import checks as plan_checks
 from ..deploy.plan.binaries import resolve_binaries
+from ..deploy.plan.dns import check_public_addresses
 from ..deploy.plan.observe import probe_hosts
 from ..deploy.wait import wait_for_services
+from ..facts.addresses import resolve_addresses
 from ..facts.identity import read_identities
 from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..workspace.editing import read_config_text
-from ..workspace.hosts_file import find_host_entry, set_host_addresses
+from ..workspace.hosts_file import AddressEdits, find_host_entry, set_host_addresses
 from ..workspace.state import StateDirectory
 from ..workspace.vault.credentials import token_names
 from ..workspace.vault.store import Vault
@@ -29,11 +30,11 @@ from .remove import remove_from_cluster
 from .trust import trust_host
 
 
-def inventory_edits(cluster: Cluster, host: Host, given: Mapping[str, str]) -> dict[str, str]:
+def inventory_edits(cluster: Cluster, host: Host, given: AddressEdits) -> AddressEdits:
     """Return the keys that change in the host's entry in hosts.yml, with their new values.
 
     Args:
-        given: The values of `ssh`, `address` and `advertise` from the command line. Empty if not given.
+        given: The values of `ssh`, `address`, `advertise` and `public` from the command line. Empty if not given.
 
     Raises:
         InputError: A value is invalid, is required but missing, or belongs to another host.
@@ -43,10 +44,11 @@ def inventory_edits(cluster: Cluster, host: Host, given: Mapping[str, str]) -> d
     if other := next((h.name for h in cluster.hosts if (h.ssh, h.port, h.gateway) == endpoint), ""):
         hint = f"use a machine that is not in the cluster, or first run inv host.remove {other}"
         raise InputError([f"{endpoint[0]} is {other} in {cluster.source.name}"], hint)
-    if "ssh" in edits and host.advertise and not given.get("advertise"):
-        configured = f"{cluster.source.name} sets `advertise: {host.advertise}` for {host.name}"
-        hint = f"specify it even if it is unchanged: --advertise {host.advertise}"
-        raise InputError([f"{configured}, so --advertise is required for the new machine"], hint)
+    for key in ("advertise", "public"):
+        if "ssh" in edits and (old := _as_option(getattr(host, key))) and not given.get(key):
+            configured = f"{cluster.source.name} sets `{key}: {old}` for {host.name}"
+            hint = f"specify it even if it is unchanged: --{key} {old}"
+            raise InputError([f"{configured}, so --{key} is required for the new machine"], hint)
     try:
         set_host_addresses(cluster.source, host.name, edits, write=False)
     except InputError as error:
@@ -54,13 +56,17 @@ def inventory_edits(cluster: Cluster, host: Host, given: Mapping[str, str]) -> d
     return edits
 
 
-def show_replacement(removal: Removal, new: Host, edits: Mapping[str, str]) -> None:
+def _as_option(value: str | tuple[str, ...] | None) -> str:
+    return ",".join(value) if isinstance(value, tuple) else value or ""
+
+
+def show_replacement(removal: Removal, new: Host, edits: AddressEdits) -> None:
     """Print the effects of the replacement."""
     host, source = removal.host, removal.cluster.source
     line, _ = find_host_entry(read_config_text(source, ""), host.name)
-    changes = {key: (str(getattr(host, key) or "unset"), value) for key, value in edits.items()}
+    changes = {key: (_as_option(getattr(host, key)) or "unset", _as_option(value)) for key, value in edits.items()}
     print_message(f"replacing {host.name} ({host.ssh}: {', '.join(host.roles)}) with a new machine:")
-    tokens = token_names(host, removal.cluster.alerts is not None)
+    tokens = token_names(host, removal.cluster.alerts is not None, removal.cluster.dns is not None)
     for topic, effect in describe_replacement(removal, new.ssh, line, changes, tokens):
         print_message(f"  {topic:<9} {effect}")
 
@@ -75,7 +81,9 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
     with Fleet(updated, [new]) as fleet:
         facts, _ = probe_hosts(fleet, [new])
         check_range_unused(cluster, facts, {})
-        if packages := missing_packages(new, facts[new.name], cluster.has_mesh):
+        if cluster.dns:
+            check_public_addresses(updated, [new], resolve_addresses(replace(updated, hosts=(new,)), facts, {}))
+        if packages := missing_packages(new, facts[new.name], cluster.has_mesh, cluster.dns):
             require_available(fleet, {new.name: packages})
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
@@ -83,7 +91,7 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
     resolve_binaries(updated, [new], facts, state, print_message)
 
 
-def retire_old_machine(fleet: Fleet, removal: Removal, new: Host, edits: Mapping[str, str], allow_downtime: bool) -> None:
+def retire_old_machine(fleet: Fleet, removal: Removal, new: Host, edits: AddressEdits, allow_downtime: bool) -> None:
     """Remove the old machine, reset its credentials (the next deploy revokes the old tokens), and update hosts.yml."""
     remove_from_cluster(fleet, removal, allow_downtime, new.ssh)
     Vault(fleet.cluster.state).reset_host_credentials(new.name)
@@ -98,7 +106,9 @@ def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> No
     with Fleet(cluster) as fleet:
         drain.undrain_host(fleet, name)
         deployed = drain.wait_until_undrained(fleet, name).services
-        without_data = left_behind | {service.name for service in deployed if service.waiting_reason}
+        without_data = left_behind | {
+            service.name for service in deployed if service.waiting_reason and not service.shortage
+        }
         if without_data:
             print_message(
                 f"not waiting for services without their data: {', '.join(sorted(without_data))} (inv volume.list)"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from ipaddress import IPv4Network, ip_address
 
+from nexus_agents.protocol.dns import DnsProvider, DnsSettings
+
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import join_truncated
 from ..common.refusals import Refusal
@@ -22,11 +24,17 @@ _MAX_NAMES_SHOWN = 5
 _HOST_PACKAGES = {"ip": "iproute2", "nft": "nftables"}
 _MESH_PACKAGES = {"wg": "wireguard-tools", "wireguard": "wireguard-go"}
 _ROUTER_PACKAGES = {"dnsmasq": "dnsmasq-base", "conntrack": "conntrack"}
+_DNS_PACKAGES = {
+    DnsProvider.RFC2136: {"dnspython": "python3-dnspython"},
+    DnsProvider.CLOUDFLARE: {"ca-certificates": "ca-certificates"},
+}
 
 
-def missing_packages(host: Host, facts: Facts, mesh: bool) -> tuple[str, ...]:
+def missing_packages(host: Host, facts: Facts, mesh: bool, dns: DnsSettings | None = None) -> tuple[str, ...]:
     """Return the packages that a host lacks. Without `mesh`, it is the only host and needs no WireGuard."""
     needed = _HOST_PACKAGES | (_MESH_PACKAGES if mesh else {}) | (_ROUTER_PACKAGES if router_units(host) else {})
+    if dns and host.has_role("manager"):
+        needed |= _DNS_PACKAGES.get(dns.provider, {})
     return tuple(package for need, package in needed.items() if need in facts.lacks)
 
 

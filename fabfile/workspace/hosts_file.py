@@ -40,6 +40,7 @@ HOSTS_FILE_HINT = "check --inventory and NEXUS_HOSTS"
 _PLACEHOLDER_PATH = Path("/nonexistent")  # for validation that does not open any path in the file
 _REST_OF_LINE = re.compile(rf",?[^\S\r\n]*(?:#[^\r\n]*)?{LINE_END}")
 _BLANK_LINE = re.compile(rf"[^\S\r\n]*{LINE_END}")
+AddressEdits = Mapping[str, str | tuple[str, ...]]  # new values by key of a host; `public` is a tuple
 
 
 def load_hosts_file(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[Cluster, tuple[str, ...]]:
@@ -183,8 +184,8 @@ def remove_host(path: Path, name: str, write: bool = True) -> FileEdit:
     return edit_file(path, HOSTS_FILE_HINT, change)
 
 
-def set_host_addresses(path: Path, name: str, values: Mapping[str, str], write: bool = True) -> None:
-    """Set a host's `ssh`, `address` or `advertise` keys.
+def set_host_addresses(path: Path, name: str, values: AddressEdits, write: bool = True) -> None:
+    """Set a host's `ssh`, `address`, `advertise` or `public` keys.
 
     Args:
         write: If false, only check that the edit is possible.
@@ -200,7 +201,7 @@ def set_host_addresses(path: Path, name: str, values: Mapping[str, str], write: 
             body = _set_host_value(body, name, key, value)
         after = parse_hosts_text(bom + body, path)
         new = next(host for host in after.hosts if host.name == name)
-        addresses = {"ssh": new.ssh, "address": new.address, "advertise": new.advertise}
+        addresses = {"ssh": new.ssh, "address": new.address, "advertise": new.advertise, "public": new.public}
         hosts = tuple(replace(host, **addresses) if host.name == name else host for host in before.hosts)  # type: ignore[arg-type]
         if after != replace(before, hosts=hosts):
             settings = ", ".join(f"{key}: {value}" for key, value in values.items())
@@ -213,9 +214,14 @@ def set_host_addresses(path: Path, name: str, values: Mapping[str, str], write: 
     edit_file(path, HOSTS_FILE_HINT, change)
 
 
-def _set_host_value(body: str, name: str, key: str, value: str) -> str:
+def _set_host_value(body: str, name: str, key: str, value: str | tuple[str, ...]) -> str:
     host = find_value_node(find_value_node(compose_yaml(body), "hosts"), name)
     node = find_value_node(host, key)
+    if isinstance(value, tuple):
+        if node is not None and isinstance(node.value, list):
+            name_node = next(candidate for candidate, _ in host.value if candidate.value == key)
+            return f"{body[: name_node.end_mark.index]}: {json.dumps(value)}{body[end_of_value(body, name_node, node) :]}"
+        return set_scalar(body, host, key, json.dumps(value))
     if node is not None and node.value == value:
         return body
     quoted = node is not None and node.style == '"'  # keep a JSON file valid JSON

@@ -67,6 +67,8 @@ network() {
   case "$(LC_ALL=C dnsmasq --version 2>/dev/null)" in
     '' | 'Dnsmasq version 2.'[0-7][0-9][!0-9]* | 'Dnsmasq version 2.8'[0-7][!0-9]*) say "lacks dnsmasq" ;;
   esac
+  [ -e "$root/usr/lib/python3/dist-packages/dns/update.py" ] || say "lacks dnspython"
+  [ -s "$root/etc/ssl/certs/ca-certificates.crt" ] || say "lacks ca-certificates"
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
     modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"

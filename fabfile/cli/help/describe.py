@@ -72,7 +72,7 @@ COMMON_EXIT_CODES: Mapping[int, str] = {
 # Any other option's value is called N if it is a number, and otherwise like the option: `--host HOST`.
 _VALUE_NAMES = {
     **dict.fromkeys(("bundle", "inventory", "junit", "out", "output", "page", "passphrase-file", "plan", "report"), "FILE"),
-    **dict.fromkeys(("advertise", "cluster-address"), "ADDRESS"),
+    **dict.fromkeys(("advertise", "cluster-address", "public"), "ADDRESS"),
     **dict.fromkeys(("since", "until"), "TIME"),
     "fingerprint": "SHA256",
     "for": "DURATION",

@@ -195,6 +195,7 @@ def set_(c: Context, name: str, file: str = "", inventory_: str = "", debug: boo
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List service secrets, when each was set and which services use it. Values are never shown."""
     from ...config.inventory.alerts import alert_secret_names
+    from ...config.inventory.dns import dns_secret_names
     from ...config.inventory.registries import inventory_uses_of_secret
     from ...config.services.keys.secrets import services_by_secret
     from ...workspace.vault.service_secrets import load_service_secrets
@@ -203,7 +204,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     stored = load_service_secrets(cluster).values
     times = {name: time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(secret.at)) for name, secret in stored.items()}
     passwords = (registry.password for registry in cluster.registries.values())
-    extra_names = {*stored, *passwords, *alert_secret_names(cluster.alerts)}
+    extra_names = {*stored, *passwords, *alert_secret_names(cluster.alerts), *dns_secret_names(cluster)}
     users = {
         n: (*used, *inventory_uses_of_secret(cluster, n)) for n, used in services_by_secret(services, extra_names).items()
     }

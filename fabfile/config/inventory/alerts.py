@@ -37,6 +37,7 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "disk": 85,
     "certificate": 14 * 86400,
     "agent": 60,
+    "dns": 60,
     "drift": 0,
     "drill": 0,
     "job": 0,
@@ -259,6 +260,7 @@ _RULE_KEYS = (
         "3 times `snapshots.every`",
     ),
     _duration_rule("agent", "a Nexus Ops unit has been down, or its agent has been unable to reach Consul,", "60 s"),
+    _duration_rule("dns", "the records that `dns` maintains could not be checked or updated", "60 s"),
     _boolean_rule("drift", "a host has drifted from its deployed state"),
     _boolean_rule("drill", "a scheduled drill has failed"),
 )

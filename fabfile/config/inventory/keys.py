@@ -21,6 +21,7 @@ from ..yaml.schema import ANY_NAME, Key, MessageOnlyError, did_you_mean, entry_n
 from ..yaml.validators import duration_validator, number_validator
 from . import ssh
 from .alerts import ALERTS_KEY
+from .dns import DNS_KEY, validate_public_addresses
 from .registries import REGISTRIES_KEY
 
 MIN_CONSUL_VERSION = (1, 8, 7)
@@ -176,6 +177,12 @@ HOST_KEYS = (
         validators.validate_endpoint_address,
         "the public address at which the other hosts reach its mesh port, if that differs (NAT) or is IPv6",
         "`address`",
+    ),
+    Key(
+        "public",
+        validate_public_addresses,
+        "the addresses at which users reach this load balancer, for the records that `dns` maintains",
+        "the first public IPv4 address among `advertise`, `ssh` and its interfaces; otherwise `advertise`",
     ),
     *SSH_KEYS,
     Key(
@@ -352,6 +359,7 @@ INVENTORY_KEYS = (
         "ACME; Caddy's internal CA for private names",
         keys=_HTTPS_KEYS,
     ),
+    DNS_KEY,
     REGISTRIES_KEY,
     Key(
         "trusted_proxies",

@@ -19,7 +19,7 @@ from ..model.cluster import ROLES, BinarySource, Cluster, DrillSchedule, Host, R
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.schema import schema_for_keys
-from . import alerts
+from . import alerts, dns
 from .keys import INVENTORY_KEYS, SSH_KEYS
 
 RESERVED_HOST_NAMES = ("all", *ROLES, *(f"{role}s" for role in ROLES))  # these are selectors in `--hosts`
@@ -82,6 +82,8 @@ def _find_cross_key_errors(document: YamlDocument, errors: Sequence[ValidationEr
     yield from (
         document.error_at(("alerts", *path), message) for path, message in alerts.find_alert_errors(root.get("alerts"))
     )
+    if _is_valid(("dns",), errors):
+        yield from (document.error_at(("dns", *path), message) for path, message in dns.find_dns_errors(root.get("dns")))
     defaults = root.get("defaults")
     yield from _find_duplicate_addresses(valid_hosts, defaults if isinstance(defaults, dict) else {}, document, errors)
 
@@ -198,6 +200,7 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
         snapshots=snapshots,
         drills=DrillSchedule(**value["drills"]) if "drills" in value else None,
         alerts=alerts.build_alert_settings(value["alerts"], snapshots.every) if "alerts" in value else None,
+        dns=dns.build_dns_settings(value["dns"]) if "dns" in value else None,
         metrics_from=tuple(value.get("metrics_from", ())),
         network_range=value.get("network_range"),
         timing=value.get("timing"),
@@ -206,6 +209,8 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
 
 
 def _find_warnings(cluster: Cluster, document: YamlDocument, source: str) -> Iterator[str]:
+    if cluster.dns and not cluster.hosts_with_role("loadbalancer"):
+        yield document.error_at(("dns",), "has no effect, because no host has the role loadbalancer").render(source)
     count = len(managers := cluster.hosts_with_role("manager"))
     if count % 2 == 0:
         names = ", ".join(host.name for host in managers)

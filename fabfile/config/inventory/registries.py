@@ -15,6 +15,7 @@ from ..yaml import validators
 from ..yaml.schema import ANY_NAME, Key, entry_name_validator, schema_for_keys, validator
 from ..yaml.validators import validate_variable_name
 from .alerts import alert_secret_names
+from .dns import dns_secret_names
 
 DOCKER_HUB = "docker.io"
 _DOCKER_HUB_ALIASES = ("index.docker.io", "registry-1.docker.io", "hub.docker.com")
@@ -94,6 +95,8 @@ def check_registry_passwords(cluster: Cluster, used: Iterable[str], secrets: Sec
 
 
 def inventory_uses_of_secret(cluster: Cluster, secret: str) -> tuple[str, ...]:
-    """Return the registries and alert settings in hosts.yml that use a secret, as labels for `secrets.list`."""
+    """Return the settings in hosts.yml that use a secret, as labels for `secrets.list`."""
     alerts = ("alerts",) if secret in alert_secret_names(cluster.alerts) else ()
-    return (*(f"registry {name}" for name, registry in cluster.registries.items() if registry.password == secret), *alerts)
+    dns = ("dns",) if secret in dns_secret_names(cluster) else ()
+    registries = (f"registry {name}" for name, registry in cluster.registries.items() if registry.password == secret)
+    return (*registries, *alerts, *dns)

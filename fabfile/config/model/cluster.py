@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from nexus_agents.protocol.dns import DnsSettings
+
 from .network import DEFAULT_RANGE, LAB_RANGE
 
 Role = Literal["manager", "worker", "loadbalancer"]
@@ -33,6 +35,7 @@ class Host:
         address: The host's own IPv4 address, which the other hosts try for the mesh.
         advertise: The address that other hosts use to reach it, if that differs (NAT).
         firewall_coexist: Whether to insert accept rules ahead of the rules of another firewall on the host.
+        public: The addresses for public DNS records, or empty to detect one.
     """
 
     name: str
@@ -47,6 +50,7 @@ class Host:
     labels: Mapping[str, str] = field(default_factory=dict)
     primary: bool = False
     firewall_coexist: bool = False
+    public: tuple[str, ...] = ()
 
     def has_role(self, role: Role) -> bool:
         return role in self.roles
@@ -134,6 +138,7 @@ class Cluster:
         drills: The drill schedule, or None if scheduled drills are disabled.
         metrics_from: The networks from which Prometheus may scrape the hosts. Empty allows none.
         network_range: The configured range of the cluster network. `network` applies the default.
+        dns: The settings of DNS failover. `secret` is a `${secret:NAME}` and `owner` is empty; a deploy resolves both.
         timing: The name of the timing profile, or None if the deploy chooses it.
     """
 
@@ -159,6 +164,7 @@ class Cluster:
     alerts: AlertSettings | None = None
     metrics_from: tuple[str, ...] = ()
     network_range: str | None = None
+    dns: DnsSettings | None = None
     timing: str | None = None
 
     @property

@@ -12,12 +12,15 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.dns import DnsSettings
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import AgentProgram, VersionNumbers
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.inventory.alerts import alert_secret_names, substitute_secrets
+from ...config.inventory.dns import read_dns_secret
 from ...config.model.cluster import AlertSettings, Cluster, Host
 from ...config.model.secrets import SCRAPE_CERT, Secrets
 from ...facts.addresses import HostAddress
@@ -36,8 +39,13 @@ from ...facts.paths import (
     METRICS_TOKEN_FILE,
     METRICS_UNIT,
     METRICS_UNIT_FILE,
+    RECORDS_SETTINGS_FILE,
+    RECORDS_TOKEN_FILE,
+    RECORDS_UNIT,
+    RECORDS_UNIT_FILE,
     STOP_INSTANCE_SCRIPT,
     network_units,
+    records_units,
     router_units,
 )
 
@@ -45,6 +53,7 @@ STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its ow
 METRICS_PORT = 8303
 METRICS_SOCKET = f"{STATS_DIRECTORY}/metrics/metrics.sock"
 ALERTS_USER, ALERTS_HOME = "nexus-alerts", "/var/lib/nexus-alerts"
+RECORDS_ACCOUNT = Account("nexus-records", "/nonexistent")
 _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
 # Until they are replaced, the worker checks containers of release 0.2.0 on Docker's default networks.
@@ -203,6 +212,35 @@ def scrape_token(secrets: Secrets) -> str:
     return hmac.new(secrets.authority.key.encode(), b"nexus metrics", hashlib.sha256).hexdigest()
 
 
+def records_manifest(
+    cluster: Cluster, dns: DnsSettings, cluster_id: str, host: Host, secrets: Secrets, program: AgentProgram
+) -> Manifest:
+    """Return the manifest of the agent that maintains the public DNS records. Only managers may get its credential."""
+    token, user = secrets.tokens[f"records/{host.name}"].secret, RECORDS_ACCOUNT.name
+    # The owner is public. It includes a digest of the ID, because two clusters can have the same name.
+    owner = f"{cluster.name}-{hashlib.sha256(cluster_id.encode()).hexdigest()[:12]}"
+    settings = {
+        "salt": _salt(token),
+        "token": RECORDS_TOKEN_FILE,
+        "host": host.name,
+        "http_port": 80,
+        "https_port": 443,
+        "dns": to_data(replace(dns, owner=owner, secret=read_dns_secret(cluster, secrets))),
+    }
+    files = (
+        text_file(RECORDS_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n", "0600", user, user),
+        text_file(RECORDS_TOKEN_FILE, token + "\n", "0600", user, user),
+        text_file(RECORDS_UNIT_FILE, render_template("systemd/nexus-records.service.j2", cluster)),
+    )
+    unit = Unit(RECORDS_UNIT, compute_stamp((program.sha256, *(file.sha256 for file in files))))
+    return Manifest((RECORDS_ACCOUNT,), (), files, (unit,))
+
+
+def _salt(token: str) -> str:
+    """Return a value that prevents guessing a file's passwords from its checksum."""
+    return hashlib.sha256(f"salt {token}".encode()).hexdigest()[:16]
+
+
 def alerts_manifest(
     cluster: Cluster,
     alerts: AlertSettings,
@@ -217,7 +255,7 @@ def alerts_manifest(
     values = {name: secret.value for name, secret in secrets.services.values.items()} if secrets.services else {}
     token = secrets.tokens[f"alerts/{host.name}"].secret
     settings = {
-        "salt": hashlib.sha256(f"salt {token}".encode()).hexdigest()[:16],  # prevents guessing passwords from the checksum
+        "salt": _salt(token),
         "token": ALERTS_TOKEN_FILE,
         "state": ALERTS_HOME,
         "cluster": cluster.name,
@@ -225,7 +263,7 @@ def alerts_manifest(
         "hosts": {other.name: other.roles for other in cluster.hosts},
         "order": _sender_order(cluster),
         "balancers": {b.name: addresses[b.name].mesh for b in cluster.hosts_with_role("loadbalancer")},
-        "units": _monitored_units(host, cluster.has_mesh),
+        "units": [*_monitored_units(host, cluster.has_mesh), *records_units(host, cluster.dns is not None)],
         "snapshots": host.has_role("manager"),
         "certificate": secrets.certs[host.name].cert,
         "channels": _alert_channels(alerts, values),

@@ -29,7 +29,7 @@ from ...facts.paths import (
 from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
-from .agents import alerts_manifest
+from .agents import alerts_manifest, records_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
 from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
@@ -127,6 +127,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if alerts := context.cluster.alerts:
         parts.append(alerts_manifest(context.cluster, alerts, host, context.addresses, context.secrets, context.agents))
     if host.has_role("manager"):
+        if dns := context.cluster.dns:
+            parts.append(records_manifest(context.cluster, dns, context.cluster_id, host, context.secrets, context.agents))
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
         parts.append(scheduled_drills_manifest(context.cluster, host, context.timing))
     if host.has_role("worker"):

@@ -10,7 +10,7 @@ from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from ...config.model.cluster import Cluster, Host
 from ...config.model.network import host_address
 from ...config.model.secrets import Secrets
-from ...facts.addresses import UNSPECIFIED, HostAddress
+from ...facts.addresses import UNSPECIFIED, HostAddress, public_addresses
 from ...facts.model import Facts
 from ...facts.paths import IDENTITY_FILE
 
@@ -42,12 +42,12 @@ def desired_hosts(
             hosts[name] = known[name]
         elif name in secrets.mesh and (name in selected or is_deployed):
             mesh = host_address(cluster.network, secrets.mesh[name].subnet)
-            hosts[name] = _entry(host, mesh, addresses.get(name), fact, known.get(name))
+            hosts[name] = _entry(cluster, host, mesh, addresses.get(name), fact, known.get(name))
     return DesiredHosts(range=cluster.network, hosts=hosts)
 
 
 def _entry(
-    host: Host, mesh: str, address: HostAddress | None, facts: Facts | None, known: ClusterHost | None
+    cluster: Cluster, host: Host, mesh: str, address: HostAddress | None, facts: Facts | None, known: ClusterHost | None
 ) -> ClusterHost:
     external = {address.bind, address.advertise, *address.others} - {UNSPECIFIED} if address else set()
     # Behind port forwarding, sshd listens on another port than the one in hosts.yml.
@@ -58,6 +58,7 @@ def _entry(
         labels=dict(host.labels),
         external_addresses=tuple(sorted(ip for ip in external if ":" not in ip)),
         ssh_ports=tuple(sorted(port for port in ports if port)) or (22,),
+        public_addresses=public_addresses(cluster, host, address),
         architecture=facts.arch if facts else None,
         allocatable_mb=_allocatable_mb(host, facts, known) if facts and host.has_role("worker") else None,
     )
@@ -94,6 +95,7 @@ def _describe_fields(host: ClusterHost) -> dict[str, str]:
         "roles": ", ".join(host.roles),
         "labels": ", ".join(f"{key}={value}" for key, value in sorted(host.labels.items())),
         "addresses": ", ".join((host.address, *host.external_addresses)),
+        "public addresses": ", ".join(host.public_addresses),
         "SSH ports": ", ".join(map(str, host.ssh_ports)),
         "architecture": host.architecture or "",
         "memory for services": "" if host.allocatable_mb is None else f"{host.allocatable_mb} MiB",

@@ -54,6 +54,7 @@ from . import checks, mesh_migration
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
 from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
+from .dns import check_public_addresses, diff_records
 from .hosts import desired_hosts, diff_hosts
 from .network import links_to_test
 from .retained_files import HostCopies, StoreReader, plan_retained_files
@@ -79,8 +80,10 @@ class DeployPlan:
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
+        record_changes: Lines that describe the effect on the public DNS records.
         publishes: Whether the rollout ends by publishing the hosts and the services.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
+        placement_notes: Lines that describe how memory and architectures restrict the services.
         timing: The timing profile that the selected hosts get. None in a rollback.
         deployed_timing: The profile that the cluster has, if any.
         distances: The round trips that this deploy has measured so far, longest first.
@@ -108,7 +111,9 @@ class DeployPlan:
     moves_to_mesh: bool = False
     host_changes: tuple[str, ...] = ()
     publishes: bool = True
+    record_changes: tuple[str, ...] = ()
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+    placement_notes: tuple[str, ...] = ()
     timing: TimingProfile | None = None
     deployed_timing: TimingProfile | None = None
     distances: tuple[Distance, ...] = ()
@@ -139,7 +144,9 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
-        return bool(self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.uploads)
+        return bool(
+            self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.has_work
+        )
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -204,6 +211,7 @@ def plan_deploy(
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
     network_checks.check_range_unused(cluster, joining, {h.name: host_addresses[h.name] for h in selected})
+    check_public_addresses(cluster, selected, host_addresses)
     checks.check_ssh_port_conflicts(cluster, services, facts)
     check_quorum_preserved(cluster, facts, selected)
     checks.check_admin_access(cluster, facts, host_addresses)
@@ -311,13 +319,16 @@ def plan_deploy(
         drift or (),
         source_uploads,
         packages={
-            h.name: names for h in selected if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh))
+            h.name: names
+            for h in selected
+            if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh, cluster.dns))
         },
         new_links=links_to_test(
             plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None, established
         ),
         host_changes=diff_hosts(listed, hosts) if published else (),
         moves_to_mesh=moves_to_mesh,
+        record_changes=tuple(diff_records(cluster, services, published or Published(), hosts)),
         timing=context.timing,
         deployed_timing=deployed_timing,
         distances=distances,

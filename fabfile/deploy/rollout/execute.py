@@ -10,6 +10,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.timing import LAN
@@ -24,11 +26,13 @@ from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
 from ...consul_client.published_hosts import publish_hosts, read_published_hosts
 from ...consul_client.published_services import publish_services
-from ...facts.identity import hosts_gaining_role, read_identities
+from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts
+from ...health.dns_wait import wait_until_withdrawn
 from ...health.model import agent_failures
 from ...health.primary import find_primary
+from ...health.wait import poll_services
 from ...network.links import require_links
 from ...network.packages import install_packages
 from ...network.timing import (
@@ -54,6 +58,7 @@ from ..plan.waves import plan_waves
 from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, upload_images
+from ..uploads.registry_images import with_registry_architectures
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
@@ -103,7 +108,8 @@ def roll_out(
     leader = None
     if running and any(not p.is_empty for n, p in plan.host_plans.items() if plan.cluster.host(n).has_role("manager")):
         leader = find_leader(plan.cluster, plan.addresses_of, fleet.select(running))
-    with lock.cluster_lock(hosts_to_lock(fleet, plan), command) as holder:
+    locked = lock.renewing_cluster_lock if plan.images.from_workers else lock.cluster_lock  # a build can outlast the lock
+    with locked(hosts_to_lock(fleet, plan), command) as holder:
         record_versions(
             StateDirectory(plan.cluster.state), {name: build for name, build in plan.binaries.items() if name == "consul"}
         )
@@ -117,6 +123,7 @@ def roll_out(
         has_autopilot = _sync_autopilot(fleet.select(running), plan)  # first, because the gates rely on it
         acl_sync = AclSync(fleet, plan, progress)
         gates = WaveGates(fleet, plan, acl_sync.after_wave, progress)
+        _withdraw_former_balancers(fleet, plan, progress)
         retire_orchestrators(fleet, plan, progress)
         acl_sync.before_waves()
         demoted = [h.name for h in demoted_managers(plan.cluster, plan.facts)]
@@ -143,7 +150,7 @@ def roll_out(
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
-        if plan.images.uploads:
+        if plan.images.has_work:
             upload_images(fleet, plan.images, progress)
         if plan.source_uploads:
             upload_sources(fleet, plan.source_uploads, progress)
@@ -164,8 +171,11 @@ def roll_out(
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             for change in plan.service_changes:
                 progress.step("services", change)
-            save_previous_versions(servers, plan.services)
-            publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
+            # During the planning of a first deploy, no worker had Docker to query a registry.
+            notice = partial(progress.notice, "services")
+            services = with_registry_architectures(fleet, plan.services, plan.facts, None, notice, plan.docker_installs)
+            save_previous_versions(servers, services)
+            publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
 
 
 def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
@@ -173,6 +183,18 @@ def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
     if plan.timing is None or {plan.timing, plan.deployed_timing} <= {LAN, None}:
         return True
     return bool(servers) and configure_autopilot(servers, plan.timing)
+
+
+def _withdraw_former_balancers(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+    """Take the hosts that lose the load balancer role out of DNS, before their Caddy stops."""
+    if not (plan.cluster.dns and plan.publishes):
+        return
+    losing = hosts_losing_role("loadbalancer", plan.cluster, read_identities(plan.facts))
+    names, servers = [h.name for h in losing if h.name in plan.host_plans], fleet.select(plan.running_managers())
+    if names and has_leader(servers) and (published := read_published_hosts(servers)):
+        hosts = {name: replace(h, public_addresses=()) if name in names else h for name, h in published.hosts.items()}
+        publish_hosts(servers, replace(published, hosts=hosts))
+        wait_until_withdrawn(poll_services(fleet), names, plan.cluster.dns.ttl, partial(progress.notice, "cluster"))
 
 
 def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:

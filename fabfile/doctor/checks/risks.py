@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nexus_agents.protocol.dns import managed_domains
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...config.model.cluster import Host
@@ -79,6 +80,14 @@ def _check_single_balancer(diagnostics: Diagnostics) -> Iterator[Issue]:
     balancers = diagnostics.health.cluster.hosts_with_role("loadbalancer")
     if len(balancers) == 1:
         yield Issue((balancers[0].name,))
+
+
+def _check_dns_failover(diagnostics: Diagnostics) -> Iterator[Issue]:
+    """Report domains that do not fail over. A proxy in front of the load balancers is assumed to check their health."""
+    cluster = diagnostics.health.cluster
+    if len(cluster.hosts_with_role("loadbalancer")) > 1 and not cluster.trusted_proxies:
+        managed = managed_domains(diagnostics.domains, cluster.dns.zones) if cluster.dns else ()
+        yield from _issue_for_names(name for name in managed_domains(diagnostics.domains, ()) if name not in managed)
 
 
 def _check_single_manager(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -170,6 +179,14 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the only load balancer: if it fails, no requests are served",
         "docs/guides/high-availability.md",
         _check_single_balancer,
+    ),
+    Check(
+        "DNS failover",
+        "with several load balancers, a failed one is removed from DNS",
+        Severity.RISK,
+        "DNS keeps sending users to a load balancer that fails: {names}",
+        "docs/guides/dns-failover.md",
+        _check_dns_failover,
     ),
     Check(
         "one manager",

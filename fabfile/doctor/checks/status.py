@@ -29,6 +29,7 @@ _STARTABLE_UNITS = tuple(
         "nexus-worker",
         "nexus-balancer",
         "nexus-alerts",
+        "nexus-records",
         "nexus-metrics",
     )
 )
@@ -97,6 +98,14 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "service {name} {why}",
         "inv service.list",
         kind=ProblemKind.SERVICE_WAITING,
+    ),
+    Check(
+        "capacity",
+        "no instance is waiting for a worker with enough memory or the right architecture",
+        Severity.BROKEN,
+        "service {name} {why}",
+        "start, undrain or add a worker\ndocs/concepts/placement.md",
+        kind=ProblemKind.NO_CAPACITY,
     ),
     Check(
         "rollout",
@@ -250,6 +259,30 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "cannot test names and service addresses: {what}",
         _ROUTING_GUIDE,
         kind=ProblemKind.ROUTING_UNKNOWN,
+    ),
+    Check(
+        "DNS records",
+        "with `dns`, the domains' records point to the healthy load balancers",
+        Severity.BROKEN,
+        "{what}",
+        "inv host.logs managers --unit nexus-records\ndocs/runbook/dns-records.md",
+        kind=ProblemKind.DNS_RECORDS,
+    ),
+    Check(
+        "standby certificates",
+        "with `dns`, each load balancer has a certificate for each domain",
+        Severity.BROKEN,
+        "{what}",
+        "inv host.logs {hosts} --unit caddy\ndocs/runbook/dns-records.md",
+        kind=ProblemKind.NO_CERTIFICATE,
+    ),
+    Check(
+        "public ports",
+        "with `dns`, the load balancers accept connections at their public addresses",
+        Severity.BROKEN,
+        "{what}",
+        "open TCP ports 80 and 443 at the provider, or correct `public` in hosts.yml",
+        kind=ProblemKind.PUBLIC_PORT_CLOSED,
     ),
     Check(
         "logs",

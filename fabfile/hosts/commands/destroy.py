@@ -71,6 +71,8 @@ def destroy(
             views.show_destroy_plan(selected, plan, volumes=volumes)
             if remaining:
                 print_message("their services stop immediately; inv host.remove removes a host without failed requests")
+            elif inventory.dns:
+                print_message("the DNS records remain: delete them, and the _nexus TXT records, at your DNS provider")
         to_clean = plan.hosts_to_clean(volumes=volumes)
         must_archive = not remaining and has_state(inventory.state)
         if dry_run or not (to_clean or must_archive):

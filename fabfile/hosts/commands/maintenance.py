@@ -61,6 +61,7 @@ def drain(
     debug: bool = False,
 ) -> None:
     """Move all instances off a host, and place no new ones."""
+    from ...health.capacity import describe_shortages, shortages_without
     from ...health.maintenance import DrainedHost
     from ...health.queries import fetch_services_health, manager_remotes
     from ...ssh.fleet import Fleet
@@ -71,6 +72,8 @@ def drain(
     host = require_host(cluster, name)
     with Fleet(cluster) as fleet:
         health = fetch_services_health(manager_remotes(fleet))
+        for line in describe_shortages(shortages_without(health.workload, name)):
+            print_message(f"warning: without {name}, {line}")
         confirm(f"Drain {name}? {_describe_drain(health, host, allow_downtime)}", yes)
         hosts_drain.drain_host(fleet, name, reason, allow_downtime)
         if no_wait:
@@ -104,6 +107,8 @@ def _describe_drain(health: ServicesHealth, host: Host, allow_downtime: bool) ->
 def _warn_about_dns(cluster: Cluster, host: Host) -> None:
     if host.has_role("loadbalancer"):
         others = [h.name for h in cluster.hosts_with_role("loadbalancer") if h != host]
+        if others and cluster.dns:
+            return
         advice = f"point it to {' or '.join(others)} before the host stops" if others else "there is no other one"
         print_message(f"{host.name} is a load balancer: users connect to it while DNS points to it; {advice}")
 

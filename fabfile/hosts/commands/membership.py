@@ -161,7 +161,7 @@ def remove(
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
     from ...ssh.fleet import Fleet
     from ...workspace.hosts_file import remove_host
-    from ..checks import check_last_balancer, check_removal
+    from ..checks import check_last_balancer, check_remaining_capacity, check_removal
     from ..remove import plan_removal, remove_from_cluster, show_removal
 
     cluster, services = _load_for_removal(inventory_)
@@ -174,6 +174,7 @@ def remove(
         check_removal(removal)
         if not allow_downtime:
             check_last_balancer(removal, [service.name for service in services if service.all_routes])
+            check_remaining_capacity(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
         show_removal(removal)
         if dry_run:
@@ -237,6 +238,7 @@ def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
         "fingerprint": "the new machine's host key (SHA256:…), for scripts",
         "cluster_address": "the new value of `address`, if hosts.yml sets it",
         "advertise": "the new value of `advertise`, if hosts.yml sets it",
+        "public": "the new value of `public`, if hosts.yml sets it; separate several addresses with commas",
         "dead": "the old machine is unreachable and permanently lost",
         "leave_volumes": "leave the old machine's volumes behind, which stops the services that use them",
         "allow_downtime": "stop services that cannot move",
@@ -249,6 +251,7 @@ def replace(
     fingerprint: str = "",
     cluster_address: str = "",
     advertise: str = "",
+    public: str = "",
     dead: bool = False,
     leave_volumes: bool = False,
     allow_downtime: bool = False,
@@ -269,7 +272,14 @@ def replace(
     cluster, services = _load_for_removal(inventory_)
     host = require_host(cluster, name)
     edits = hosts_replace.inventory_edits(
-        cluster, host, {"ssh": address, "address": cluster_address, "advertise": advertise}
+        cluster,
+        host,
+        {
+            "ssh": address,
+            "address": cluster_address,
+            "advertise": advertise,
+            "public": tuple(public.replace(",", " ").split()),
+        },
     )
     new = dataclasses.replace(host, **edits)  # type: ignore[arg-type]
     command = " ".join(filter(None, ("host.replace", name, address)))

@@ -158,7 +158,7 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
         )
     for host in plan.order:
         others = [other.name for other in cluster.hosts_with_role("loadbalancer") if other != host]
-        if host.has_role("loadbalancer"):
+        if host.has_role("loadbalancer") and not (others and cluster.dns):
             advice = f"point DNS to {' or '.join(others)} first" if others else "it is the only one, so services go offline"
             yield f"{host.name} is a load balancer that users connect to: {advice}"
         if host.has_role("manager") and len(cluster.hosts_with_role("manager")) < 3:

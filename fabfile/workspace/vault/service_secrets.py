@@ -11,6 +11,7 @@ from ...common.errors import InputError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.inventory.alerts import alert_secret_names, check_alert_secrets
+from ...config.inventory.dns import read_dns_secret
 from ...config.inventory.registries import check_registry_passwords, used_registries
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
@@ -31,13 +32,15 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
     """Check the secrets that the configuration refers to, before any host is contacted.
 
     Raises:
-        InputError: A secret that a service, a registry in use or `alerts` needs is not set, a certificate cannot be served,
+        InputError: A secret that a service or a setting in hosts.yml needs is not set, a certificate cannot be served,
             or a domain cannot get a certificate.
     """
     if errors := find_wildcard_errors(services, cluster):
         raise InputError(errors, "see docs/guides/domains.md")
     if alert_secret_names(cluster.alerts):
         check_alert_secrets(cluster, Vault(cluster.state).load())
+    if cluster.dns:
+        read_dns_secret(cluster, Vault(cluster.state).load())
     registries = used_registries(services) & cluster.registries.keys()
     if registries or any(all_secret_names(service) for service in services):
         secrets = Vault(cluster.state).load()

@@ -32,6 +32,7 @@ _KV_PREFIXES = (
     keys.DRIFT_REPORTS,
     keys.DRILL_RUNS,
     keys.JOBS,
+    keys.DNS_STATUS,
 )
 
 

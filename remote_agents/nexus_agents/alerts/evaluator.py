@@ -27,6 +27,7 @@ from .messages import format_message
 from .rules import (
     CERTIFICATE_ID_PREFIX,
     cluster_conditions,
+    dns_conditions,
     failover_conditions,
     host_conditions,
     once_ready_services,
@@ -154,6 +155,7 @@ class Evaluator:
             *cluster_conditions(cluster, rules, self._settings["hosts"], self._no_primary_since if primary_lost else None),
             *self._failover(cluster, primary),
             *service_conditions(cluster, rules, state.once_ready),
+            *dns_conditions(cluster, rules),
             *host_conditions(cluster, rules, previous, at),
         )
         dead = {host for host, is_alive in cluster.alive.items() if not is_alive}

@@ -12,11 +12,13 @@ from ..common.runtime import format_utc
 from ..protocol import keys, legacy
 from ..protocol.alerts import Condition, HostFacts
 from ..protocol.assignments import ReleaseRecord, ReleaseState
+from ..protocol.dns import DnsStatus
 from ..protocol.drills import DrillRun
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import DriftReport
+from ..protocol.network import DesiredHosts
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
 from ..protocol.rollouts import Rollout, RolloutState, running_spec
 from ..protocol.spec import ServiceSpec
@@ -36,6 +38,7 @@ _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a doma
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
 _UNIT_IMPACT = {
     "nexus-dns": "instances on the host cannot resolve names",
+    "nexus-records": "the DNS records are not updated while this host is the primary",
     "nexus-router": "the host may send traffic to instances that have stopped, and new instances on it cannot start",
 }
 
@@ -128,6 +131,30 @@ def failover_conditions(previous: PrimaryLock, primary: PrimaryLock | None, hand
             action="services kept running, and scheduling has resumed",
             next_command="nexus events",
             once=True,
+        )
+
+
+def dns_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
+    """Yield one condition if any public DNS record is not maintained, since a provider's failure affects all of them."""
+    hosts = cluster.values.get(DesiredHosts, keys.DESIRED_HOSTS)
+    # The status outlives `dns` in hosts.yml, but the public addresses do not.
+    if not ("dns" in rules and cluster.desired.services and hosts and any(h.public_addresses for h in hosts.hosts.values())):
+        return
+    status = cluster.values.get(DnsStatus, keys.DNS_STATUS)
+    if status is None or (cluster.primary and status.epoch != cluster.primary.epoch):
+        reasons = ["nexus-records on the primary does not report"]
+    else:
+        reasons = [f"{name}: {d.describe_problem(name)}" for name, d in sorted(status.domains.items()) if not d.state.is_ok]
+    if reasons:
+        more = f" (and {len(reasons) - 1} more)" if len(reasons) > 1 else ""
+        yield Condition(
+            id="dns",
+            rule="dns",
+            text=f"DNS records are not being updated: {single_line(reasons[0])}{more}",
+            resolved_text="DNS records are being updated again",
+            action="the records keep their addresses, even if a load balancer fails",
+            next_command="nexus status; docs/runbook/dns-records.md",
+            min_duration=rules["dns"],
         )
 
 

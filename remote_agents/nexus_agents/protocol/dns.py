@@ -101,6 +101,19 @@ class DomainStatus:
     # The load balancers that respond, but refuse a TLS handshake for the domain.
     without_certificate: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
+    def describe_problem(self, domain: str) -> str:
+        """Return why the records are not maintained, or "" if they are. The text may contain the provider's output."""
+        marker = f"the TXT record {ownership_name(domain)}"
+        return {
+            RecordState.PENDING: "the update is pending",
+            RecordState.NO_BALANCER: "no load balancer responds",
+            RecordState.NOT_ADOPTED: "it has records that the cluster did not create; add it to dns.adopt in hosts.yml",
+            RecordState.CNAME: f"it is a CNAME to {self.detail}; delete that record",
+            RecordState.OTHER_OWNER: f"{marker} belongs to another cluster, {self.detail}",
+            RecordState.FENCED: f"{marker} has the later epoch {self.detail}",
+            RecordState.FAILED: f"the update failed: {self.detail}",
+        }.get(self.state, "")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DnsStatus:

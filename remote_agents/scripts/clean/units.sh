@@ -17,7 +17,7 @@ stop_units() {
   disable_units nexus-alerts.service   # first, so that the intended shutdown triggers no alerts
   disable_units nexus-drill.timer nexus-drill.service nexus-check.timer nexus-check.service
   disable_units nexus-snapshot.timer nexus-snapshot.service nexus-worker.service nexus-orchestrator.service nexus-balancer.service \
-    nexus-metrics.service
+    nexus-metrics.service nexus-records.service
   set --
   for file in "$root"/run/systemd/system/nexus-*.service; do
     if [ -f "$file" ]; then set -- "$@" "${file##*/}"; fi

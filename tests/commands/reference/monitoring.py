@@ -28,6 +28,7 @@ _ALERT_RESPONSES = {
     "certificate": ("once it has expired", "see [Certificate errors](../runbook/certificate-errors.md)"),
     "snapshot": ("no", "read `nexus host.logs HOST --unit nexus-snapshot`"),
     "agent": ("no", "run `nexus doctor`"),
+    "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "drift": ("no", "see [Drift](../runbook/drift.md)"),
     "drill": ("no", "read `nexus chaos.report`"),
 }

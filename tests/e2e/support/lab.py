@@ -269,7 +269,7 @@ _WIPE = """
 exec 2>/dev/null
 systemctl stop nexus-firewall-undo.timer nexus-orchestrator-undo.timer
 systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
-systemctl disable --now nexus-alerts nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
+systemctl disable --now nexus-alerts nexus-records nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
 systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
 systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
@@ -294,6 +294,7 @@ userdel consul-api
 userdel caddy
 userdel nexus-orchestrator
 userdel nexus-alerts
+userdel nexus-records
 userdel nexus-metrics
 for user in $(cut -d: -f1 /etc/passwd | grep ^nexus-svc-); do userdel $user; done
 """

@@ -1,0 +1,86 @@
+"""Evaluate the public DNS records from the status that the records agent reports."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from nexus_agents.protocol.dns import BalancerState, DnsStatus, DomainStatus, RecordState
+
+from ..common.formatting import join_truncated, sanitize_line
+from .problems import Problem, ProblemKind
+from .services import ServicesHealth
+
+_MAX_NAMES = 3
+_NO_REPORT = "nexus-records on the primary has not reported the DNS records"
+# The agent never changes the records of a domain in one of these states.
+_UNMANAGED = (RecordState.NOT_ADOPTED, RecordState.CNAME, RecordState.OTHER_OWNER)
+
+
+def current_status(health: ServicesHealth) -> DnsStatus | None:
+    """Return the status, unless it is missing or dates from another primary's epoch."""
+    return health.dns if health.dns and health.dns.epoch == health.epoch else None
+
+
+def balancer_addresses(health: ServicesHealth) -> dict[str, tuple[str, ...]]:
+    """Return the published public addresses of each load balancer, which are empty until it is deployed with `dns`."""
+    hosts = health.network.hosts.hosts if health.network.hosts else {}
+    return {name: host.public_addresses for name, host in hosts.items() if "loadbalancer" in host.roles}
+
+
+def record_problems(health: ServicesHealth, expected: Collection[str] = ()) -> Iterator[Problem]:
+    """Yield a problem for each reason why records are not up to date. Unreported `expected` domains are pending."""
+    if (status := current_status(health)) is None:
+        yield Problem.plain(ProblemKind.DNS_RECORDS, _NO_REPORT)
+        return
+    by_reason: dict[str, list[str]] = {}
+    for name, domain in sorted({**dict.fromkeys(expected, DomainStatus()), **status.domains}.items()):
+        if not domain.state.is_ok:
+            by_reason.setdefault(domain.describe_problem(name), []).append(name)
+    for reason, names in by_reason.items():
+        yield Problem.plain(ProblemKind.DNS_RECORDS, sanitize_line(f"DNS for {join_truncated(names, _MAX_NAMES)}: {reason}"))
+
+
+def dns_problems(health: ServicesHealth) -> Iterator[Problem]:
+    """Yield the problems of the records, and of the load balancers that are up but cannot take over."""
+    balancers, status = balancer_addresses(health), current_status(health)
+    if not (health.primary and health.services and balancers):
+        return
+    yield from record_problems(health)
+    if status is None:
+        return
+    for host, addresses in balancers.items():
+        if not addresses:
+            yield Problem.plain(ProblemKind.DNS_RECORDS, "not in DNS until it is deployed again", host)
+        elif status.balancers.get(host) is BalancerState.UNRESPONSIVE:
+            yield Problem.plain(ProblemKind.DNS_RECORDS, "Caddy fails the health check for DNS", host)
+        elif names := sorted(name for name, domain in status.domains.items() if host in domain.without_certificate):
+            text = sanitize_line(f"no certificate for {join_truncated(names, _MAX_NAMES)} yet")
+            yield Problem.plain(ProblemKind.NO_CERTIFICATE, text, host)
+
+
+def describe_records(health: ServicesHealth) -> Iterator[str]:
+    """Yield a line for each set of load balancers that domains point to, such as `example.org → lb1, lb2`."""
+    hosts = {address: name for name, addresses in balancer_addresses(health).items() for address in addresses}
+    by_targets: dict[str, list[str]] = {}
+    for name, domain in sorted(health.dns.domains.items()) if health.dns else ():
+        if targets := ", ".join(sorted({hosts.get(address, address) for address in domain.addresses})):
+            by_targets.setdefault(targets, []).append(name)
+    for targets, names in by_targets.items():
+        yield sanitize_line(f"{join_truncated(names, _MAX_NAMES)} → {targets}")
+
+
+def addresses_without(health: ServicesHealth, hosts: Collection[str]) -> set[str]:
+    """Return the public addresses of all load balancers except `hosts`."""
+    return {ip for name, addresses in balancer_addresses(health).items() if name not in hosts for ip in addresses}
+
+
+def withdrawal_blocker(health: ServicesHealth, hosts: Collection[str]) -> str:
+    """Return why managed records may still send users to `hosts`, or "" if they point only to other load balancers."""
+    if (status := current_status(health)) is None:
+        return _NO_REPORT
+    others = addresses_without(health, hosts)
+    for name, domain in sorted(status.domains.items()):
+        is_withdrawn = others.issuperset(domain.addresses) if domain.addresses else domain.state.is_ok
+        if not is_withdrawn and domain.state not in _UNMANAGED:
+            return sanitize_line(f"{name}: {domain.describe_problem(name) or 'no other load balancer can serve it'}")
+    return ""
