@@ -62,7 +62,6 @@ class Application:
         random_secrets: The names of the secrets to generate.
         missing_secrets: The names of the secrets that the operator must set.
         domains: The domains that it serves. `*` is any domain or address.
-        builds_image: Whether a deploy needs Docker on the operator's machine.
         notes: What the operator should know.
         steps: What the operator must do before the first deploy.
     """
@@ -74,7 +73,6 @@ class Application:
     random_secrets: list[str] = field(default_factory=list)
     missing_secrets: list[str] = field(default_factory=list)
     domains: list[str] = field(default_factory=list)
-    builds_image: bool = False
     notes: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -103,3 +104,12 @@ def test_existing_image_is_not_pulled_or_marked_as_managed(shell: str, host: Pat
     run(shell, host, "pull", "r.test/app:1", "r.test")
     assert "pull" not in (host / "log").read_text()
     assert list((host / "var/lib/nexus-worker/images").iterdir()) == []
+
+
+def test_build_stages_are_retained_for_a_day(shell: str, host: Path) -> None:
+    managed = host / "var/lib/nexus-worker/images"
+    for name in ("sha256:1", "sha256:2"):
+        (managed / name).touch()
+        (host / "has" / name).touch()
+    os.utime(managed / "sha256:1", (1, 1))
+    assert run(shell, host, "tidy").lines == ("removed sha256:1",)

@@ -1,15 +1,18 @@
-"""An emulated arm64 worker in an amd64 cluster: it gets the right Consul binary and runs a command service.
+"""An emulated arm64 worker in an amd64 cluster: it runs a command service, and takes over services with `build`.
 
 It takes several minutes and runs with `inv test --full arm64`. The emulator comes from Debian's packages. It does not
-support netfilter's netlink protocol, so the node gets the amd64 builds of the network tools.
+support netfilter's netlink protocol, so the node gets the amd64 builds of the network tools and of Docker.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import subprocess
+import tarfile
 from collections.abc import Iterator
+from io import BytesIO
 from pathlib import Path
 
 import pytest
@@ -18,13 +21,20 @@ import yaml
 from fabfile.lab import apt, compose, engine, keys, node_image, nodes
 from fabfile.lab.node_image import bootstrap_image
 from tests.e2e.support.instances import instance
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.namespaces import exec_argv
 
 NODE = compose.Node("arm64", "127.0.7.8", "198.18.7.18", users=("root",))
 IMAGE = f"{compose.PROJECT}-arm64:2"  # a separate repository, because the lab prunes the node image's
 EMULATOR = ("qemu-user-static", "binfmt-support", "arch-test", "mmdebstrap")
 _SETTLE = Path(nodes.__file__).parent / "node" / "settle.sh"
+_BASE = "127.0.0.1:1/busybox"  # a registry that does not exist
+_DOCKERFILE = """\
+ARG TARGETARCH
+FROM {base}:$TARGETARCH
+RUN ["/busybox", "sh", "-c", "/busybox uname -m >/index.html"]
+CMD ["/busybox", "sh", "-c", "/busybox uname -m >>/index.html; exec /busybox httpd -f -p 8093 -h /"]
+"""
 
 
 def enable_emulation() -> None:
@@ -69,8 +79,9 @@ def start_node(directory: Path) -> None:
 
 
 def copy_native_tools() -> None:
-    """Replace the node's network tools with those of w1. Their libraries have other paths than the arm64 ones."""
-    tools = "$(realpath $(which nft conntrack ip wg wireguard-go))"
+    """Replace the node's network tools and Docker with those of w1. Their libraries have other paths than the arm64 ones."""
+    docker = "docker dockerd docker-init containerd containerd-shim-runc-v2 runc iptables"
+    tools = f"$(realpath $(which nft conntrack ip wg wireguard-go {docker})) /usr/lib/x86_64-linux-gnu/xtables/*"
     pack = f"tar -ch --hard-dereference {tools} $(ldd {tools} | grep -o '/[^ ]* (' | tr -d '(' | sort -u)"
     archive = subprocess.run([*exec_argv("w1"), "sh", "-c", pack], capture_output=True, check=True).stdout
     subprocess.run([*exec_argv(NODE.name), "tar", "-x", "--keep-directory-symlink", "-C", "/"], input=archive, check=True)
@@ -129,3 +140,65 @@ def test_arm64_worker_joins_and_runs_a_service(arm64_lab: Lab) -> None:
     eventually(lambda: service_hosts(lab, "on-arm") == ["a1"], 120)
     assert "Directory listing" in lab.run("m1", f"curl -sf -m 20 {instance(lab, 'on-arm').url()}")
     assert lab.inv("plan", timeout=300).returncode == 0
+
+
+def import_base(docker: list[str], node: str, tag: str) -> None:
+    """Create a base image from a node's busybox. The tag is its architecture."""
+    archive = subprocess.check_output([*exec_argv(node), "tar", "-chC", "/bin", "busybox"])
+    layer = f"sha256:{hashlib.sha256(archive).hexdigest()}"
+    config = {
+        "os": "linux",
+        "architecture": tag.rpartition(":")[2],
+        "config": {},
+        "rootfs": {"type": "layers", "diff_ids": [layer]},
+    }
+    manifest = [{"Config": "config", "RepoTags": [tag], "Layers": ["layer"]}]
+    files = {"layer": archive, "config": json.dumps(config).encode(), "manifest.json": json.dumps(manifest).encode()}
+    with tarfile.open(fileobj=(saved := BytesIO()), mode="w") as tar:  # `docker import` of 20.10 ignores the platform
+        for name, content in files.items():
+            header = tarfile.TarInfo(name)
+            header.size = len(content)
+            tar.addfile(header, BytesIO(content))
+    subprocess.run([*docker, "load", "--quiet"], input=saved.getvalue(), check=True)
+
+
+def test_built_images_fail_over_between_architectures(arm64_lab: Lab) -> None:
+    """This machine builds `cross` for both architectures. Only a1 has the arm64 base of `split`, so a1 builds that."""
+    lab, names = arm64_lab, ("cross", "split")
+    services = lab.inventory.with_name("services.yml")
+    lab.run(NODE.name, "systemctl start docker")
+    for name in names:
+        import_base(["docker"], "w1", f"{_BASE}-{name}:amd64")
+        import_base(["docker"] if name == "cross" else [*exec_argv(NODE.name), "docker"], NODE.name, f"{_BASE}-{name}:arm64")
+        services.with_name(name).mkdir(exist_ok=True)
+        (services.with_name(name) / "Dockerfile").write_text(_DOCKERFILE.format(base=f"{_BASE}-{name}"))
+        entry = {"build": name, "port": 8093, "check": {"http": "/", "timeout": "10s"}, "labels": {"pair": "a"}}
+        services.write_text(services.read_text() + service_lines({name: entry}))
+
+    def label(host: str) -> None:
+        inventory = yaml.safe_load(lab.inventory.read_text())
+        inventory["hosts"][host].setdefault("labels", {})["pair"] = "a"
+        lab.inventory.write_text(yaml.safe_dump(inventory, sort_keys=False))
+
+    def await_on(host: str, machine: str) -> None:
+        """The page names the machine of the build, and that of the running program."""
+        eventually(lambda: all(service_hosts(lab, name) == [host] for name in names), 120, lambda: lab.inv("status"))
+        for name in names:
+            assert lab.run("w1", f"curl -sf -m 20 {instance(lab, name, host).url()}").split() == [machine, machine]
+
+    label("w2")
+    lab.inv_ok("deploy", "--yes", timeout=900)
+    await_on("w2", "x86_64")
+    label("a1")
+    plan = lab.inv("plan", timeout=300).stdout
+    assert (plan.count("build for arm64 on a1"), "new version" in plan) == (1, False), plan
+    lab.inv_ok("deploy", "--yes", timeout=900)
+    assert lab.inv("plan", timeout=300).returncode == 0
+    subprocess.run(["docker", "kill", compose.container_name("w2")], check=True)
+    try:
+        await_on("a1", "aarch64")
+    finally:
+        subprocess.run(["docker", "start", compose.container_name("w2")], check=True)
+    lab.wait_active("w2", "nexus-worker")
+    subprocess.run(["docker", "kill", compose.container_name(NODE.name)], check=True)
+    await_on("w2", "x86_64")

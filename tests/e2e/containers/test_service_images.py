@@ -112,6 +112,39 @@ def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml:
         assert services_lab.run(host, f"docker image inspect -f ok {demo_services.DEMO_IMAGE}").strip() == "ok"
 
 
+def test_worker_builds_the_image_without_a_local_docker(services_lab: Lab, services_yml: Path) -> None:
+    """The other worker gets a copy. A failed build changes no service, and a build runs in the services' slice."""
+    lab, directory, env = services_lab, services_yml.parent / "remote", {"DOCKER_HOST": "unix:///nonexistent"}
+    (directory / "www").mkdir(parents=True)
+    subprocess.run(["docker", "cp", "--follow-link", f"{container_name('w1')}:/bin/busybox", directory], check=True)
+    (directory / "www/index.html").write_text("one\n")
+    services_yml.write_text(services_yml.read_text() + "  remote: {build: remote, port: 8093, replicas: 2}\n")
+
+    def set_step(command: str) -> None:
+        (directory / "Dockerfile").write_text(f"{_DOCKERFILE}RUN {json.dumps(['/bin/busybox', 'sh', '-c', command])}\n")
+
+    set_step("grep -E 'memory:/nexus.slice/|^0::/$' /proc/self/cgroup")  # cgroup v2 hides the path from a container
+    assert "build for " in lab.inv("plan", env=env).stdout
+    lab.inv_ok("deploy", "--yes", env=env)
+    assert (sorted(service_hosts(lab, "remote")), index_pages(lab, "remote")) == (sorted(WORKERS), {"one"})
+    first = image_id(lab, "remote")
+    assert lab.inv("plan", env=env).returncode == lab.inv("plan").returncode == 0
+
+    set_step("echo error $((40 + 2)); false")
+    failed = lab.inv("deploy", "--yes", env=env)
+    assert (failed.returncode, "error 42" in failed.stderr, image_id(lab, "remote")) == (1, True, first), failed.stderr
+
+    (directory / "Dockerfile").write_text(_DOCKERFILE.replace("COPY www", "COPY --chmod=755 www"))  # needs BuildKit
+    (directory / "www/index.html").write_text("two\n")
+    lab.inv_ok("deploy", "--yes", env=env)
+    eventually(lambda: index_pages(lab, "remote") == {"two"})
+    lab.inv_ok("service.rollback", "remote", "--yes")
+    eventually(lambda: index_pages(lab, "remote") == {"one"})
+    assert lab.inv("plan", env=env).returncode == 0
+    for host in WORKERS:
+        assert "build." not in lab.run(host, "ls /var/lib/nexus-worker")
+
+
 def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab, services_yml: Path, tmp_path: Path) -> None:
     """`pull: always` resolves the tag to one digest. On the workers, the credentials are only in one root-only file."""
     saved = services_lab.run(WORKERS[0], f"systemctl start docker; docker save {demo_services.DEMO_IMAGE} | base64")

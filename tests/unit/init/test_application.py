@@ -136,7 +136,6 @@ def test_procfile_without_dependencies_needs_no_docker(tmp_path: Path) -> None:
     app, services = describe(tmp_path, {"Procfile": "web: python app.py"})
     assert services["web"]["command"] == ["python3", "app.py"]
     assert "/hosts.yml" in app.ignore[".nexusignore"]
-    assert not app.builds_image
 
 
 def test_procfile_in_another_language_needs_a_dockerfile(tmp_path: Path) -> None:

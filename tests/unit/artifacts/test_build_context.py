@@ -1,0 +1,89 @@
+"""Tests for listing, hashing and packing the context of a build on a worker."""
+
+from __future__ import annotations
+
+import os
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from fabfile.artifacts.build_context import BuildContext, read_context
+from fabfile.config.model.image import ImageBuild
+
+FILES = {"a.txt", "src/b.py", "src/b.pyc", "tmp/.keep", "tmp/c"}
+
+
+def project(directory: Path, dockerfile: str = "COPY . .", ignore: str = "") -> BuildContext:
+    for name, text in (dict.fromkeys(FILES, "") | {"Dockerfile": dockerfile, ".dockerignore": ignore}).items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    return read_context(ImageBuild(), directory)
+
+
+@pytest.mark.parametrize(
+    ("ignore", "omitted"),
+    [
+        ("*.pyc\n#tmp", set()),
+        ("**/*.py[cod]", {"src/b.pyc"}),
+        ("/tmp/*\n!/tmp/.keep", {"tmp/c"}),
+        ("!tmp/c\ntmp/", {"tmp/c", "tmp/.keep"}),
+        ("*\n!**/?.py", FILES - {"src/b.py"}),
+    ],
+)
+def test_ignored_files_are_not_sent(tmp_path: Path, ignore: str, omitted: set[str]) -> None:
+    project(tmp_path / "app", ignore=ignore).pack(tmp_path / "tar")
+    with tarfile.open(tmp_path / "tar") as tar:
+        assert {name for name in FILES if f"context/{name}" not in tar.getnames()} == omitted
+        assert "Dockerfile" in tar.getnames()
+
+
+@pytest.mark.parametrize(
+    ("instruction", "inputs"),
+    [
+        ("COPY --from=build tmp /", {"a.txt"}),
+        ("add --chown=1 ./src/*.py \\\n# comment\n /tmp/ /app/", FILES - {"src/b.pyc"}),
+        ("RUN --mount=type=cache,target=/c make", {"a.txt"}),
+        ("RUN --mount=target=. make", FILES),
+        ("COPY ./ /app", FILES),
+        ("COPY $NAME /", FILES),
+        ('COPY ["src","/"]', FILES),
+    ],
+)
+def test_only_files_that_the_build_can_read_are_inputs(tmp_path: Path, instruction: str, inputs: set[str]) -> None:
+    assert FILES.intersection(project(tmp_path, f"COPY a.txt /\n{instruction}").names) == inputs
+
+
+def test_target_of_a_copied_link_is_an_input(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("src")
+    assert {"link", "src/b.py"} <= set(project(tmp_path, "COPY link/b.py /").names)
+
+
+def test_digest_covers_content_modes_and_settings_but_not_times(tmp_path: Path) -> None:
+    first, file = project(tmp_path / "one"), tmp_path / "one/a.txt"
+
+    def digest(build: ImageBuild | None = None) -> str:
+        return read_context(build or ImageBuild(), first.directory).digest
+
+    os.utime(file, (1, 1))
+    assert digest() == project(tmp_path / "two").digest
+    seen = {digest(), digest(ImageBuild(args={"A": "1"})), digest(ImageBuild(target="run"))}
+    file.chmod(0o755)
+    seen.add(digest())
+    file.write_text("changed")
+    assert len({*seen, digest()}) == 5
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("COPY --from=a --chown=b c d", False),
+        ("RUN make --jobs 2", False),
+        ("COPY --from=a --chmod=755 c d", True),
+        ("RUN --mount=type=cache,target=/c make", True),
+        ("RUN <<EOF", True),
+        ("FROM --platform=$BUILDPLATFORM golang", True),
+    ],
+)
+def test_buildkit_is_used_only_for_its_own_syntax(tmp_path: Path, line: str, expected: bool) -> None:
+    assert project(tmp_path, line).needs_buildkit == expected
