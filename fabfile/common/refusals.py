@@ -40,6 +40,7 @@ class Refusal(Enum):
     PLACEMENT_PAUSED = auto()
     QUORUM_AT_RISK = auto()
     OUTAGE_RISK = auto()
+    NO_CAPACITY = auto()  # no worker has the memory or the architecture for an instance
 
     # Identity
     OTHER_CLUSTER = auto()

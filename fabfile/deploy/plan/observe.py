@@ -26,6 +26,7 @@ from . import checks
 from .compatibility import check_consul_version_change
 
 if TYPE_CHECKING:
+    from ...health.capacity import Workload
     from .planner import DeployPlan
 
 _LINK_TIMEOUT = 3.0  # seconds
@@ -89,6 +90,19 @@ def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tupl
     addresses = {name: address for name in on_mesh if (address := consul_address(facts[name]))}
     targets = sample_links(list(addresses), [host.name for host in cluster.hosts_with_role("manager")])
     return distances_of(measure_links(fleet, targets, addresses, _LINK_TIMEOUT)[0])
+
+
+def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) -> Workload | None:
+    """Return what runs where, or None if a deployed cluster cannot be queried."""
+    from ...health.capacity import Workload
+    from ...health.queries import fetch_services_health
+
+    if published is None:
+        return None if plan.deployed_levels else Workload()
+    try:
+        return fetch_services_health(fleet.select(plan.running_managers())).workload
+    except HostError:
+        return None
 
 
 def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:

@@ -1,0 +1,131 @@
+"""Predict whether the services still fit after a change, by running the primary's own planner. Sizes are in MiB."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ..common.errors import RefusedError
+from ..common.formatting import sanitize_line
+from ..common.refusals import Refusal
+
+if TYPE_CHECKING:
+    from nexus_agents.orchestrator.placement.forecast import Forecast
+
+Shortages = Mapping[str, Shortage]  # by service
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Workload:
+    """The input of placement: the published hosts, what should run, and what is assigned now.
+
+    Attributes:
+        assignments: Host -> instance -> spec.
+        volume_hosts: Volume -> the host that has its data.
+        counts: The autoscaler's replica counts, by service.
+    """
+
+    hosts: Mapping[str, ClusterHost] = field(default_factory=dict)
+    specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
+    assignments: Mapping[str, Mapping[str, ServiceSpec]] = field(default_factory=dict)
+    volume_hosts: Mapping[str, str] = field(default_factory=dict)
+    counts: Mapping[str, int] = field(default_factory=dict)
+    dead: frozenset[str] = frozenset()
+    drained: frozenset[str] = frozenset()
+
+    def forecast(self) -> Forecast:
+        """Return the state in which placement settles if every instance starts."""
+        from nexus_agents.orchestrator.placement.forecast import forecast  # lazy: most commands only read the state
+
+        limits = {name: spec.replicas for name, spec in self.specs.items() if spec.replicas.cpu is not None}
+        return forecast(
+            self.hosts,
+            self.specs,
+            self.assignments,
+            dead=self.dead,
+            drained=self.drained,
+            volume_hosts=self.volume_hosts,
+            counts={name: max(r.min, min(r.max, self.counts.get(name, 0))) for name, r in limits.items()},
+        )
+
+    def recovered(self) -> Workload:
+        """Return the workload with no host dead or drained."""
+        return replace(self, dead=frozenset(), drained=frozenset())
+
+    def with_spec(self, spec: ServiceSpec) -> Workload:
+        """Return the workload with another version of a service."""
+        return replace(self, specs={**self.specs, spec.name: spec})
+
+    def with_volumes_on(self, host: str, volumes: Collection[str]) -> Workload:
+        """Return the workload after the volumes have moved to a host."""
+        return replace(self, volume_hosts={**self.volume_hosts, **dict.fromkeys(volumes, host)})
+
+    def requested_mb(self, host: str) -> int:
+        """Return the total request of the instances that are assigned to a host."""
+        return sum(map(request_mb, self.assignments.get(host, {}).values()))
+
+    def overcommitted(self) -> dict[str, str]:
+        """Describe each live host whose instances request more than it offers, as after an upgrade or a resize."""
+        return {
+            name: f"its instances request {requested} MiB of memory, but together they can use {host.allocatable_mb} MiB"
+            for name, host in self.hosts.items()
+            if name not in self.dead and host.allocatable_mb is not None
+            if (requested := self.requested_mb(name)) > host.allocatable_mb
+        }
+
+
+def added_shortages(before: Shortages, after: Shortages) -> dict[str, Shortage]:
+    """Return the shortages that are new or worse. An existing one must not block a change that did not cause it."""
+    return {
+        name: new
+        for name, new in sorted(after.items())
+        if (old := before.get(name)) is None or new.instances > old.instances or new.request_mb > old.request_mb
+    }
+
+
+def shortages_without(workload: Workload, host: str) -> dict[str, Shortage]:
+    """Return what fits only with this host, even if it is already dead or drained."""
+    before = replace(workload, dead=workload.dead - {host}, drained=workload.drained - {host})
+    return added_shortages(before.forecast().shortages, replace(before, dead=before.dead | {host}).forecast().shortages)
+
+
+def failover_shortages(workload: Workload) -> dict[str, Shortages]:
+    """Return what would not fit after each live worker's failure.
+
+    Empty if there is no answer: there are no services, no second worker, or workers whose size is not published yet.
+    """
+    workers = {name: host for name, host in workload.hosts.items() if "worker" in host.roles and name not in workload.dead}
+    if not workload.specs or len(workers) < 2 or any(host.allocatable_mb is None for host in workers.values()):
+        return {}
+    before = workload.forecast().shortages
+    return {
+        name: added_shortages(before, replace(workload, dead=workload.dead | {name}).forecast().shortages)
+        for name in sorted(workers)
+    }
+
+
+def describe_shortages(shortages: Shortages) -> list[str]:
+    """Return a line for each service, with the numbers."""
+    return [sanitize_line(f"{name} would not fit: {shortage.describe()}") for name, shortage in shortages.items()]
+
+
+def shortage_hint(shortages: Shortages) -> str:
+    """Return how to make the services fit."""
+    hints = (
+        f"add an {' or '.join(shortage.architectures)} worker, or provide {name} for another architecture"
+        if shortage.reason is ShortageReason.ARCHITECTURE
+        else "lower `memory` or `replicas` in services.yml, or add a worker"
+        for name, shortage in shortages.items()
+    )
+    return sanitize_line("; ".join(dict.fromkeys(hints)))
+
+
+def check_change_fits(before: Workload, after: Workload) -> None:
+    """Raise RefusedError if a change leaves instances without a worker even while all hosts are available."""
+    if added := added_shortages(before.recovered().forecast().shortages, after.recovered().forecast().shortages):
+        raise RefusedError(Refusal.NO_CAPACITY, "\n".join(describe_shortages(added)), shortage_hint(added))

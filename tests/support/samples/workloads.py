@@ -1,0 +1,27 @@
+"""One large arm64 worker and two small amd64 workers, with services placed on them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from fabfile.health.capacity import Workload
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.spec import NetworkMode, Replicas, ServiceSpec
+
+HOSTS = {
+    name: ClusterHost(address=f"198.19.{number}.1", roles=("worker",), architecture=architecture, allocatable_mb=size)
+    for number, (name, architecture, size) in enumerate([("big", "arm64", 8000), ("s1", "amd64", 500), ("s2", "amd64", 500)])
+}
+
+
+def sized(name: str, memory_mb: int, count: int = 1, **fields: Any) -> ServiceSpec:
+    replicas = Replicas(min=count, max=count)
+    spec = ServiceSpec(name=name, revision="", command=("/bin/app",), network=NetworkMode.CLUSTER, replicas=replicas)
+    return replace(spec, memory_mb=memory_mb, **fields).with_computed_revision()
+
+
+def running(*specs: ServiceSpec, **fields: Any) -> Workload:
+    """Return the workload once the services are placed."""
+    workload = replace(Workload(hosts=HOSTS, specs={spec.name: spec for spec in specs}), **fields)
+    return replace(workload, assignments=workload.forecast().assignments)
