@@ -131,9 +131,10 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
     yield from (f"{name}: + package {package}" for name, packages in plan.packages.items() for package in packages)
     yield from (f"{name}: + a container engine" for name in plan.docker_installs)
     yield from (
-        f"{name}: + source of {upload.service} {upload.sha256[:12]}"
+        f"{name}: + source of {upload.service} {upload.checksum[:12]}"
         for name, uploads in plan.source_uploads.items()
         for upload in uploads
     )
     yield from (f"{name}: + image {image.name}" for image, names in plan.images.uploads for name in names)
+    yield from (f"+ image {image.description}" for image in plan.images.from_workers)
     yield from (f"services: {line}" for line in plan.service_changes)
