@@ -233,3 +233,10 @@ def _unpinned_version_error(program: Program, version: str, arch: Arch, pins: Pi
         f"{program} {version} for {arch} has no pinned checksum; nearest pinned versions: {', '.join(nearest)}",
         f"use one of these versions, or specify a local file in hosts.yml: `{program}: {{binary: FILE}}`",
     )
+
+
+def elf_architecture(head: bytes) -> Arch | None:
+    """Return the architecture of the program that starts with these bytes, or None for a script or an unknown one."""
+    if len(head) < 20 or not head.startswith(b"\x7fELF"):
+        return None
+    return _ELF_MACHINES.get((int.from_bytes(head[18:20], "little"), head[4]))

@@ -86,6 +86,12 @@ class SourceStore:
                     path.unlink(missing_ok=True)
             raise
 
+    def read_head(self, sha256: str) -> bytes:
+        """Return the first 64 bytes of a file without verifying it, or b"" if it is not stored."""
+        with suppress(OSError), open(f"{self.objects}/{sha256}", "rb") as file:
+            return file.read(64)
+        return b""
+
     def _verified_chunks(self, sha256: str, offset: int) -> Iterator[bytes]:
         actual, pending = hashlib.sha256(), b""
         with suppress(OSError), open(f"{self.objects}/{sha256}", "rb") as file:

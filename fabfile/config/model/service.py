@@ -38,6 +38,7 @@ KEY_TO_PARENT_FIELD: Mapping[str, str] = {
     "release_target": "release_image",
 }
 
+ARCH_PLACEHOLDER = "{arch}"  # in `source` and its build command
 Message = TypeVar("Message", ServiceSpec, Route)
 
 
@@ -141,6 +142,11 @@ class Service(ServiceSpec):
         tmpfs = (mount.partition(":")[0] for mount in self.options.tmpfs)
         targets = (*(volume.target for volume in self.volumes), *(file.target for file in self.files), *tmpfs)
         return [*targets, self.assets] if self.assets else [*targets]
+
+    @property
+    def has_source_variants(self) -> bool:
+        """Whether the source is built once per architecture."""
+        return ARCH_PLACEHOLDER in (self.source or "")
 
     @property
     def is_static_site(self) -> bool:

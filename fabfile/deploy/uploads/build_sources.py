@@ -8,10 +8,12 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 from ...artifacts.binaries import cache_dir
+from ...artifacts.model import elf_architecture
 from ...artifacts.project_paths import ProjectPaths
 from ...artifacts.source_entries import check_executable, check_mount_point, check_static_directory
 from ...artifacts.source_scan import SourceVersion, scan_source
@@ -29,6 +31,7 @@ from ...console.verbosity import is_verbose
 from .model import published_source_digests, published_static_digests, with_source_digests
 
 _STDERR = 2
+_PACK_HINT = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
 _OUTPUT_POLL_INTERVAL = 0.2  # seconds
 
 
@@ -36,6 +39,8 @@ def build_and_pack_sources(
     cluster: Cluster, services: Services, report: Reporter, published: Published | None = None
 ) -> Services:
     """Run the build commands, pack the sources and static files, and return the services with their checksums.
+
+    Sources that depend on the hosts' architectures are left to `source_variants`.
 
     Args:
         published: If given, a service whose source or static files are published reuses them without a build.
@@ -54,8 +59,12 @@ def packing_sources(
 ) -> Iterator[Callable[[], Services]]:
     """Like `build_and_pack_sources`, but pack in the background. Yields a function that waits for the result."""
     sources, static = published_source_digests(services, published), published_static_digests(services, published)
-    with_source = [service for service in services if service.source and service.name not in sources]
-    with_static = [service for service in services if service.static and service.name not in static]
+    if published:  # a container's architectures follow from its images
+        reused = (published.services[name] for name in sources)
+        services = _with_architectures(services, {spec.name: spec.architectures for spec in reused if spec.image is None})
+    portable = [service for service in services if not service.has_source_variants]
+    with_source = [service for service in portable if service.source and service.name not in sources]
+    with_static = [service for service in portable if service.static and service.name not in static]
     if not (with_source or with_static) or (file := services.source) is None:
         yield lambda: with_source_digests(services, sources, static)
         return
@@ -64,10 +73,11 @@ def packing_sources(
 
     def pack() -> _Packed:
         warnings: list[str] = []
-        packer = _Packer(cluster, file, warnings.append)
+        packer = SourcePacker(cluster, file, warnings.append)
         return _Packed(
             sources={s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))},
             static={s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))},
+            architectures=packer.architectures,
             warnings=warnings,
             errors=packer.errors,
         )
@@ -76,12 +86,17 @@ def packing_sources(
         for warning in packed.warnings:
             report(warning)
         if packed.errors:
-            hint = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
-            raise InputError(packed.errors, hint)
-        return with_source_digests(services, sources | packed.sources, static | packed.static)
+            raise InputError(packed.errors, _PACK_HINT)
+        limited = _with_architectures(services, packed.architectures)
+        return with_source_digests(limited, sources | packed.sources, static | packed.static)
 
     with precomputed(pack) as result:
         yield lambda: finish(result())
+
+
+def _with_architectures(services: Services, architectures: dict[str, tuple[str, ...]]) -> Services:
+    entries = (replace(s, architectures=limit) if (limit := architectures.get(s.name)) else s for s in services)
+    return replace(services, entries=tuple(entries))
 
 
 class _Packed(NamedTuple):
@@ -89,25 +104,40 @@ class _Packed(NamedTuple):
 
     sources: dict[str, str]
     static: dict[str, str]
+    architectures: dict[str, tuple[str, ...]]
     warnings: list[str]
     errors: list[str]
 
 
-class _Packer:
+class SourcePacker:
     """A packer that records each directory once per use, and collects error messages in `errors`."""
 
     def __init__(self, cluster: Cluster, file: Path, report: Reporter) -> None:
         self._paths, self._file, self._say = ProjectPaths(file.parent, cluster.state), file, report
         self._versions: dict[tuple[str, str], SourceVersion] = {}
+        self._store, self._built = SourceStore(cache_dir(os.environ)), set[tuple[str, ...]]()
         self.errors: list[str] = []
+        self.architectures: dict[str, tuple[str, ...]] = {}  # by service, if its command is a compiled program
 
-    def pack(self, service: Service, key: Literal["source", "static"], path: str) -> SourceVersion | None:
-        """Return the version, or record an error and return None."""
+    def build(self, argv: tuple[str, ...]) -> None:
+        """Run a build command, unless it is empty or has already run. Raises NexusError if it fails."""
+        if argv and argv not in self._built:
+            _run_build(argv, self._file.parent, self._say)
+            self._built.add(argv)
+
+    def raise_errors(self) -> None:
+        """Raise InputError with the recorded errors, if any."""
+        if self.errors:
+            raise InputError(self.errors, _PACK_HINT)
+
+    def pack(self, service: Service, key: Literal["source", "static"], path: str, arch: str = "") -> SourceVersion | None:
+        """Return the version, or record an error and return None. If `arch` is given, the command must run there."""
         try:
             if (key, path) not in self._versions:
                 self._versions[key, path] = self._pack(key, path)
             if key == "source":
                 _check_required_paths(service, self._versions[key, path])
+                self._record_architectures(service, self._versions[key, path], arch)
         except (ValueError, OSError) as error:
             self.errors.append(self._with_location(service, key, _describe_error(path, error)))
             return None
@@ -120,6 +150,18 @@ class _Packer:
             self._say(f"warning: {self._with_location(service, key, text)}")
         return self._versions[key, path]
 
+    def _record_architectures(self, service: Service, version: SourceVersion, arch: str) -> None:
+        """Read the ELF header of the service's command. Raises ValueError if it cannot run on `arch`."""
+        if service.image or not service.command or not service.command[0].startswith(f"{SOURCE_MOUNT_PATH}/"):
+            return
+        path = service.command[0].removeprefix(f"{SOURCE_MOUNT_PATH}/")
+        sha256 = next((entry.sha256 for entry in version.entries if entry.path == path), "")
+        if built_for := elf_architecture(self._store.read_head(sha256)):
+            # Most arm64 processors also run 32-bit programs.
+            self.architectures[service.name] = ("arm64", "armv7") if built_for == "armv7" else (built_for,)
+            if arch and arch not in self.architectures[service.name]:
+                raise ValueError(f"the program is built for {built_for}, not {arch}")
+
     def _with_location(self, service: Service, key: str, message: str) -> str:
         return service.error_at((key,), message).render(self._file.name)
 
@@ -128,7 +170,7 @@ class _Packer:
         for file in (canonical_path(self._file), self._paths.directory / self._file.name) if key == "static" else ():
             if problem := check_static_directory(str(self._paths.resolve(path)), str(file)):
                 raise ValueError(problem)
-        return scan_source(Path(path), SourceStore(cache_dir(os.environ)), self._paths, served=key == "static")
+        return scan_source(Path(path), self._store, self._paths, served=key == "static")
 
 
 def _describe_error(path: str, error: ValueError | OSError) -> str:

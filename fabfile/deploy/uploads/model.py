@@ -53,6 +53,7 @@ class SourceUpload:
         size: The uncompressed bytes of the files that the host is not known to have.
         kind: "static" for files that the load balancers serve.
         is_fallback: Whether only a revert or a rollback needs this version.
+        variant: The checksum of the build for the host's architecture, if the version has one per architecture.
     """
 
     service: str
@@ -61,6 +62,12 @@ class SourceUpload:
     size: int = 0
     kind: Literal["source", "static"] = "source"
     is_fallback: bool = False
+    variant: str = ""
+
+    @property
+    def checksum(self) -> str:
+        """The checksum of the content in the local cache."""
+        return self.variant or self.sha256
 
     @property
     def path(self) -> str:
@@ -128,6 +135,14 @@ def sources_of(specs: Iterable[ServiceSpec]) -> list[SourceUpload]:
     for spec in specs:
         sources += [SourceUpload(spec.name, spec.source_sha256), SourceUpload(spec.name, spec.static_sha256, kind="static")]
     return [source for source in dict.fromkeys(sources) if source.sha256]
+
+
+def stored_checksums(specs: Iterable[ServiceSpec]) -> set[str]:
+    """Return the checksums under which the local cache has the sources and static files of these versions."""
+    checksums = set[str]()
+    for spec in specs:
+        checksums.update(spec.variants.get(spec.source_sha256, {}).values() or [spec.source_sha256], [spec.static_sha256])
+    return checksums - {""}
 
 
 def has_unneeded_sources(existing: frozenset[str], needed: Iterable[ServiceSpec]) -> bool:

@@ -21,7 +21,7 @@ from ...workspace.state import StateDirectory
 from ..plan.planner import DeployPlan
 from ..progress import ProgressListener
 from ..retention import needed_specs
-from .model import has_unneeded_sources, sources_of
+from .model import has_unneeded_sources, sources_of, stored_checksums
 from .sources import prepare_next_upload
 
 _PRUNE_TIMEOUT = 600.0  # seconds to remove one large version from a slow disk
@@ -42,7 +42,7 @@ def prune_unused(
         store, cluster_id = SourceStore(cache_dir(os.environ)), StateDirectory(plan.cluster.state).cluster_id
         if needed is not None and cluster_id and store.directory.exists():
             specs = (*needed, *(service.spec() for service in plan.services))
-            store.pin(cluster_id, {source.sha256 for source in sources_of(specs)})
+            store.pin(cluster_id, stored_checksums(specs))
     except (HostError, LockBusyError, OSError) as error:
         progress.notice("cluster", f"old versions were not removed: {error}")
 

@@ -32,6 +32,7 @@ from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ..progress import ProgressListener, run_with_progress
 from .model import SourceUpload, missing_sources
+from .variants import published_variants
 
 _DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
 MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
@@ -49,10 +50,18 @@ def plan_source_uploads(
     """
     by_host, absent = dict[str, tuple[SourceUpload, ...]](), dict[tuple[str, str], list[str]]()
     new_bytes = cache(partial(_count_new_bytes, SourceStore(cache_dir(os.environ))))
+    variants = published_variants(published)
+    for name, builds in (item for service in services for item in service.variants.items()):
+        variants[name] = {**variants.get(name, {}), **builds}
     for host in hosts:
         pending = []
-        for source in missing_sources(services, host, facts[host.name].source_archives, published):
-            versions = frozenset(path for path in facts[host.name].source_archives if path.startswith(f"{source.service}/"))
+        own = {name: builds.get(facts[host.name].arch or "", "") for name, builds in variants.items()}
+        for missing in missing_sources(services, host, facts[host.name].source_archives, published):
+            source = replace(missing, variant=own.get(missing.sha256, ""))
+            if source.sha256 in variants and not source.variant:  # this version is never placed on the host
+                continue
+            paths = (path.partition("/") for path in facts[host.name].source_archives)
+            versions = frozenset(own.get(name) or name for owner, _, name in paths if owner == source.service)
             if (size := new_bytes(source, versions)) is not None:
                 pending.append(replace(source, size=size))
             else:
@@ -70,12 +79,12 @@ def plan_source_uploads(
 
 
 def _count_new_bytes(store: SourceStore, source: SourceUpload, existing: frozenset[str]) -> int | None:
-    """Return the size of the files that differ from the `SERVICE/CHECKSUM` versions, or None if the source is not stored."""
+    """Return the size of the files that differ from the `existing` versions, or None if the source is not stored."""
     records = set(split_records(_load_manifest(store, source)))
     if not records:
         return None
-    for path in existing:
-        records.difference_update(split_records(store.manifest(path.partition("/")[2])))
+    for checksum in existing:
+        records.difference_update(split_records(store.manifest(checksum)))
     return sum({entry.sha256: entry.size for entry in map(parse_record, records)}.values())
 
 
@@ -86,7 +95,7 @@ def _load_manifest(store: SourceStore, source: SourceUpload) -> bytes:
 
         with suppress(ValueError, OSError):
             return store.manifest(scan_source(archive.resolve(), store, served=source.kind == "static").sha256)
-    return store.manifest(source.sha256)
+    return store.manifest(source.checksum)
 
 
 def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], progress: ProgressListener) -> None:
@@ -95,7 +104,7 @@ def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], 
     store = SourceStore(cache_dir(os.environ))
     if cluster_id := StateDirectory(fleet.cluster.state).cluster_id:  # now, because the deploy may be interrupted
         store.pin(
-            cluster_id, store.pinned(cluster_id) | {source.sha256 for sources in pending.values() for source in sources}
+            cluster_id, store.pinned(cluster_id) | {source.checksum for sources in pending.values() for source in sources}
         )
 
     def work(remote: Remote) -> str:
@@ -148,7 +157,7 @@ def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, repo
 
 def prepare_next_upload(remote: Remote, store: SourceStore, source: SourceUpload) -> None:
     """Clone a large version on the host, which speeds up the next upload. A failure only costs that time."""
-    if store.manifest(source.sha256).count(0) >= MIN_ENTRIES_TO_CLONE:
+    if store.manifest(source.checksum).count(0) >= MIN_ENTRIES_TO_CLONE:
         remote.run(_receiver_argv("clone", source), [_receiver_code()], limit=_UPLOAD_LIMIT)
 
 

@@ -257,7 +257,7 @@ class ServiceSpec(Extensible):
     release_timeout: float = field(default=DEFAULT_RELEASE_TIMEOUT, metadata=OPTIONAL)
     release_image: str | None = field(default=None, metadata=OPTIONAL)
     architectures: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # where it can run, sorted; empty means anywhere
-    # The value of `image` or `release_image` -> architecture -> the build that such hosts have under that name.
+    # `image`, `release_image` or `source_sha256` -> architecture -> the build that such hosts have under that name.
     variants: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
     rolled_back_from: RolledBackVersion | None = field(default=None, metadata=wire("instead_of", omit=True))

@@ -24,8 +24,13 @@ LOAD_SECONDS = 15  # longer than the lease, and than it takes to declare a host 
 _RUNNER = "while :; do [ ! -e /srv/load/$NEXUS_SERVICE ] || /bin/busybox sh /srv/load/$NEXUS_SERVICE; sleep 1; done"
 _HOG = {"replicas": "all", "volumes": ["/srv/load:/srv/load:ro"]}
 _SERVICES = {
-    "command": {**_HOG, "command": ["/bin/busybox", "sh", "-c", _RUNNER]},
-    "container": {**_HOG, "image": demo_services.DEMO_IMAGE, "args": ["/bin/busybox", "sh", "-c", _RUNNER]},
+    "command": {**_HOG, "source": "dist/{arch}", "build": "install -D run dist/{arch}/run", "command": "./run"},
+    "container": {
+        **_HOG,
+        "image": demo_services.DEMO_IMAGE,
+        "network": "none",
+        "args": ["/bin/busybox", "sh", "-c", _RUNNER],
+    },
     # It holds most of the slice's memory, so it would be the first victim if all services had the same OOM score.
     "database": {
         "replicas": "all",
@@ -39,13 +44,17 @@ _FILL_PAGE_CACHE = "truncate -s 2G /big; while [ -e $0 ]; do dd if=/big of=/dev/
 _PROTECTED_UNITS = "consul caddy docker nexus-mesh nexus-orchestrator nexus-worker nexus-balancer nexus-svc-database*"
 
 
+def resize(host: str, megabytes: int, *options: str) -> None:
+    limits = [f"--memory={megabytes}m", f"--memory-swap={megabytes}m", *options]
+    subprocess.run(["docker", "update", *limits, container_name(host)], check=True, capture_output=True)
+
+
 @pytest.fixture(scope="module")
 def small(fresh_lab: Lab) -> Lab:
     lab = fresh_lab
     for index, (host, driver) in enumerate(DOCKER_DRIVERS.items()):
         core = index % int(lab.run(host, "nproc"))
-        limits = ["--memory=1g", "--memory-swap=1g", f"--cpuset-cpus={core}"]
-        subprocess.run(["docker", "update", *limits, container_name(host)], check=True, capture_output=True)
+        resize(host, 1024, f"--cpuset-cpus={core}")
         settings = json.dumps({"exec-opts": [f"native.cgroupdriver={driver}"]})
         lab.run(host, "mkdir -p /etc/docker /srv/load; cat >/etc/docker/daemon.json; systemctl stop docker", stdin=settings)
     demo_services.ensure_demo_image(MANAGERS)
@@ -53,6 +62,7 @@ def small(fresh_lab: Lab) -> Lab:
     inventory["hosts"] = {host: {**inventory["hosts"][host], "roles": ROLES} for host in MANAGERS}
     lab.inventory.write_text(yaml.safe_dump(inventory))
     lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines(_SERVICES)}")
+    lab.inventory.with_name("run").write_text(f"#!/bin/busybox sh\n{_RUNNER}\n")
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=400)
     lab.wait_healthy()
     return lab
@@ -118,3 +128,12 @@ def test_service_that_uses_all_the_memory_causes_no_election(small: Lab, service
     before = {host: limit_hits(small, host) for host in MANAGERS}
     with load(small, script, service):
         assert all(limit_hits(small, host) > before[host] for host in MANAGERS)
+
+
+def test_deploy_applies_a_new_size_without_a_restart(small: Lab) -> None:
+    before = cluster_history(small)
+    resize("m3", 2048)
+    small.deploy()
+    assert int(read_slice(small, "m3", "memory.max", "memory.limit_in_bytes")) == allocatable_mb(2048, ROLES) << 20
+    assert cluster_history(small) == before
+    assert small.inv("plan").returncode == 0

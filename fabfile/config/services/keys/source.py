@@ -20,6 +20,7 @@ from voluptuous import Invalid
 
 from nexus_agents.protocol.spec import Replicas
 
+from ...model.service import ARCH_PLACEHOLDER
 from ...yaml import validators
 from ...yaml.schema import Key, Validator, validator
 from . import process
@@ -170,7 +171,8 @@ SOURCE_KEYS = (
         validate_source,
         "a directory or tar archive next to `services.yml` that is [uploaded to the workers](../guides/deploy-source.md). "
         "`command` and `working_dir` can be relative to it: `./bin/serve`. With an image, "
-        "`./site:/srv/site` sets the mount point in the container",
+        "`./site:/srv/site` sets the mount point in the container. With `{arch}` in the path, each worker gets the "
+        "directory for its architecture",
         "none: the program is already on the hosts or in the image",
         range=f"{validate_source.range}; with an image, optionally followed by `:/PATH`",
     ),
@@ -189,6 +191,9 @@ def find_source_errors(service: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if service.get("build") == [] or ("image" not in service and service.get("build") == ""):
         yield "build", "is empty; list the program, then its arguments"
     path, target = _split_source_target(str(service["source"]))
+    build = service.get("build")
+    if not isinstance(build, dict) and ARCH_PLACEHOLDER in str(build).replace("${", "") and ARCH_PLACEHOLDER not in path:
+        yield "source", f"must contain {ARCH_PLACEHOLDER} because build does, such as ./dist/{ARCH_PLACEHOLDER}"
     if "image" not in service:
         if target:
             yield (

@@ -224,3 +224,12 @@ def test_host_cannot_request_a_file_of_another_source(site: Site) -> None:
     remote: Any = SimpleNamespace(host=site.host.host, run=run)
     upload = SourceUpload("web", scan_source(site.source, site.store).sha256)
     assert sources.upload_source(remote, site.store, upload, print) < OVERHEAD
+
+
+def test_variant_is_installed_under_the_name_of_its_version_and_updated_incrementally(site: Site) -> None:
+    for name in ("a" * 64, "b" * 64):
+        site.write("main", name.encode())
+        variant = scan_source(site.source, site.store).sha256
+        site.sent, site.active = site.host.upload(site.store, SourceUpload("web", name, site.active, variant=variant)), name
+        assert tree(site.versions / name) == tree(site.source)
+    assert site.sent < OVERHEAD
