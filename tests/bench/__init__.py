@@ -4,7 +4,7 @@ They run on the lab through the `bench.*` commands in tests/commands/bench.py; p
 are in tests/unit/bench.
 
 deploy, scale                               benchmarks of deploy speed
-balancer/, change/, failover/,
+balancer/, change/, clouds/, failover/,
 maintenance/, network/                      one benchmark each; start reading at `benchmark.py`
 harness/                                    measurement, statistics, reports, and the tools under comparison
 lab/                                        control of the lab's hosts, and simulated fleets

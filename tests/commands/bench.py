@@ -165,6 +165,21 @@ def failover(
         raise Exit(code=1)
 
 
+@command(help={**_HELP, "minutes": "how long to run without a fault (default: 30)"})
+def clouds(c: Context, minutes: int = 30, report: str = "", yes: bool = False, debug: bool = False) -> None:
+    """Run three hosts in three clouds under load, then power each one off. Replaces the lab, then removes it."""
+    from tests.bench.clouds import benchmark as clouds_benchmark
+
+    require_linux(_ALTERNATIVE)
+    if minutes < 1:
+        raise InputError([f"--minutes: must be at least 1, not {minutes}"], "--minutes 30")
+    confirm(f"Replace the lab and run for about {minutes + 8} minutes?", yes)
+    parts, goals_met = clouds_benchmark.measure(minutes, print_message)
+    _publish({"bench.clouds": parts}, report)
+    if not goals_met:
+        raise Exit(code=1)
+
+
 @command()
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
     """Run the tests that record timings. Replaces the lab, then removes it."""

@@ -1,4 +1,4 @@
-"""Build the large Django site of bench.change: Wagtail's project template in `app`, and its packages in `lib`."""
+"""Build the large Django site of the benchmarks: Wagtail's project template in `app`, and its packages in `lib`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def build(directory: Path, host_python: str, progress: Progress) -> None:
         raise NexusError(f"the site must be built with the lab's Python {host_python}", "run ./inv with that version")
     requirements, stamp = FILES / "requirements.txt", directory / "requirements.txt"
     if not stamp.exists() or stamp.read_bytes() != requirements.read_bytes():
-        progress("bench.change: building the Wagtail site")
+        progress("building the Wagtail site")
         shutil.rmtree(directory, ignore_errors=True)
         (directory / "app").mkdir(parents=True)
         _python(directory, "-m", "pip", "install", "--no-compile", "--target", "lib", "-r", str(requirements))

@@ -51,7 +51,7 @@ def cluster(clouds: Lab) -> Lab:
 
 
 def reaches_ssh(lab: Lab, source: str, target: str) -> bool:
-    program = f'import socket; socket.create_connection(("{ADDRESSES[target]}", 22), 2); print("connected")'
+    program = f'import socket; socket.create_connection(("{ADDRESSES[target]}", 22), 5); print("connected")'
     return bool(lab.run(source, f"python3 -c '{program}'", check=False))
 
 
@@ -79,11 +79,24 @@ def test_routes_nat_and_oracle_rules_survive_a_restart(clouds: Lab) -> None:
         assert f"-A {chain} -j REJECT" in clouds.run(ORACLE_NODE, f"iptables -S {chain}")
 
 
+@pytest.mark.parametrize(("source", "target", "milliseconds"), [("m1", "m2", 20), ("m3", "m1", 80), ("m3", "m2", 150)])
+def test_router_delays_both_directions(clouds: Lab, source: str, target: str, milliseconds: int) -> None:
+    """Only the lower bound is checked, which holds on a machine of any speed."""
+    command = f"curl -s -m 10 -o /dev/null -w '%{{time_connect}}' http://{ADDRESSES[target]}:22/"
+    assert float(clouds.run(source, command, check=False)) * 1000 >= milliseconds
+
+
 def test_capture_sees_unencrypted_traffic(clouds: Lab) -> None:
     """Otherwise, a capture without the marker would prove nothing."""
     with capture_packets(ROUTER) as packets:
-        clouds.run("w1", f"curl --silent --max-time 2 http://{ADDRESSES[SPARE]}:22/{MARKER}", check=False)
+        clouds.run("w1", f"curl --silent --max-time 5 http://{ADDRESSES[SPARE]}:22/{MARKER}", check=False)
     assert any(MARKER.encode() in packet for packet in packets)
+
+
+def test_first_deploy_chooses_the_wan_profile(cluster: Lab) -> None:
+    assert cluster.status()["timing"] == "wan"
+    assert "LastContactThreshold = 1s" in cluster.consul("m1", "operator autopilot get-config")
+    assert "timing profile: wan" in cluster.inv_ok("plan")  # exits with 0 only if nothing would change
 
 
 def test_router_sees_only_mesh_traffic_during_requests(cluster: Lab) -> None:

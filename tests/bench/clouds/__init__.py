@@ -1,0 +1,1 @@
+"""bench.clouds: stability and failover of three hosts in three clouds."""
