@@ -25,6 +25,7 @@ from nexus_agents.protocol.leadership import EventKind
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason, WorkerReport
 from nexus_agents.protocol.rollouts import HEALTHY_DEADLINE, MONITOR_PERIOD, FailureCause, Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, PortMapping, ServiceSpec, VolumeMount
+from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import real_consul
 from tests.unit.agents.orchestrator.test_network import HOSTS, JOB, Primary, service
@@ -379,3 +380,60 @@ def test_restore_keeps_a_version_reverted_unless_its_retry_has_succeeded() -> No
     assert snapshot.items() <= restored.items()
     assert keys.restart_request_key("web") not in restored
     assert key not in merge_keys(desired, snapshot, {})
+
+
+@pytest.fixture
+def small(cluster: Cluster) -> Cluster:
+    """A cluster whose only worker has 460 MiB for services."""
+    cluster.put(keys.DESIRED_HOSTS, replace(HOSTS, hosts={"m1": replace(HOSTS.hosts["m1"], allocatable_mb=460)}))
+    return cluster
+
+
+def test_memory_for_a_revert_is_retained_until_the_smaller_version_is_up(small: Cluster) -> None:
+    small.roll(web("a", memory_mb=400))
+    small.deploy(web("b", memory_mb=100), service("other", memory_mb=300))
+    small.settle(b=FAILING)
+    assert (small.state(), small.get(keys.BLOCKED_SERVICES)) == ((UPDATING, ["b"]), None)
+    small.settle(b=EXITING)
+    assert small.state() == (REVERTED, ["a"])
+    assert (list(small.get(keys.BLOCKED_SERVICES)), small.get(keys.SHORTAGES)["other"]["free_mb"]) == (["other"], 60)
+
+
+def test_a_draining_instance_delays_an_update_but_does_not_make_it_stop_first(small: Cluster) -> None:
+    small.deploy(web("a", memory_mb=200), service("other", memory_mb=200))
+    small.report()
+    small.deploy(web("b", memory_mb=200))
+    assert (small.state(), small.get(keys.SHORTAGES)["web"]["temporary"]) == ((UPDATING, ["a"]), True)
+    small.report()
+    assert (small.state(), small.get(keys.SHORTAGES)) == ((UPDATING, ["a", "b"]), {})
+
+
+def test_a_service_keeps_its_memory_while_its_volume_is_held(small: Cluster) -> None:
+    database = web("a", memory_mb=300, volumes=(DATA,), in_place=True)
+    small.roll(database)
+    small.put(keys.volume_key("data"), VolumePlacement(host="m1", hold=VolumeHold(reason="a backup")))
+    small.deploy(database, service("other", memory_mb=300))
+    small.settle()
+    assert small.assigned() == {}
+    small.put(keys.volume_key("data"), VolumePlacement(host="m1"))
+    small.settle()
+    assert list(small.assigned()) == ["web"]
+
+
+def test_a_job_run_needs_memory_and_occupies_it(small: Cluster) -> None:
+    job, large = replace(JOB, memory_mb=300), web("a", memory_mb=300)
+    for specs, expected in (((job, large), ["web"]), ((job,), ["job"]), ((job, large), ["job"])):
+        small.deploy(*specs)
+        small.report()
+        small.put(keys.job_run_request_key("job"), {})
+        small.run()
+        assert list(small.assigned()) == expected
+
+
+def test_release_commands_run_one_at_a_time_where_two_copies_do_not_fit(small: Cluster) -> None:
+    specs = [service(name, memory_mb=200) for name in ("api", "web")]
+    small.deploy(*specs)
+    small.report()
+    small.deploy(*(replace(spec, revision="b", release=("migrate",)) for spec in specs), service("other", memory_mb=50))
+    assert list(small.get(keys.release_assignment_key("m1"))["releases"]) == ["api"]
+    assert list(small.assigned()) == ["api", "web"]
