@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from nexus_agents.protocol.timing import TimingProfile
 
-from ...common.errors import HostError, parsing_host_data
+from ...common.errors import HostError
 from ...consul_client.api import Consul, query_first_server
 from ...ssh.remote import Remote
 
@@ -16,15 +16,14 @@ _PATH = "/v1/operator/autopilot/configuration"
 def configure_autopilot(servers: Iterable[Remote], profile: TimingProfile) -> bool:
     """Set the profile's contact threshold and keep all other settings. Returns False if no server accepts it."""
 
-    def update(consul: Consul) -> None:
+    def update(consul: Consul) -> bool | None:
         if not consul.status.leader():  # the request would wait for one
-            raise HostError(consul.host, "Consul has no Raft leader", "inv status")
-        with parsing_host_data(consul.host, "autopilot's configuration"):
-            settings = {**consul.request("GET", _PATH), "LastContactThreshold": f"{profile.last_contact:g}s"}
+            return None
+        settings = {**consul.request("GET", _PATH), "LastContactThreshold": f"{profile.last_contact:g}s"}
         consul.request("PUT", _PATH, settings)
+        return True
 
     try:
-        query_first_server(servers, update)
+        return query_first_server(servers, update)
     except HostError:
         return False
-    return True
