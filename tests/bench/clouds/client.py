@@ -68,7 +68,7 @@ class DnsClient(LoadGenerator):
         super().__init__(LoadTarget("", domain), RATE)
         self._cache, self._fallback = cache, fallback
 
-    def _send(self, use_pool: bool) -> str:
+    def _send(self, use_pool: bool) -> str:  # noqa: ARG002 - a kept connection would outlive the TTL
         addresses = self._cache.addresses()
         connection = http.client.HTTPConnection(self.target.domain)
         try:
