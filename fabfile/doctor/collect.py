@@ -35,6 +35,7 @@ from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..facts.model import Facts
 from ..facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
+from ..health.capacity import failover_shortages
 from ..health.model import ClusterHealth
 from ..health.queries import cluster_health_from_facts
 from ..health.verify import run_read_only_checks
@@ -107,6 +108,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
+        failovers=failover_shortages(health.consul.services_health.workload),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .checks import addresses, certificates, cluster, hosts, mesh, risks, status
+from .checks import addresses, capacity, certificates, cluster, hosts, mesh, risks, status
 from .model import Check, Diagnosis, Diagnostics, Issue, group_findings
 
 ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
@@ -14,6 +14,7 @@ ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
     *cluster.CLUSTER_CHECKS,
     *addresses.ADDRESS_CHECKS,
     *certificates.CERTIFICATE_CHECKS,
+    *capacity.CAPACITY_CHECKS,
     *risks.RISK_CHECKS,
 )
 _CHECKS_OF_UNDEPLOYED_HOSTS = ("deployed", "mesh link")  # a failed link can be what stopped the deploy
@@ -26,7 +27,7 @@ def diagnose(diagnostics: Diagnostics) -> Diagnosis:
     if undeployed and len(undeployed) == len(diagnostics.health.hosts):
         results = (pair for pair in results if pair[0].name in _CHECKS_OF_UNDEPLOYED_HOSTS)
     findings = group_findings(pair for pair in results if _is_relevant(pair, undeployed))
-    return Diagnosis(diagnostics.health.cluster.name, findings, diagnostics.links)
+    return Diagnosis(diagnostics.health.cluster.name, findings, diagnostics.links, failovers=diagnostics.failovers)
 
 
 def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], Issue]]:

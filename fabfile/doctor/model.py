@@ -12,12 +12,14 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Generic, Literal, TypeVar
 
+from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.formatting import sanitize_line
 from ..consul_client.unknown_credentials import UnknownCredential
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
+from ..health.capacity import Shortages
 from ..health.model import ClusterHealth
 from ..health.problems import Problem, ProblemKind
 from ..monitoring.model import Notification
@@ -82,6 +84,7 @@ class Diagnostics:
         mesh_keys: The hosts' public WireGuard keys in the vault. Empty if the vault is unreadable or outdated.
         links: The tested links of the mesh.
         link_errors: Why a reachable host could not test its links, by host name.
+        failovers: What would not fit if a worker failed, by worker. Empty if that was not evaluated.
     """
 
     health: ClusterHealth
@@ -106,6 +109,7 @@ class Diagnostics:
     mesh_keys: Mapping[str, str] = field(default_factory=dict)
     links: tuple[Link, ...] = ()
     link_errors: Mapping[str, str] = field(default_factory=dict)
+    failovers: Mapping[str, Shortages] = field(default_factory=dict)
 
 
 class Severity(IntEnum):
@@ -269,6 +273,7 @@ class Diagnosis:
     cluster: str
     findings: tuple[Finding, ...]
     links: tuple[Link, ...] = ()
+    failovers: Mapping[str, Shortages] = field(default_factory=dict)  # see `Diagnostics`
 
     @property
     def problems(self) -> tuple[Finding, ...]:
@@ -300,6 +305,7 @@ class Diagnosis:
             "headline": self.headline(),
             "findings": [finding.json() for finding in self.findings],
             "links": [_link_json(link) for link in self.links],
+            **({"failovers": to_data(self.failovers)} if self.failovers else {}),
         }
 
 

@@ -26,6 +26,8 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
     print(substitute_program_name(diagnosis.headline(width)), end="\n\n" if diagnosis.findings else "\n")
     for finding in diagnosis.findings:
         _show_finding(finding, width)
+    if diagnosis.failovers and not any(diagnosis.failovers.values()):
+        print("\ncapacity: if any one worker fails, the instances that can move still fit")
     if diagnosis.links:
         print("", *render_link_matrix(diagnosis.links, width), sep="\n")
     fixable = len(diagnosis.fixable)

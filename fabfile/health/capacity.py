@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
+from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -102,11 +102,37 @@ def failover_shortages(workload: Workload) -> dict[str, Shortages]:
     workers = {name: host for name, host in workload.hosts.items() if "worker" in host.roles and name not in workload.dead}
     if not workload.specs or len(workers) < 2 or any(host.allocatable_mb is None for host in workers.values()):
         return {}
-    before = workload.forecast().shortages
-    return {
-        name: added_shortages(before, replace(workload, dead=workload.dead | {name}).forecast().shortages)
-        for name in sorted(workers)
-    }
+    before = workload.forecast()
+    settled = replace(workload, assignments=before.assignments)
+    results: dict[str, Shortages] = {name: {} for name in sorted(workers)}
+    for name in results:
+        if before.shortages or not _has_ample_capacity(settled, name, before.free_mb):
+            results[name] = added_shortages(
+                before.shortages, replace(settled, dead=settled.dead | {name}).forecast().shortages
+            )
+    return results
+
+
+def _has_ample_capacity(workload: Workload, failed: str, free_mb: Mapping[str, int]) -> bool:
+    """Return whether each job and displaced service has a worker that could take everything from the failed one.
+
+    The order of placement cannot matter then. This saves a forecast per host, which takes 0.3 s with 100 hosts.
+    """
+    others = {name: workload.hosts[name] for name in free_mb.keys() - workload.drained - {failed}}
+    services = {name: {spec.name for spec in specs.values()} for name, specs in workload.assignments.items()}
+    displaced_mb = workload.requested_mb(failed)
+
+    def can_take(name: str, spec: ServiceSpec) -> bool:
+        return (
+            free_mb[name] >= displaced_mb + request_mb(spec)
+            and spec.labels.items() <= others[name].labels.items()
+            and can_run_on(spec.architectures, others[name].architecture)
+            and all(workload.volume_hosts.get(volume) in (name, failed) for volume in spec.pinned_volumes)
+            and (spec.replicas.all or not spec.is_one_per_host or spec.name not in services[name])
+        )
+
+    affected = (spec for spec in workload.specs.values() if spec.is_job or spec.name in services[failed])
+    return all(any(can_take(name, spec) for name in others) for spec in affected)
 
 
 def describe_shortages(shortages: Shortages) -> list[str]:

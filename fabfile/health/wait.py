@@ -177,6 +177,8 @@ def _describe_progress(service: ServiceHealth) -> str:
         counts = f"{service.name} {min(total, sum(i.passing and i.current for i in service.instances))}/{total} updated"
     if service.release_command_host:
         return f"{counts} (release command running on {service.release_command_host})"
+    if service.shortage:
+        return f"{counts} (waiting for capacity)"
     if service.awaits and not service.waiting_reason:
         return f"{counts} (waiting for {', '.join(service.awaits)})"
     return f"{counts} (pulling image on {', '.join(dict.fromkeys(pulling))})" if pulling else counts

@@ -262,7 +262,8 @@ def rollback(
     from ..deploy.plan.observe import probe_hosts, refuse_if_locked
     from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
     from ..deploy.wait import wait_for_services
-    from ..health.queries import manager_remotes
+    from ..health.capacity import check_change_fits
+    from ..health.queries import fetch_services_health, manager_remotes
     from ..ssh.fleet import Fleet
 
     cluster, services = load_with_services(inventory_)
@@ -277,6 +278,8 @@ def rollback(
             confirm("Keep that version, so that deploys do not retry the failed one?", yes)
         else:
             check_rollback_files(planned.spec, cluster, facts)
+            workload = fetch_services_health(manager_remotes(fleet)).workload
+            check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
             confirm(f"Replace the instances of {name}?", yes)
         apply_service_rollback(consul, planned)

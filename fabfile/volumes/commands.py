@@ -98,6 +98,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 @command(positional=["name", "host"], help={"name": _NAME_HELP, "host": "the target host"})
 def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
+    from ..health.capacity import check_change_fits
+    from ..health.queries import fetch_services_health
     from . import operations
     from .checks import plan_move
     from .transfer import check_matching_uids, pull_missing_images
@@ -112,6 +114,8 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
         for placement in to_move:
             check_matching_uids(context.survey, placement.name, context.fleet[placement.host], context.fleet[host])
         if to_move:
+            workload = fetch_services_health(context.servers).workload
+            check_change_fits(workload, workload.with_volumes_on(host, [placement.name for placement in to_move]))
             _confirm_move(context, to_move, host, yes)
             for placement in to_move:
                 pull_missing_images(context.survey, placement.name, context.fleet[host], print_message)

@@ -1,0 +1,130 @@
+"""Tests for what a plan publishes about the size of hosts, and what it refuses or points out as a result."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fabfile.common.errors import InputError
+from fabfile.config.model.service import Published, Services
+from fabfile.config.services.parser import parse_services
+from fabfile.deploy.plan.diff import diff_host
+from fabfile.deploy.plan.hosts import diff_hosts
+from fabfile.deploy.plan.placement import check_placement
+from fabfile.deploy.plan.planner import DeployPlan
+from fabfile.deploy.views import plan_json, plan_lines, summary_lines
+from fabfile.facts.manifest import Manifest
+from fabfile.health.capacity import Workload
+from nexus_agents.protocol.capacity import allocatable_mb
+from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, as_published, bare_facts
+from tests.support.samples.workloads import running
+
+GIB = 1 << 20  # in kB
+
+
+def make_plan(*keys: str, version: int = 1, w1_kb: int = 24 * GIB) -> DeployPlan:
+    """Plan the service `web`. The worker w1 is arm64, and the workers mw1 and all1 are amd64 with 1 GiB."""
+    text = "\n    ".join(("services:\n  web:", f"image: web:{version}", *keys))
+    facts = {host.name: bare_facts(memory_kb=GIB) for host in CLUSTER.hosts}
+    facts["w1"] = bare_facts(memory_kb=w1_kb, machine="aarch64")
+    plans = {name: diff_host(name, Manifest(), fact) for name, fact in facts.items()}
+    services = parse_services(text, Path("services.yml"))
+    return DeployPlan(CLUSTER, facts, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, services)
+
+
+def deployed(plan: DeployPlan) -> tuple[Published, Workload]:
+    hosts = plan.hosts_to_publish(None)
+    return as_published(plan.services, hosts=hosts), running(*(s.spec() for s in plan.services), hosts=hosts.hosts)
+
+
+def with_architectures(plan: DeployPlan, *names: str) -> DeployPlan:
+    entries = tuple(replace(service, architectures=names) for service in plan.services)
+    return replace(plan, services=replace(plan.services, entries=entries))
+
+
+def test_published_size_follows_a_resize_but_not_a_reboot() -> None:
+    published = make_plan().hosts_to_publish(None)
+    w1 = published.hosts["w1"]
+    assert (w1.architecture, w1.allocatable_mb) == ("arm64", allocatable_mb(24 * 1024, ["worker"]))
+    assert make_plan(w1_kb=24 * GIB - 9000).hosts_to_publish(published) == published
+    [change] = diff_hosts(published, make_plan(w1_kb=12 * GIB).hosts_to_publish(published))
+    assert f"{allocatable_mb(12 * 1024, ['worker'])} MiB" in change
+
+
+def test_service_that_fits_gets_no_note() -> None:
+    keys = ("memory: 200M", "replicas: 5")
+    assert check_placement(make_plan(*keys, version=2), *deployed(make_plan(*keys))) == ()
+
+
+def test_refusal_has_the_line_and_the_numbers() -> None:
+    with pytest.raises(InputError) as caught:
+        check_placement(make_plan("memory: 200G"), Published(), Workload())
+    [problem] = caught.value.problems
+    for part in ("services.yml:4", "204800 MiB", "w1", f"{allocatable_mb(24 * 1024, ['worker'])} MiB"):
+        assert part in problem
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        ("memory: 200G",),
+        ("memory: 10G", "replicas: 3"),
+        ("memory: 2G", "replicas: all"),
+        ("memory: 200G", "schedule: '0 3 * * *'"),
+        ("memory: 200G", "volumes: [data:/data]"),
+    ],
+    ids=" ".join,
+)
+def test_change_that_does_not_fit_is_refused(keys: tuple[str, ...]) -> None:
+    with pytest.raises(InputError, match="does not fit"):
+        check_placement(make_plan(*keys), *deployed(make_plan("memory: 10G")))
+
+
+def test_service_must_fit_on_the_host_of_its_volume() -> None:
+    with pytest.raises(InputError, match="all1"):
+        check_placement(make_plan("memory: 2G", "volumes: [d:/data]"), Published(), Workload(volume_hosts={"d": "all1"}))
+
+
+def test_stop_first_is_shown_in_every_form_of_the_plan() -> None:
+    plan = make_plan("memory: 20G", version=2)
+    [note] = check_placement(plan, *deployed(make_plan("memory: 20G")))
+    assert "stop-first" in note
+    plan = replace(plan, placement_notes=(note,))
+    assert f"  {note}" in set(plan_lines(plan, diffs=False)) & set(summary_lines(plan))
+    assert plan_json(plan)["placement"] == [note]
+
+
+def test_outage_does_not_block_a_deploy() -> None:
+    published, workload = deployed(make_plan())
+    [note] = check_placement(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
+    assert "will wait" in note
+    assert check_placement(make_plan("memory: 200G"), Published(), None) == ()
+
+
+def test_host_that_is_deployed_later_counts() -> None:
+    plan = make_plan("memory: 2G")
+    [note] = check_placement(replace(plan, host_plans={"mw1": plan.host_plans["mw1"]}), Published(), Workload())
+    assert "will wait" in note
+
+
+def test_existing_shortage_does_not_block_a_new_version() -> None:
+    keys = ("memory: 10G", "replicas: 3")
+    assert any("will wait" in note for note in check_placement(make_plan(*keys, version=2), *deployed(make_plan(*keys))))
+
+
+@pytest.mark.parametrize("has_file", [True, False])
+def test_overcommitted_host_is_reported_but_not_refused(has_file: bool) -> None:
+    plan = make_plan("memory: 20G", w1_kb=2 * GIB)
+    [note] = check_placement(plan if has_file else replace(plan, services=Services()), *deployed(make_plan("memory: 20G")))
+    assert "w1" in note
+    assert "20480 MiB" in note
+
+
+def test_architecture_can_remove_failover_or_every_worker() -> None:
+    assert check_placement(with_architectures(make_plan(), "amd64"), Published(), Workload()) == ()
+    [note] = check_placement(with_architectures(make_plan(), "arm64"), Published(), Workload())
+    assert "no failover" in note
+    with pytest.raises(InputError, match="armv7"):
+        check_placement(with_architectures(make_plan(), "armv7"), Published(), Workload())
