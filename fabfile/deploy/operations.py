@@ -32,6 +32,7 @@ from .plan.observe import (
     fetch_acl_drift,
     fetch_published_services,
     fetch_stored_file,
+    fetch_workload,
     measure_unprofiled_cluster,
     probe_hosts,
     refuse_if_locked,
@@ -147,6 +148,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
             _run_passes(fleet, prepared, options, progress)
         with _pruning_afterwards(fleet, prepared, progress):
             _await_services(fleet, prepared, options.wait)
+            if options.wait:
+                _report_records(fleet, prepared.plan)
             options.on_applied(fleet, PendingWork(prepared.new_services, prepared.updated_services))
 
     def summary() -> str:
@@ -174,6 +177,16 @@ def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, .
     options = DeployOptions("plan", adopt=adopt, rebuild_sources=True, retry=[service.name for service in services])
     with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
         return _prepare(fleet, await_sources, selected, options, read_only=True).plan
+
+
+def _report_records(fleet: Fleet, plan: DeployPlan) -> None:
+    from ..config.model.service import desired_routes
+    from ..health.dns_wait import report_records
+    from ..health.wait import poll_services
+    from .plan.dns import route_domains
+
+    if (dns := plan.cluster.dns) and (domains := route_domains(desired_routes(plan.services).routes, dns.zones)):
+        report_records(poll_services(fleet), domains, print_message)
 
 
 def _show_endpoints(plan: DeployPlan) -> None:
@@ -239,6 +252,10 @@ def _prepare(
     published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
     if not options.rebuild_sources:
         services = _with_packed_sources(cluster, services, published)
+    if any(service.has_source_variants for service in services):
+        from .uploads.source_variants import build_source_variants
+
+        services = build_source_variants(cluster, services, facts, published, print_message, rebuild=options.rebuild_sources)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
     plan = plan_deploy(
         cluster,
@@ -257,6 +274,11 @@ def _prepare(
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
+    if read_only or plan.service_changes or plan.host_changes or plan.retries:
+        from .plan.placement import check_placement  # lazy: a no-op deploy places nothing
+
+        workload = fetch_workload(fleet, plan, published)
+        plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
     require_available(fleet, plan.packages)
     options.check(fleet, plan)
     upgrade = check_consul_upgrade(fleet, plan, print_message) or options.upgrade
