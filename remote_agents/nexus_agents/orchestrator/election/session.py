@@ -22,6 +22,7 @@ from ...protocol.timing import LAN, TimingProfile
 # All in seconds.
 RENEW_INTERVAL = 1.0  # between two renewals of the session
 RENEW_TIMEOUT = 1.0
+REGISTER_TIMEOUT = 5.0  # Consul responds after several writes to the catalog, and a retry repeats them
 WRITE_TIMEOUT = 1.0  # A; R is standby.HEARTBEAT_INTERVAL, and the timing profile has L and D
 
 
@@ -86,7 +87,7 @@ class Session(Thread):
 
     def _register(self) -> None:
         check = {"TTL": "3s", "Status": "passing", "Notes": "the orchestrator on this host is running"}
-        self._consul.put("/v1/agent/service/register", {"Name": keys.ORCHESTRATOR_SERVICE, "Check": check}, RENEW_TIMEOUT)
+        self._consul.put("/v1/agent/service/register", {"Name": keys.ORCHESTRATOR_SERVICE, "Check": check}, REGISTER_TIMEOUT)
         self._registered = True
 
     def _definition(self) -> dict[str, Any]:
