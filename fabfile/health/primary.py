@@ -33,7 +33,7 @@ def _consul_with_leader(servers: list[Remote]) -> Consul:
 
 
 def promote_manager(fleet: Fleet, host: str) -> tuple[int, float]:
-    """Make the manager `host` the primary.
+    """Make the manager `host` the primary. The request is repeated once if another manager wins the election.
 
     Returns:
         The new epoch, and the duration of the handover in seconds.
@@ -41,6 +41,10 @@ def promote_manager(fleet: Fleet, host: str) -> tuple[int, float]:
     Raises:
         RefusedError: The manager declined, or did not take over in time.
     """
+    return _promote(fleet, host, may_repeat=True)
+
+
+def _promote(fleet: Fleet, host: str, may_repeat: bool) -> tuple[int, float]:
     servers = manager_remotes(fleet)
     before = fetch_services_health(servers)
     consul = _consul_with_leader(servers)
@@ -56,6 +60,9 @@ def promote_manager(fleet: Fleet, host: str) -> tuple[int, float]:
             break
         time.sleep(0.1)
     consul.request("DELETE", f"/v1/kv/{keys.PROMOTION}")
+    # A Raft election, as follows a healed partition, can outlast the time for which the others leave the lock to `host`.
+    if may_repeat and health.epoch > before.epoch:
+        return _promote(fleet, host, may_repeat=False)
     recent = (logged.event for logged in fetch_events(fleet, False) if logged.event.epoch >= before.epoch)
     reasons = [event.text for event in recent if event.kind is EventKind.PROMOTION_DECLINED]
     reason = reasons[-1] if reasons else f"{host} did not take over within {HANDOVER_TIMEOUT:.0f} s"

@@ -1,0 +1,30 @@
+"""`promote` when another manager wins the election, or the primary declines."""
+
+from __future__ import annotations
+
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from fabfile.common.errors import RefusedError
+from fabfile.health import primary
+from fabfile.health.services import ServicesHealth
+
+
+def promote(monkeypatch: pytest.MonkeyPatch, *terms: tuple[str, int]) -> int:
+    """Promote m3 and return its epoch. `terms` has the primary and the epoch before and after each request."""
+    consul = Mock(kv=Mock(get=lambda *_, **__: (0, None)))
+    healths = [ServicesHealth(primary=host, epoch=epoch) for host, epoch in terms]
+    monkeypatch.setattr(primary, "_consul_with_leader", lambda _: consul)
+    monkeypatch.setattr(primary, "fetch_services_health", Mock(side_effect=healths))
+    return primary.promote_manager(MagicMock(), "m3")[0]
+
+
+def test_request_is_repeated_after_a_lost_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert promote(monkeypatch, ("m1", 1), ("m2", 2), ("m2", 2), ("m3", 3)) == 3
+
+
+@pytest.mark.parametrize("terms", [[("m1", 1), ("m1", 1)], [("m1", 1), ("m2", 2), ("m2", 2), ("m1", 3)]])
+def test_decline_or_second_loss_is_final(monkeypatch: pytest.MonkeyPatch, terms: list[tuple[str, int]]) -> None:
+    with pytest.raises(RefusedError):
+        promote(monkeypatch, *terms)
