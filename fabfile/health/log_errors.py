@@ -65,6 +65,7 @@ HARMLESS_PATTERNS = (
     ),
     HarmlessPattern("caddy.service", "failed to read file.*/upstreams/", "the upstreams changed while a request was held"),
     HarmlessPattern("consul.service", r"Catalog\.Register.*Permission denied", "only managers may write to the catalog"),
+    HarmlessPattern("consul.service", "Failed fallback (TCP )?ping.*i/o timeout", "a gossip probe lost a packet"),
     HarmlessPattern(None, "ACL not found", "a new token may not have reached an agent yet", only_after_deploy=True),
     HarmlessPattern("consul.service", _OUTAGE_PATTERN, "a host or the leader was temporarily down", only_if_resolved=True),
 )

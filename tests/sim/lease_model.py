@@ -7,6 +7,7 @@ Its rules are those of `lock.py` and `session.py` in `orchestrator/election`:
 - A manager considers itself the primary for L after the start of its last committed write.
 - It waits up to A for a write. The network can delay a write or its response indefinitely.
 - After a session is invalidated, its lock cannot be acquired for D.
+- L and D are those of the manager's own timing profile, which changes only when its process restarts.
 
 The unit of time is half a second. An event can occur just before a deadline, so each tick has two phases: `before`, when
 nothing has expired yet, and `at`. Clocks always advance unless `clock_may_stop` is set. A frozen process needs no rule of
@@ -18,6 +19,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, Literal, NamedTuple
+
+from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
+from nexus_agents.protocol.timing import PROFILES, TimingProfile
 
 MANAGERS = 3
 MAX_IN_FLIGHT = 2  # concurrent writes, including those that have timed out
@@ -33,6 +37,7 @@ class Rules(NamedTuple):
         fence: What a write requires: that its session holds the lock and its epoch is current, only the former, or nothing.
         drops_first: Whether a resigning primary ends its term before it sends the unlock, instead of after the response.
         clock_may_stop: Whether a primary's clock can stop while time passes elsewhere.
+        other_profile: The L and D that a manager switches to, or back from, whenever it restarts.
     """
 
     lease: int
@@ -41,6 +46,18 @@ class Rules(NamedTuple):
     fence: Literal["session and epoch", "session", "nothing"] = "session and epoch"
     drops_first: bool = True
     clock_may_stop: bool = False
+    other_profile: tuple[int, int] | None = None
+
+    def of(self, manager: Manager) -> Rules:
+        """Return the rules with the timers of a manager's profile."""
+        if manager.has_other_profile and self.other_profile:
+            return self._replace(lease=self.other_profile[0], delay=self.other_profile[1])
+        return self
+
+
+def rules_for(profile: TimingProfile) -> Rules:
+    """Return the rules with the agents' real timers."""
+    return Rules(round(2 * profile.lease), round(2 * WRITE_TIMEOUT), round(2 * profile.lock_delay))
 
 
 class Write(NamedTuple):
@@ -66,6 +83,7 @@ class Manager(NamedTuple):
     holds: bool = False
     newest: bool = False
     writes: tuple[Write, ...] = ()
+    has_other_profile: bool = False
 
 
 class State(NamedTuple):
@@ -168,7 +186,7 @@ def _apply_timeouts(m: Manager, rules: Rules) -> Manager:
     expired = [w for w in m.writes if w.age >= rules.write_timeout]
     pending = tuple(w for w in m.writes if w.age < rules.write_timeout)
     return m._replace(
-        lease_age=m.lease_age if m.lease_age < rules.lease else -1, writes=(*pending, *_abandon_writes(expired, rules))
+        lease_age=m.lease_age if m.lease_age < rules.of(m).lease else -1, writes=(*pending, *_abandon_writes(expired, rules))
     )
 
 
@@ -193,8 +211,12 @@ def _managers_move(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
             sender = m._replace(writes=_without(m.writes, write))
             yield from _advance_write(state, n, write, sender, rules)
         if m.holds:
-            yield f"the session of {name} is invalidated", _ended(state, n, rules.delay + state.before)
-            killed = m._replace(lease_age=-1, writes=_abandon_writes(m.writes, rules))
+            yield f"the session of {name} is invalidated", _ended(state, n, rules.of(m).delay + state.before)
+            killed = m._replace(
+                lease_age=-1,
+                writes=_abandon_writes(m.writes, rules),
+                has_other_profile=bool(rules.other_profile) and not m.has_other_profile,
+            )
             yield f"{name} is killed; its unit releases the lock", _ended(_with(state, n, killed), n, 0)
 
 
@@ -202,7 +224,7 @@ def _advance_write(state: State, n: int, write: Write, sender: Manager, rules: R
     """Yield the next steps of a write: commit, rejection, response or loss. `sender` is its manager without the write."""
     name, is_awaited = f"m{n + 1}", write.age <= rules.write_timeout
     if write.committed:
-        valid = write.verb != "unlock" and write.age < rules.lease + state.before
+        valid = write.verb != "unlock" and write.age < rules.of(sender).lease + state.before
         owner = sender._replace(lease_age=write.age if valid else -1)  # the lease counts from the start of the write
         yield f"{name} receives the response to {write.verb}", _with(state, n, owner)
     elif _accepted(state, sender, write, rules):
@@ -306,14 +328,14 @@ def timeline(labels: Sequence[str]) -> list[str]:
 
 def main() -> None:
     """Print which lock-delays are safe with the configured timers, and a counterexample for each unsafe one."""
-    from nexus_agents.orchestrator.election.session import LEASE_DURATION, LOCK_DELAY, WRITE_TIMEOUT
-
-    lease, write_timeout, configured = (round(2 * seconds) for seconds in (LEASE_DURATION, WRITE_TIMEOUT, LOCK_DELAY))
-    for delay in range(configured - 2, configured + 2):
-        states, lines = counterexample(Rules(lease, write_timeout, delay), "P1", "P5")
-        verdict = "two primaries at once" if lines else "safe in every interleaving"
-        print(f"L {LEASE_DURATION:g} s, A {WRITE_TIMEOUT:g} s, D {delay / 2:g} s: {verdict} ({states:,} states)")
-        print("".join(f"    {line}\n" for line in lines), end="")
+    for profile in PROFILES.values():
+        rules = rules_for(profile)
+        for delay in range(rules.delay - 2, rules.delay + 2):
+            states, lines = counterexample(rules._replace(delay=delay), "P1", "P5")
+            verdict = "two primaries at once" if lines else "safe in every interleaving"
+            timers = f"L {profile.lease:g} s, A {WRITE_TIMEOUT:g} s, D {delay / 2:g} s"
+            print(f"{profile.name}: {timers}: {verdict} ({states:,} states)")
+            print("".join(f"    {line}\n" for line in lines), end="")
 
 
 if __name__ == "__main__":

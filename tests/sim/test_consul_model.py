@@ -301,3 +301,12 @@ def test_requests_are_held_without_leader(api: ConsulBackend) -> None:
     assert api.now() - started > 5.0
     assert api.call("GET", f"/v1/kv/{KEY}?stale", limit=api.limit(12.0))[0] == 500
     assert api.call("PUT", "/v1/kv/model/a", 1, limit=api.limit(12.0))[0] == 500
+
+
+def test_transaction_reads_several_prefixes(api: ConsulBackend) -> None:
+    """A prefix can be a whole key, and one without keys is not an error."""
+    for key in ("nexus/a/1", "nexus/a/2", "nexus/b", "nexus/c"):
+        assert api.call("PUT", f"/v1/kv/{key}", 1)[0] == 200
+    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in ("nexus/a/", "nexus/b", "nexus/missing")]
+    results = api.call("PUT", "/v1/txn?consistent", trees)[2]["Results"]
+    assert [result["KV"]["Key"] for result in results] == ["nexus/a/1", "nexus/a/2", "nexus/b"]

@@ -2,31 +2,45 @@
 
 from __future__ import annotations
 
-from itertools import product
+from itertools import combinations, product
 
 import pytest
 
-from nexus_agents.orchestrator.election.session import LEASE_DURATION, LOCK_DELAY, WRITE_TIMEOUT
+from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import HEARTBEAT_INTERVAL
+from nexus_agents.protocol.timing import LAN, PROFILES, TimingProfile
 
 from .batch import is_full_run
-from .lease_model import Rules, counterexample, lease_lapses
+from .lease_model import Rules, counterexample, lease_lapses, rules_for
 
 pytestmark = pytest.mark.slow
-L, R, A, D = (round(2 * seconds) for seconds in (LEASE_DURATION, HEARTBEAT_INTERVAL, WRITE_TIMEOUT, LOCK_DELAY))
+L, R, A, D = (round(2 * seconds) for seconds in (LAN.lease, HEARTBEAT_INTERVAL, WRITE_TIMEOUT, LAN.lock_delay))
 CONFIGURED = Rules(L, A, D)
+each_profile = pytest.mark.parametrize("profile", PROFILES.values(), ids=PROFILES)
 
 
-def test_configured_timers_are_multiples_of_half_a_second() -> None:
+@each_profile
+def test_configured_timers_are_multiples_of_half_a_second(profile: TimingProfile) -> None:
     """The model represents the agents' timers without rounding."""
-    assert [LEASE_DURATION, HEARTBEAT_INTERVAL, WRITE_TIMEOUT, LOCK_DELAY] == [L / 2, R / 2, A / 2, D / 2]
+    assert all(seconds % 0.5 == 0 for seconds in (profile.lease, HEARTBEAT_INTERVAL, WRITE_TIMEOUT, profile.lock_delay))
 
 
-def test_configured_timers_are_safe_in_every_interleaving() -> None:
+@each_profile
+def test_configured_timers_are_safe_in_every_interleaving(profile: TimingProfile) -> None:
     """No write is committed after a newer election, and only the manager elected last acts as the primary."""
-    states, lines = counterexample(CONFIGURED, "P1", "P5")
+    states, lines = counterexample(rules_for(profile), "P1", "P5")
     assert not lines, "\n".join(lines)
     assert states > 10_000
+
+
+@pytest.mark.parametrize(("old", "new"), list(combinations(PROFILES, 2)))
+def test_managers_with_different_profiles_are_safe(old: str, new: str, pytestconfig: pytest.Config) -> None:
+    """That requires each manager's session to have the lock-delay of its own profile."""
+    before, after = rules_for(PROFILES[old]), rules_for(PROFILES[new])
+    if not is_full_run(pytestconfig):  # the real timers take half a minute
+        before, after = Rules(1, 1, 2), Rules(2, 1, 3)
+    assert not counterexample(before._replace(other_profile=(after.lease, after.delay)), "P1", "P5")[1]
+    assert counterexample(before._replace(other_profile=(after.lease, before.delay)), "P5")[1]
 
 
 def test_shorter_lock_delay_is_unsafe() -> None:
@@ -91,7 +105,7 @@ def test_primary_must_end_its_term_before_unlocking() -> None:
 
 def test_lease_survives_one_lost_heartbeat() -> None:
     """It does exactly when L >= R + A, checked for the configured timers and all timers up to four seconds."""
-    assert not lease_lapses(L, R, A)
+    assert not any(lease_lapses(rules_for(profile).lease, R, A) for profile in PROFILES.values())
     for lease in range(1, 9):
         for renew in range(1, 9):
             for write_timeout in range(1, 9):

@@ -45,7 +45,7 @@ def cluster(clouds: Lab) -> Lab:
     clouds.inventory.write_text(hosts.replace(f"  {ORACLE_NODE}: {{", f"  {ORACLE_NODE}: {{firewall_coexist: true, "))
     clouds.inventory.with_name("services.yml").write_text(services.replace("replicas: 2", "replicas: 4"))
     demo_services.ensure_demo_image((*demo_services.WORKERS, ORACLE_NODE, SPARE))
-    clouds.deploy()
+    assert "autopilot" not in clouds.deploy()
     clouds.wait_healthy()
     return clouds
 

@@ -500,6 +500,18 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: the list of mesh peers has an old key of m2 and still has the removed w9",
     ),
     ({"links": (Link("m1", "w1", LinkState.FILTERED),)}, "mesh link", "broken", "w1: a firewall blocks mesh traffic"),
+    (
+        {"links": (Link("m1", "w1", LinkState.UP, "", 0.08),)},
+        "distance",
+        "risk",
+        "a round trip takes 80 ms between m1 and w1",
+    ),
+    (
+        {"facts": {name: with_identity(network="10.77.0.0/16", timing=t) for name, t in (("m1", "wan"), ("w1", "lan"))}},
+        "timing",
+        "risk",
+        "w1: lacks the wan timing profile",
+    ),
     ({"link_errors": {"w1": "timed out"}}, "mesh test", "unknown", "w1: cannot test the mesh links"),
     ({"config_errors": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
     ({"config_warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),

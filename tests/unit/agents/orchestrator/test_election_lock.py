@@ -229,7 +229,7 @@ def test_reacquired_lock_has_a_new_lease(cluster: FakeCluster, lock: FencedLock)
 
 
 def test_wait_time_ends_before_the_next_heartbeat(cluster: FakeCluster) -> None:
-    """After a failed heartbeat the primary retries soon. A standby waits for the full poll interval."""
+    """After a failed heartbeat the primary retries soon. A standby does so only while the lock is free."""
     orchestrator = object.__new__(Orchestrator)
     orchestrator._is_primary, orchestrator._heartbeat_at = True, cluster.at
     assert orchestrator._wait_time() == min(POLL_INTERVAL, HEARTBEAT_INTERVAL)
@@ -238,7 +238,9 @@ def test_wait_time_ends_before_the_next_heartbeat(cluster: FakeCluster) -> None:
     cluster.at += 5.0
     assert orchestrator._wait_time() == RETRY_DELAY
     orchestrator._is_primary = False
-    assert orchestrator._wait_time() == POLL_INTERVAL
+    for is_free, wait in ((False, POLL_INTERVAL), (True, RETRY_DELAY)):
+        orchestrator._view = SimpleNamespace(is_lock_free=lambda is_free=is_free: is_free)  # type: ignore[assignment]
+        assert orchestrator._wait_time() == wait
 
 
 def test_one_heartbeat_timeout_does_not_end_the_lease(cluster: FakeCluster, lock: FencedLock) -> None:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from nexus_agents.orchestrator.agent import RETRY_DELAY
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import CONFIRM_AFTER, HEARTBEAT_INTERVAL, SUSPECT_AFTER, HeartbeatMonitor
-from nexus_agents.protocol.timing import LAN
+from nexus_agents.protocol.timing import LAN, PROFILES
 
 
 def confirmed_at(
@@ -34,7 +34,7 @@ def test_stalled_primary_is_detected_within_the_failover_guarantee() -> None:
     confirmed = confirmed_at({0.0: 1, 2.0: 2}, 30)
     assert confirmed is not None
     assert SUSPECT_AFTER + CONFIRM_AFTER <= confirmed - 2.0 <= SUSPECT_AFTER + CONFIRM_AFTER + 0.5
-    assert confirmed - 2.0 + LAN.lock_delay < 15
+    assert confirmed - 2.0 + max(profile.lock_delay for profile in PROFILES.values()) < 15
 
 
 @given(st.lists(st.integers(1, int(HEARTBEAT_INTERVAL * 10)), min_size=5, max_size=60))
@@ -66,7 +66,7 @@ def test_heartbeat_between_two_confirmations_clears_the_suspicion() -> None:
 
 def test_lock_delay_covers_the_lease_and_the_last_write() -> None:
     """An evicted primary may still have a lease, so the lock must stay unavailable until its last write has ended."""
-    assert LAN.lease + WRITE_TIMEOUT <= LAN.lock_delay
+    assert all(profile.lease + WRITE_TIMEOUT <= profile.lock_delay for profile in PROFILES.values())
     assert CONFIRM_AFTER > HEARTBEAT_INTERVAL
 
 

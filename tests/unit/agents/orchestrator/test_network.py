@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -526,3 +527,13 @@ def test_time_between_terms_does_not_make_a_report_stale(primary: Primary, monke
     primary.report()
     stop_reporting(primary, monkeypatch, new_term=True)
     assert not primary.get(keys.STALE_REPORTS)
+
+
+def test_reload_reads_all_keys_in_one_request(primary: Primary) -> None:
+    """Between clouds, a request per key outlasts the lease, and no primary would ever finish its first cycle."""
+    primary.deploy(service("web"))
+    primary.loop.invalidate()
+    requests = primary.consul.connection_status = Mock()
+    primary.loop.cycle()
+    assert [call.args[1] for call in requests.record_success.call_args_list] == ["/v1/txn", "/v1/health/state/any"]
+    assert primary.loop.assignment_counts() == {"m1": 1}

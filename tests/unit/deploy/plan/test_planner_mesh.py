@@ -38,8 +38,10 @@ from fabfile.facts.paths import (
     NETWORK_UNIT,
 )
 from fabfile.network.peers import Peer, deployed_peers
+from fabfile.network.timing import Distance
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
+from nexus_agents.protocol.timing import LAN
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
@@ -59,11 +61,13 @@ class Site:
     network_range: str | None = None
     published: Published = field(default_factory=Published)
     labels: dict[str, str] = field(default_factory=dict)  # of every host
+    timing: str | None = None
+    distances: tuple[Distance, ...] = ()
 
     def cluster(self, hosts: str) -> Cluster:
         cluster = make_cluster(**{name: ROLES[name] for name in hosts.split()})
         labeled = tuple(replace(host, labels=self.labels) for host in cluster.hosts)
-        return replace(cluster, hosts=labeled, state=self.state, network_range=self.network_range)
+        return replace(cluster, hosts=labeled, state=self.state, network_range=self.network_range, timing=self.timing)
 
     def plan(self, hosts: str, only: str = "", down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
         """Plan a deploy of the inventory `hosts`. It selects `only`, or else all hosts that are not `down`."""
@@ -72,7 +76,15 @@ class Site:
         selected = [cluster.host(name) for name in only.split() or facts]
         errors = tuple(HostError(name, "timed out") for name in down)
         return plan_deploy(
-            cluster, Services(), selected, facts, errors, print, published=self.published, old_ports_open=old_ports_open
+            cluster,
+            Services(),
+            selected,
+            facts,
+            errors,
+            print,
+            distances=self.distances,
+            published=self.published,
+            old_ports_open=old_ports_open,
         )
 
     def deploy(self, hosts: str, down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
@@ -425,3 +437,33 @@ def test_partial_deploy_repairs_a_missing_list_of_hosts(site: Site) -> None:
     before, site.published = site.published.hosts, Published()
     plan = site.plan("m1 w1 w2", only="m1", down=["w2"])
     assert (plan.host_changes, plan.hosts_to_publish(None)) == (("+ m1", "+ w1", "+ w2"), before)
+
+
+def test_measured_profile_reaches_every_host_and_needs_no_second_measurement(site: Site) -> None:
+    assert site.deploy("m1 w1").timing == LAN
+    site.distances = (Distance(("m1", "w1"), 0.151),)
+    plan = site.deploy("m1 w1")
+    assert any("lan → wan" in line and "151 ms" in line for line in plan_lines(plan, diffs=False))
+    assert all(p.restarts("consul.service") and p.restarts("nexus-worker.service") for p in plan.host_plans.values())
+    assert plan.host_plans["m1"].restarts("nexus-orchestrator.service")
+    site.distances = ()
+    assert not site.plan("m1 w1").changed_hosts
+    assert plan_json(site.plan("m1 w1 w2", down=["m1"]))["timing"] == "wan"
+
+
+def test_interrupted_change_of_profile_continues(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.timing = "wan"
+    site.deploy("m1 w1", down=["w1"])
+    site.timing = None
+    assert site.plan("m1 w1").changed_hosts == ["w1"]
+
+
+def test_only_the_inventory_returns_to_a_nearer_profile(site: Site) -> None:
+    site.deploy("m1 w1")
+    site.timing = "wan"
+    site.deploy("m1 w1")
+    with refused(Refusal.ROLLBACK_CHANGES_TIMING):
+        site.roll_back("m1 w1", "w1")
+    site.timing = "lan"
+    assert site.plan("m1 w1").timing == LAN
