@@ -5,6 +5,7 @@ It is separate from the orchestrator, which has no network access and must never
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -183,6 +184,8 @@ class RecordsAgent:
 def main(data: Mapping[str, Any], token: str | None) -> int:
     """Run the agent forever. `data` has the fields of `AgentSettings`."""
     settings = from_data(AgentSettings, data)
+    # Saves memory: dnspython before 2.4 imports it for DNS over HTTPS if it is installed, as it is with cloud-init.
+    sys.modules["requests"] = None  # type: ignore[assignment]  # makes the import raise ImportError
     if settings.dns.provider is not DnsProvider.HOOK:
         _client_factory(settings.dns)  # a missing library must fail the deploy, not a failover
     consul = Consul(token, settings.consul, CONSUL_TIMEOUT)

@@ -1,4 +1,4 @@
-"""Decide whether a domain's records may be changed, and to what. This module is pure.
+"""Decide whether a domain's records may be changed, and to what.
 
 A TXT record next to each domain names the cluster that owns its A and AAAA records, and the last primary's epoch. A new
 primary rewrites it even if the addresses are correct, which fences off its predecessors.

@@ -1,4 +1,4 @@
-"""Decide which load balancers to publish. This module is pure; times are monotonic seconds."""
+"""Decide which load balancers to publish. Times are monotonic seconds."""
 
 from __future__ import annotations
 
