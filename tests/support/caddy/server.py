@@ -179,12 +179,17 @@ def send_request(
 
 @contextmanager
 def running_balancer(
-    program: str, directory: Path, settings: Mapping[str, Any], bind: str = "127.0.0.1", http_port: int = 0
+    program: str,
+    directory: Path,
+    settings: Mapping[str, Any],
+    bind: str = "127.0.0.1",
+    http_port: int = 0,
+    https_port: int = 0,
 ) -> Iterator[Balancer]:
     """Run Caddy with the `settings` of a deploy, overriding its ports, addresses and paths."""
     directory.mkdir(exist_ok=True)
-    first, https_port = free_ports(2)
-    http_port = http_port or first
+    first, second = free_ports(2)
+    http_port, https_port = http_port or first, https_port or second
     overrides = {
         "http_port": http_port,
         "https_port": https_port,
