@@ -33,6 +33,11 @@ _VARIABLES = {
         "GITLAB_CI GITLAB_USER_LOGIN CI_JOB_URL": "Identify the user and the GitLab job in the audit log.",
         "JENKINS_URL BUILD_URL": "Identify the Jenkins build in the audit log.",
     },
+    "Set for the DNS hook": {
+        "NEXUS_DNS_HOST NEXUS_DNS_ADDRESSES NEXUS_DNS_DOMAINS NEXUS_DNS_EPOCH NEXUS_DNS_TTL NEXUS_DNS_SECRET": (
+            "See [Public DNS records](../concepts/dns-records.md#the-hook)."
+        ),
+    },
     "Set for each instance": {
         "NEXUS_SERVICE": "The name of the service.",
         "NEXUS_INSTANCE": "The name of the instance.",
@@ -42,7 +47,7 @@ _VARIABLES = {
 
 
 def environment_page() -> str:
-    blocks = ["Nexus Ops reads these variables on your machine. The last section lists those that it sets on the hosts."]
+    blocks = ["Nexus Ops reads these variables on your machine. The last two sections list those that it sets on hosts."]
     for title, variables in _VARIABLES.items():
         blocks += [f"## {title}", bullets(f"`{'`, `'.join(names.split())}`: {text}" for names, text in variables.items())]
     blocks.append("[Service runtime](service-runtime.md) describes the rest of an instance's environment, such as `PORT`.")
