@@ -53,6 +53,16 @@ snapshots: {every: 30m, keep: 48}
 # Run drills automatically on a schedule, in UTC. A drill is skipped if the cluster is unhealthy. Default: never.
 drills: {schedule: "Sun 04:00", only: [kill-service, kill-primary]}
 
+# Keep the services' domains pointed at the healthy load balancers. Default: you manage the DNS records.
+dns:
+  zones: [example.org]
+  adopt: [www.example.org]     # replace the existing records of these domains
+  ttl: 30s
+  # Exactly one provider:
+  rfc2136: {server: ns1.example.org, key: nexus, secret: "${secret:DNS_KEY}", algorithm: hmac-sha256}
+  # cloudflare: {token: "${secret:DNS_KEY}"}
+  # hook: {command: [/usr/local/bin/move-ip], secret: "${secret:DNS_KEY}"}
+
 # Alert channels: configure one or more. ${secret:NAME} refers to a secret: nexus secrets.set NAME
 alerts:
   webhook:
@@ -74,7 +84,7 @@ alerts:
   # All rules are enabled by default, with these thresholds. `false` disables a rule.
   rules:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
-     failover: true, loop: true, release: true, rollout: true, job: true, drift: true, drill: true}
+     failover: true, loop: true, release: true, rollout: true, job: true, drift: true, drill: true, dns: 60s}
 
 # The addresses that can scrape metrics on port 8303, with TLS and a token. nexus metrics --prometheus DIRECTORY writes
 # the scrape configuration. Default: only nexus metrics can read them.
@@ -109,6 +119,8 @@ hosts:
     address: 10.0.0.1
     # The address that other hosts use to reach it, if it is behind NAT or uses IPv6. Default: address.
     advertise: 198.51.100.1
+    # For a load balancer: the addresses that `dns` publishes. Default: its public IPv4 address.
+    public: [198.51.100.1, "2001:db8::1"]
     # These four keys override the defaults for this host. `gateway: none` connects directly.
     user: root
     port: 2222
