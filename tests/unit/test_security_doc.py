@@ -9,6 +9,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import AlertSettings
 from fabfile.config.model.secrets import Token
 from fabfile.workspace.vault.credentials import token_names
+from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 
 DOCUMENT = (RESOURCES_DIR / "docs/reference/security.md").read_text()
@@ -30,8 +31,11 @@ def test_every_protection_cites_a_test() -> None:
 
 
 def test_secret_files_have_the_documented_permissions() -> None:
-    tokens = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, alerts=True)}
+    tokens = {
+        name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, alerts=True, dns=True)
+    }
     cluster = replace(CLUSTER, alerts=AlertSettings({"slack": {"url": "https://x.example/"}}, {}))
+    cluster = replace(cluster, dns=DnsSettings(provider=DnsProvider.HOOK, owner=""))
     context = replace(CONTEXT, cluster=cluster, secrets=replace(SECRETS, tokens=tokens))
     deployed = {
         (file.path, file.mode, file.owner if file.mode == "0600" else f"{file.owner}:{file.group}")

@@ -350,6 +350,10 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (routing_failure(ProblemKind.SERVICE_UNREACHABLE), "service address", "broken", "w1: failed"),
     (routing_failure(ProblemKind.LOOPBACK_ONLY), "loopback", "broken", "w1: failed"),
     (routing_failure(ProblemKind.ROUTING_UNKNOWN), "routing test", "unknown", "w1: cannot test"),
+    (routing_failure(ProblemKind.DNS_RECORDS), "DNS records", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.NO_CERTIFICATE), "standby certificates", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.PUBLIC_PORT_CLOSED), "public ports", "broken", "w1: failed"),
+    ({"domains": {"a.test", "*"}}, "DNS failover", "risk", "DNS keeps sending users to a load balancer that fails: a.test"),
     (withdrawn(1, 210), "free addresses", "soon", "w1: 210 of 229 instance"),
     (withdrawn(15, 240), "free addresses", "soon", "240 of 254 service"),
     (withdrawn(1, 1), "held addresses", "risk", "w2: has not confirmed"),
@@ -598,8 +602,8 @@ def test_clock_skew_is_reported_only_beyond_measurement_margin(clocks: dict[str,
 def test_superseded_or_unused_certificate_is_ignored() -> None:
     """Caddy retains old certificates for a while."""
     old, new = (Certificate("lb1", "users", ("a.test",), NOW - 80 * DAY, NOW + days * DAY) for days in (1, 60))
-    assert findings_by_check(make_diagnostics(certificates=(new, old), domains={"a.test"})) == {}
-    assert findings_by_check(make_diagnostics(certificates=(old,), domains={"b.test"})) == {}
+    assert findings_by_check(make_diagnostics(certificates=(new, old), domains={"a.test"})).keys() == {"DNS failover"}
+    assert findings_by_check(make_diagnostics(certificates=(old,), domains={"b.test"})).keys() == {"DNS failover"}
 
 
 def test_only_safe_findings_have_auto_fix() -> None:

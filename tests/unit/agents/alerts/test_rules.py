@@ -8,11 +8,14 @@ import pytest
 
 from nexus_agents.alerts.certificates import Certificate
 from nexus_agents.alerts.cluster_state import ClusterState
-from nexus_agents.alerts.rules import host_conditions, service_conditions
+from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
+from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.hosts import Drain
+from nexus_agents.protocol.leadership import PrimaryLock
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
@@ -70,3 +73,26 @@ def test_a_failed_undo_changes_the_suggested_command(reason: str, undo_failed: b
     run = DrillRun(drill="kill-primary", verdict="FAIL", why=reason, undo_failed=undo_failed)
     [condition] = host_conditions(ClusterState(kv_snapshot({f"{keys.DRILL_RUNS}1": run})), {"drill": 0}, {}, 0)
     assert condition.next_command == command
+
+
+@pytest.mark.parametrize(
+    ("public", "epoch", "state", "expected"),
+    [
+        (("192.0.2.1",), 3, RecordState.SYNCED, []),
+        (("192.0.2.1",), 3, RecordState.FAILED, ["dns"]),
+        (("192.0.2.1",), 2, RecordState.SYNCED, ["dns"]),  # the new primary's agent does not run
+        ((), 2, RecordState.FAILED, []),  # `dns` was removed from hosts.yml
+    ],
+)
+def test_unmaintained_dns_records_raise_one_condition(
+    public: tuple[str, ...], epoch: int, state: RecordState, expected: list[str]
+) -> None:
+    balancer = ClusterHost(address="10.77.1.1", roles=("loadbalancer",), public_addresses=public)
+    domains = dict.fromkeys(("a.org", "b.org"), DomainStatus(state=state))
+    values = {
+        keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}),
+        keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts={"lb1": balancer}),
+        keys.DNS_STATUS: DnsStatus(host="m1", epoch=epoch, at=1, domains=domains),
+    }
+    cluster = ClusterState(kv_snapshot(values), primary=PrimaryLock(host="m1", epoch=3))
+    assert [condition.id for condition in dns_conditions(cluster, {"dns": 60})] == expected
