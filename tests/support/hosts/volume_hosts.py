@@ -62,6 +62,12 @@ class FakeKV:
         key, options = url.path.removeprefix("/v1/kv/"), parse_qs(url.query, keep_blank_values=True)
         if url.path == "/v1/agent/members":
             return _response([{"Name": name, "Status": 1 if alive else 4} for name, alive in self.members.items()])
+        if url.path == "/v1/health/state/any":
+            live = (name for name, alive in self.members.items() if alive)
+            return _response([{"Node": name, "CheckID": "serfHealth", "Status": "passing"} for name in live])
+        if url.path == "/v1/txn":  # only reads
+            trees = (self._get(operation["KV"]["Key"], {"recurse": ""}).body for operation in json.loads(data))
+            return _response({"Results": [{"KV": entry} for tree in trees if tree for entry in json.loads(tree)]})
         if method == "GET":
             return self._get(key, options)
         current_index = self.entries.get(key, (0, None))[0]

@@ -536,6 +536,7 @@ def test_check_reports_problem_with_severity_and_text(
 def test_every_check_has_a_test_case() -> None:
     """A new check needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {"any host", "job"}  # these have their own tests below
+    covered |= {"capacity", "failover capacity", "overcommitted"}  # in tests/unit/health/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 
 

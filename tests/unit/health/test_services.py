@@ -101,6 +101,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.REPLICA_COUNTS,
         keys.PLACEMENT_FAILURES,
         keys.BLOCKED_SERVICES,
+        keys.SHORTAGES,
         keys.VOLUMES,
         keys.PRIMARY_LOCK,
         keys.EPOCH,

@@ -60,6 +60,19 @@ def test_list_exits_nonzero_for_held_volume(hosts: VolumeHosts, run_cli: RunCli)
     assert "volume.move data w2" in out
 
 
+def test_move_to_a_host_that_is_too_small_is_refused(hosts: VolumeHosts, run_cli: RunCli) -> None:
+    sizes = {"w1": 2000, "w2": 500}
+    workers = {
+        name: {"address": f"198.19.{name[1]}.1", "roles": ["worker"], "allocatable_mb": sizes[name]} for name in sizes
+    }
+    hosts.consul.put(keys.DESIRED_HOSTS, {"range": "198.19.0.0/16", "hosts": workers})
+    hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB | {"command": ["db"], "memory_mb": 1000}}})
+    written = len(hosts.consul.written)
+    code, _, err = run_cli("volume.move", "data", "w2", "--yes")
+    assert (code, len(hosts.consul.written)) == (1, written)
+    assert "1000 MiB" in err
+
+
 def test_move_describes_downtime_and_requires_confirmation(hosts: VolumeHosts, run_cli: RunCli) -> None:
     """With --yes, it reports where the old copy is and how long the service was stopped."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})

@@ -436,7 +436,9 @@ def test_partial_deploy_repairs_a_missing_list_of_hosts(site: Site) -> None:
     site.deploy("m1 w1 w2")
     before, site.published = site.published.hosts, Published()
     plan = site.plan("m1 w1 w2", only="m1", down=["w2"])
-    assert (plan.host_changes, plan.hosts_to_publish(None)) == (("+ m1", "+ w1", "+ w2"), before)
+    unmeasured = replace(before.hosts["w2"], architecture=None, allocatable_mb=None)
+    assert plan.host_changes == ("+ m1", "+ w1", "+ w2")
+    assert plan.hosts_to_publish(None) == replace(before, hosts={**before.hosts, "w2": unmeasured})
 
 
 def test_measured_profile_reaches_every_host_and_needs_no_second_measurement(site: Site) -> None:
