@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -19,6 +18,7 @@ from .publisher import ProviderError, Targets, retry_delay
 TIMEOUT = 30.0  # seconds; below the unit's watchdog
 NO_DOMAIN = "*"  # stands in for the domains if there are none, because a floating IP must move regardless
 _STDERR_TAIL = 65536  # bytes
+_SIGKILL = 9
 
 
 def run_hook(settings: DnsSettings, targets: Targets, epoch: int, timeout: float = TIMEOUT) -> None:
@@ -60,7 +60,7 @@ def _run(command: tuple[str, ...], environment: dict[str, str], request: bytes, 
             process.communicate(request, timeout)
         finally:  # a child that outlives the hook could undo a later run
             with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+                os.killpg(process.pid, _SIGKILL)
         stderr.seek(max(0, stderr.seek(0, os.SEEK_END) - _STDERR_TAIL))
         return process.returncode, stderr.read().decode("utf-8", "replace")
 
