@@ -16,8 +16,8 @@ from .conftest import APP
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["2.6.2", None])
-def test_probes_observe_caddy_without_being_logged(version: str | None, tmp_path_factory: pytest.TempPathFactory) -> None:
+@pytest.mark.parametrize("version", ["2.6.2", "2.11.2"])
+def test_probes_observe_caddy_without_being_logged(version: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("caddy")
     log = directory / "b1/access.log"
     with running_balancer(caddy_binary(version, directory), log.parent, {"internal": True}) as caddy:
