@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from nexus_agents.protocol import keys
@@ -51,7 +51,13 @@ class RestartState:
         if keys.ALL_HOSTS in self.health.paused or any(i.paused for i in self.service.instances):
             return "placement is paused"
         drained = {drained.host for drained in self.health.drained} & {i.host for i in self.service.instances}
-        return f"{min(drained)} is drained" if drained else ""
+        if drained:
+            return f"{min(drained)} is drained"
+        workload, name = self.health.workload, self.service.name
+        spec = workload.specs.get(name)  # a restart needs the same memory as an update
+        if spec and name in workload.with_spec(replace(spec, revision="restart")).forecast().stop_first:
+            return "two copies do not fit in memory"
+        return ""
 
     @property
     def start_timeout(self) -> float:

@@ -17,7 +17,7 @@ from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import RestartRequest, RolloutFailure
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
-from tests.unit.agents.orchestrator.test_network import FIRST, Primary, service
+from tests.unit.agents.orchestrator.test_network import FIRST, HOSTS, Primary, service
 
 server, primary = test_network.server, test_network.primary
 KEY = keys.restart_request_key("web")
@@ -107,6 +107,14 @@ def test_a_failure_expires() -> None:
     )
     assert tracker.update(requests, {"web": service("web")}, {}, 0.0) == []
     assert {"Verb": "delete", "Key": KEY} in tracker.update(requests, {"web": service("web")}, {}, FAILURE_RETENTION)
+
+
+@pytest.mark.parametrize(("memory", "in_place"), [(230, False), (231, True)])
+def test_restart_is_in_place_where_two_copies_do_not_fit(primary: Primary, memory: int, in_place: bool) -> None:
+    primary.put(keys.DESIRED_HOSTS, replace(HOSTS, hosts={"m1": replace(HOSTS.hosts["m1"], allocatable_mb=460)}))
+    primary.deploy(service("web", memory_mb=memory))
+    primary.report()
+    assert bool(read(primary).in_place_reason) is in_place
 
 
 def test_requests_that_cannot_be_served_are_deleted(primary: Primary) -> None:
