@@ -47,7 +47,7 @@ def find_shortage(placement: ServicePlacement, observed: ObservedState, memory: 
         return None
     usable = [w for w in observed.workers.values() if w.is_usable and service.labels.items() <= w.labels.items()]
     candidates = [w.name for w in usable if service.matches(w) and (service.stackable or w.name not in taken)]
-    full = {host: memory.free(host) for host in candidates if not memory.capacity(service, host)}
+    full = {host: memory.free(host) for host in candidates if host in placement.full or not memory.capacity(service, host)}
     if missing > 0 and full:
         shortage = memory_shortage(service, observed, full, missing)
     elif (missing > 0 or (service.count is None and not placement.eligible)) and not all(map(service.matches, usable)):

@@ -122,6 +122,15 @@ def test_architecture_restricts_placement(fields: dict[str, Any]) -> None:
     assert waiting.shortages == {"web": Shortage(reason=ShortageReason.ARCHITECTURE, architectures=("amd64",))}
 
 
+def test_a_shortage_is_temporary_while_the_service_shrinks() -> None:
+    specs = service("web", 100, 2, revision="r2", architectures=("amd64",))
+    workers = {name: Worker.from_host(name, host) for name, host in hosts(a=460, arm=9000).items()}
+    observed = ObservedState(workers, {"a": {"web": "r1"}}, {("web", "a"): Instance("r1", passing=True)})
+    claims = ClaimTracker().update(observed, {"a": service("web", 400)}, specs, {})
+    plan = plan_placement(replace(observed, claims=claims), desired_services(specs, {}))
+    assert (plan.shortages["web"].reason, plan.waiting) == (ShortageReason.MEMORY, {})
+
+
 class LaggingCluster:
     """Workers that apply each change to their assignments after a random delay."""
 
