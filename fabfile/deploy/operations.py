@@ -57,7 +57,7 @@ class DeployOptions:
         required_hosts: The hosts that must be reachable; other unreachable hosts are skipped. None means all selected hosts.
         wait: Wait until the changed services are ready.
         rebuild_sources: Build and pack the sources of services instead of reusing the published ones.
-        show_endpoints: List the URLs and published ports after a successful change.
+        show_endpoints: List the DNS records, URLs and published ports after a successful change.
         retry: The services whose failed version is tried again. Only the deploy commands set it.
         on_confirmed: Called after the operator confirms and before the rollout.
         check: Called before the confirmation prompt. Raises to reject the plan.
@@ -148,9 +148,9 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
             _run_passes(fleet, prepared, options, progress)
         with _pruning_afterwards(fleet, prepared, progress):
             _await_services(fleet, prepared, options.wait)
-            if options.wait:
-                _report_records(fleet, prepared.plan)
             options.on_applied(fleet, PendingWork(prepared.new_services, prepared.updated_services))
+            if cluster.dns and options.show_endpoints:
+                _report_records(fleet, prepared.plan)
 
     def summary() -> str:
         changed = len(prepared.plan.changed_hosts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterator
 
-from ..common.errors import RefusedError
+from ..common.errors import HostError, RefusedError
 from ..common.formatting import Reporter
 from ..common.refusals import Refusal
 from .dns import addresses_without, describe_records, record_problems, withdrawal_blocker
@@ -18,7 +18,11 @@ WITHDRAWAL_TIMEOUT = 90.0  # seconds: a new primary, and two runs of a slow hook
 
 def report_records(readings: Iterator[ServicesHealth], domains: Collection[str], report: Reporter) -> None:
     """Wait for the records of `domains`, and report them. A failure is a warning, because the agent keeps retrying."""
-    health = _read_until(readings, lambda health: not any(record_problems(health, domains)), RECORDS_TIMEOUT)
+    try:
+        health = _read_until(readings, lambda health: not any(record_problems(health, domains)), RECORDS_TIMEOUT)
+    except HostError as error:
+        report(f"warning: the DNS records were not checked: {error.first_line}")
+        return
     for line in describe_records(health):
         report(f"DNS: {line}")
     for problem in (*record_problems(health, domains), *find_closed_ports(public_targets(health))):
