@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
+from fabfile.lab.compose import CLOUD_NODES, SPARE
 from tests.e2e.support.base_images import POSTGRES, REDIS
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import ROOT, eventually
-from tests.e2e.support.new_user import BALANCER_ADDRESS, NewUser, new_user
+from tests.e2e.support.new_user import BALANCER_ADDRESS, DOMAIN, NewUser, new_user
+from tests.e2e.support.public_dns import ZONE, dns_server
 from tests.support.walkthrough import Command, read_steps
 
 SECOND_MIGRATION = """\
@@ -31,8 +33,12 @@ def user(baseline: Baseline, tmp_path: Path) -> Iterator[NewUser]:
         yield created
 
 
-def follow_readme(user: NewUser, example: str) -> None:
+def follow_readme(user: NewUser, example: str, edits: Iterable[tuple[str, str]] = ()) -> None:
+    """Copy an example, replace each old text of `edits` with the new one in its YAML files, and run its commands."""
     user.directory = shutil.copytree(ROOT / "examples" / example, user.home / example)
+    for old, new in edits:
+        for file in user.directory.glob("*.yml"):
+            file.write_text(file.read_text().replace(old, new))
     for step in read_steps((user.directory / "README.md").read_text()):
         assert isinstance(step, Command)
         user.follow(step)
@@ -93,3 +99,17 @@ def test_compose_stack_processes_its_queue_and_keeps_its_data(user: NewUser) -> 
     eventually(lambda: json.loads(curl(user, "/")) == counts)
     curl(user, "/", "--fail -d text=again")
     eventually(lambda: json.loads(curl(user, "/")) == {**counts, "again": 1})
+
+
+def test_three_clouds_publishes_every_host_and_serves_from_each(baseline: Baseline, tmp_path: Path) -> None:
+    nodes = {node.name: node for node in CLOUD_NODES}
+    hosts = [nodes[name] for name in ("m2", "lb1", "m3")]  # one per cloud; the first has Oracle's rules
+    lab = baseline.new_nodes(clouds=True)
+    with new_user(lab, tmp_path) as user, dns_server(lab, nodes[SPARE].cluster) as dns:
+        (user.home / "dns.key").write_text(dns.key)
+        edits = [(f"203.0.113.{number}", host.ssh) for number, host in enumerate(hosts, 1)]
+        edits += [("ubuntu", "root"), ("ns1.example.org", dns.address), ("example.org", ZONE)]
+        follow_readme(user, "three-clouds", edits)
+
+        eventually(lambda: dns.lookup(DOMAIN) == {host.cluster for host in hosts})
+        eventually(lambda: {"oracle", "digitalocean", "linode"} <= set(curl(user, "/'?[1-20]'").split()))
