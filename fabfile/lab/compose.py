@@ -189,7 +189,9 @@ def _router_service(image: str) -> dict[str, Any]:
         "container_name": container_name(ROUTER),
         "hostname": ROUTER,
         "command": _script_command("cloud-router.sh", public, private, *_delay_command()),
-        "cpu_shares": 262144,  # the maximum, so that busy nodes do not add to the delays
+        # Twice a node's weight, so that busy nodes add little delay. A much larger one would concentrate the weight of
+        # Docker's cgroup on the router's core, and starve the nodes on the other cores.
+        "cpu_shares": 2048,
         "cap_add": ["NET_ADMIN"],
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
         "cgroup": "private",
