@@ -63,12 +63,12 @@ def choose_profile(cluster: Cluster, current: TimingProfile | None, distances: C
 
 
 def check_distances(cluster: Cluster, distances: Iterable[Distance], members: Collection[str]) -> None:
-    """Raise RefusedError if a joining host is too far away for every profile, unless hosts.yml sets one.
+    """Raise RefusedError if a joining host is too far away for every profile, unless hosts.yml sets the most tolerant.
 
     Links between `members`, the hosts that have already joined, are accepted: a running cluster must remain deployable.
     """
     too_far = [d for d in beyond(MOST_TOLERANT, distances) if any(host not in members for host in d.hosts)]
-    if too_far and not cluster.timing:
+    if too_far and cluster.timing != MOST_TOLERANT.name:
         raise RefusedError(
             Refusal.HOSTS_TOO_DISTANT,
             f"the hosts are too far apart: {describe_excess(MOST_TOLERANT, too_far)}",

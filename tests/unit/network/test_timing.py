@@ -10,6 +10,7 @@ from fabfile.chaos.operations import cluster_guarantees
 from fabfile.common.refusals import Refusal
 from fabfile.network.links import Link, LinkState
 from fabfile.network.timing import Distance, check_distances, choose_profile, distances_of
+from nexus_agents.balancer.caddy.config import build_config, encode
 from nexus_agents.protocol.timing import LAN, PROFILES, WAN, TimingProfile
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER
@@ -38,13 +39,20 @@ def test_busy_or_faulty_host_does_not_change_a_distance(claimed: float | None) -
     assert distances_of(links) == (Distance(("a", "b"), 0.002),)
 
 
-def test_distant_host_is_refused_only_while_it_joins_without_a_configured_profile() -> None:
+def test_distant_host_is_refused_only_while_it_joins_unless_wan_is_configured() -> None:
     distances = [Distance(("a", "c"), 0.312)]
     with refused(Refusal.HOSTS_TOO_DISTANT) as caught:
         check_distances(CLUSTER, distances, members=["a"])
     assert "312 ms between a and c" in caught.value.message
     check_distances(CLUSTER, distances, members=["a", "c"])
     check_distances(replace(CLUSTER, timing="wan"), distances, members=[])
+    with refused(Refusal.HOSTS_TOO_DISTANT):
+        check_distances(replace(CLUSTER, timing="lan"), distances, members=["a"])
+
+
+def test_forwarded_acme_challenge_survives_a_lost_syn() -> None:
+    settings = {"http_port": 80, "https_port": 443, "access_log": "/log", "peers": ["192.0.2.1:80"], "timing": "wan"}
+    assert b'"dial_timeout":"1.5s"' in encode(build_config([], settings))
 
 
 def test_distance_relaxes_only_the_handover_guarantees() -> None:

@@ -15,12 +15,12 @@ from .proxy import Json, hide_server_header, text_response
 
 FORWARDED_HEADER = "X-Nexus-Challenge"
 _CHALLENGE_PATH = "/.well-known/acme-challenge/*"
-_TIMEOUTS = {"dial_timeout": "1s", "response_header_timeout": "2s"}  # a CA waits for about 10 s
+_RESPONSE_TIMEOUT = "2s"  # a CA waits for about 10 s
 # The TLS-ALPN challenge is a TLS handshake, which cannot be forwarded.
 HTTP_CHALLENGE_ONLY = {"challenges": {"tls-alpn": {"disabled": True}}}
 
 
-def challenge_routes(peers: Sequence[str]) -> list[Json]:
+def challenge_routes(peers: Sequence[str], dial_timeout: float) -> list[Json]:
     """Return the routes that must come first in the HTTP server. `peers` has the other load balancers' ADDRESS:PORT."""
     if not peers:
         return []
@@ -33,29 +33,30 @@ def challenge_routes(peers: Sequence[str]) -> list[Json]:
         already_forwarded,
         {
             "match": [{"path": [_CHALLENGE_PATH]}],
-            "handle": [hide_server_header(), *_forward_to_peers(peers)],
+            "handle": [hide_server_header(), *_forward_to_peers(peers, dial_timeout)],
             "terminal": True,
         },
     ]
 
 
-def _forward_to_peers(peers: Sequence[str]) -> list[Json]:
+def _forward_to_peers(peers: Sequence[str], dial_timeout: float) -> list[Json]:
     """Return handlers that try each peer in order, until one responds and knows the challenge."""
     if not peers:
         return _not_found()
     unknown = {"match": {"status_code": [3, 4, 5]}, "routes": [{"handle": [{"handler": "error", "status_code": 404}]}]}
+    timeouts = {"dial_timeout": f"{dial_timeout:g}s", "response_header_timeout": _RESPONSE_TIMEOUT}
     proxy = {
         "handler": "reverse_proxy",
         "upstreams": [{"dial": peers[0]}],
         "handle_response": [unknown],
         "headers": {"request": {"set": {FORWARDED_HEADER: ["1"]}}},
-        "transport": {**_TIMEOUTS, "protocol": "http", "keep_alive": {"enabled": False}},
+        "transport": {**timeouts, "protocol": "http", "keep_alive": {"enabled": False}},
     }
     return [
         {
             "handler": "subroute",
             "routes": [{"handle": [proxy]}],
-            "errors": {"routes": [{"handle": _forward_to_peers(peers[1:])}]},
+            "errors": {"routes": [{"handle": _forward_to_peers(peers[1:], dial_timeout)}]},
         }
     ]
 

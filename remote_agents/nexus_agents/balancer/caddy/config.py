@@ -221,7 +221,8 @@ def _http_routes(domains: list[str], custom: Iterable[str], settings: Mapping[st
             {"match": [{"host": custom_domains}], "handle": [hide_server_header(), text_response(308, "", location)]}
         )
     health = {"match": [{"path": ["/health"]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
-    return [*challenge_routes(settings.get("peers") or ()), *host_routes, health]
+    challenges = challenge_routes(settings.get("peers") or (), configured_profile(settings).dial_timeout)
+    return [*challenges, *host_routes, health]
 
 
 def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[str, Any]) -> Json:
