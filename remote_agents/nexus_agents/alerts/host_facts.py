@@ -11,10 +11,10 @@ from typing import Any
 
 from ..common.mounts import PATH_ERROR_HANDLER, decode_mount_point
 from ..common.runtime import wall_time
+from ..common.x509 import parse_validity
 from ..protocol import legacy
 from ..protocol.alerts import HostFacts
 from ..protocol.monitoring import ConsulAccess
-from .x509 import parse_validity
 
 SNAPSHOT_DIR = "/var/lib/nexus-snapshots"  # each snapshot updates the directory's mtime, which any user can read
 _FILESYSTEM_TYPES = ("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs", "vfat", "jfs", "bcachefs")

@@ -5,13 +5,13 @@ Probes use the mesh, because a host behind NAT often cannot reach its own public
 
 from __future__ import annotations
 
-import http.client
 import socket
 import ssl
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing
 from typing import NamedTuple
 
+from ..common.runtime import wall_time
+from ..common.x509 import parse_validity
 from ..protocol.dns import RESYNC_INTERVAL, BalancerState
 from .parallel import in_parallel
 from .selection import USABLE_STATES, Health, next_health
@@ -19,36 +19,50 @@ from .selection import USABLE_STATES, Health, next_health
 TIMEOUT = 2.0  # seconds for each step of a probe; TCP resends a lost SYN after 1 s
 MISSING_CERTIFICATE_INTERVAL = 4.0  # seconds between handshakes until one succeeds
 MAX_HANDSHAKES = 18  # at once
+MAX_INCONCLUSIVE = 2  # consecutive handshakes; any further failure counts as a refusal
 
 
 def responds(address: str, port: int) -> bool:
     """Return whether Caddy responds. Go's server handles `OPTIONS *` itself, so the access log does not grow."""
     try:
-        with closing(http.client.HTTPConnection(address, port, timeout=TIMEOUT)) as connection:
-            connection.request("OPTIONS", "*")
-            return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
+        with socket.create_connection((address, port), TIMEOUT) as connection:
+            connection.sendall(b"OPTIONS * HTTP/1.1\r\nHost: nexus-probe\r\nConnection: close\r\n\r\n")
+            # A single read, or a compromised host could stall every update with a response that never ends.
+            return connection.recv(1024).startswith(b"HTTP/1.1 200 ")
+    except OSError:
         return False
 
 
 def has_certificate(address: str, port: int, domain: str) -> bool | None:
-    """Return whether a TLS handshake for the domain succeeds, or None after a network error."""
+    """Return whether a TLS handshake for the domain presents an unexpired certificate, or None after a network error."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE  # the issuer can be a private CA, and no data is sent
     try:
-        with socket.create_connection((address, port), TIMEOUT) as connection:
-            context.wrap_socket(connection, server_hostname=domain.replace("*", "nexus-probe")).close()
+        with (
+            socket.create_connection((address, port), TIMEOUT) as connection,
+            context.wrap_socket(connection, server_hostname=domain.replace("*", "nexus-probe")) as session,
+        ):
+            _, expires_at = parse_validity(session.getpeercert(binary_form=True) or b"")
     except (ssl.SSLError, ConnectionRefusedError, ValueError):
         return False
     except OSError:
         return None
-    return True
+    return wall_time() < expires_at
 
 
 class _Handshake(NamedTuple):
     succeeded: bool | None = None
     repeat_at: float = 0.0
+    failures: int = 0
+
+
+def _next_handshake(last: _Handshake, succeeded: bool | None, at: float) -> _Handshake:
+    if succeeded:
+        return _Handshake(True, at + RESYNC_INTERVAL)
+    is_refused = succeeded is False and not last.succeeded  # right after a success, Caddy may be reloading
+    is_conclusive = is_refused or last.succeeded is False or last.failures >= MAX_INCONCLUSIVE
+    return _Handshake(False if is_conclusive else None, at + MISSING_CERTIFICATE_INTERVAL, last.failures + 1)
 
 
 class BalancerMonitor:
@@ -74,12 +88,7 @@ class BalancerMonitor:
         outcomes = in_parallel(
             lambda pair: has_certificate(addresses[pair[1]], self._https_port, pair[0]), due[:MAX_HANDSHAKES]
         )
-        for pair, succeeded in outcomes.items():
-            if succeeded:
-                known[pair] = _Handshake(True, at + RESYNC_INTERVAL)
-            else:  # one refusal after a success is inconclusive: Caddy may be reloading
-                known[pair] = _Handshake(None if known[pair].succeeded else succeeded, at + MISSING_CERTIFICATE_INTERVAL)
-        self._handshakes = known
+        self._handshakes = known | {pair: _next_handshake(known[pair], result, at) for pair, result in outcomes.items()}
 
     def states(self, drained: Collection[str]) -> dict[str, BalancerState]:
         """Return each load balancer's state after the last probe."""
