@@ -57,6 +57,7 @@ drills: {schedule: "Sun 04:00", only: [kill-service, kill-primary]}
 dns:
   zones: [example.org]
   adopt: [www.example.org]     # replace the existing records of these domains
+  adopt_from: prod-1f0c52a9be47/7   # replace the records of this former cluster, as `nexus status` names it
   ttl: 30s
   # Exactly one provider:
   rfc2136: {server: ns1.example.org, key: nexus, secret: "${secret:DNS_KEY}", algorithm: hmac-sha256}

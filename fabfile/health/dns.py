@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from nexus_agents.protocol.dns import BalancerState, DnsStatus, DomainStatus, RecordState
+from nexus_agents.protocol.dns import BalancerState, DnsStatus, DomainStatus
 
 from ..common.formatting import join_truncated, sanitize_line
 from .problems import Problem, ProblemKind
@@ -12,8 +12,6 @@ from .services import ServicesHealth
 
 _MAX_NAMES = 3
 _NO_REPORT = "nexus-records on the primary has not reported the DNS records"
-# The agent never changes the records of a domain in one of these states.
-_UNMANAGED = (RecordState.NOT_ADOPTED, RecordState.CNAME, RecordState.OTHER_OWNER)
 
 
 def current_status(health: ServicesHealth) -> DnsStatus | None:
@@ -81,6 +79,6 @@ def withdrawal_blocker(health: ServicesHealth, hosts: Collection[str]) -> str:
     others = addresses_without(health, hosts)
     for name, domain in sorted(status.domains.items()):
         is_withdrawn = others.issuperset(domain.addresses) if domain.addresses else domain.state.is_ok
-        if not is_withdrawn and domain.state not in _UNMANAGED:
+        if not is_withdrawn and not domain.state.is_foreign:
             return sanitize_line(f"{name}: {domain.describe_problem(name) or 'no other load balancer can serve it'}")
     return ""

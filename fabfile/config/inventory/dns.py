@@ -106,6 +106,14 @@ _DNS_KEYS = (
     ),
     Key("zones", _validate_zones, "the zones in which the services' domains get records", "required, except with `hook`"),
     Key("adopt", _validate_domains, "the domains whose existing A and AAAA records the cluster takes over", "none"),
+    Key(
+        "adopt_from",
+        validators.pattern_validator(
+            r"[\w.-]+/[0-9]+", "an owner and epoch from `status`, such as prod-1f0c52a9be47/7", 255
+        ),
+        "the `OWNER/EPOCH` of a former cluster whose records this one takes over, as `status` reports it",
+        "none",
+    ),
     Key("ttl", _validate_ttl, "how long clients cache a record", f"{DEFAULT_TTL} s; {CLOUDFLARE_MIN_TTL} s with Cloudflare"),
 )
 DNS_KEY = Key(
@@ -127,8 +135,9 @@ def find_dns_errors(config: Any) -> Iterator[tuple[tuple[str, ...], str]]:
         yield (), "needs the zones to update, such as zones: [example.org]"
     if DnsProvider.CLOUDFLARE in config and _validate_ttl(config.get("ttl", CLOUDFLARE_MIN_TTL)) < CLOUDFLARE_MIN_TTL:
         yield ("ttl",), f"must be at least {CLOUDFLARE_MIN_TTL} s with Cloudflare"
-    if "adopt" in config and DnsProvider.HOOK in config:
-        yield ("adopt",), "has no effect with a hook, which decides what it changes"
+    if DnsProvider.HOOK in config:
+        for key in sorted(config.keys() & {"adopt", "adopt_from"}):
+            yield (key,), "has no effect with a hook, which decides what it changes"
     elif "adopt" in config and "zones" in config:
         for domain in _validate_domains(config["adopt"]):
             if not zone_of(domain, _validate_zones(config["zones"])):
@@ -146,6 +155,7 @@ def build_dns_settings(config: Mapping[str, Any]) -> DnsSettings:
         zones=config.get("zones", ()),
         ttl=round(config.get("ttl", CLOUDFLARE_MIN_TTL if provider is DnsProvider.CLOUDFLARE else DEFAULT_TTL)),
         adopt=config.get("adopt", ()),
+        adopt_from=config.get("adopt_from", ""),
         secret=entry.get("secret") or entry.get("token", ""),
         server=server,
         port=port,

@@ -31,6 +31,7 @@ class DnsSettings:
     zones: tuple[str, ...] = ()  # lowercase, without a final dot; a hook without zones gets all domains
     ttl: int = DEFAULT_TTL
     adopt: tuple[str, ...] = ()  # the domains whose existing A and AAAA records may be replaced
+    adopt_from: str = ""  # `OWNER/EPOCH` of a former cluster, whose records may be replaced
     secret: str = field(default="", repr=False)  # the TSIG key in base64, the API token, or any text for the hook
     server: str = ""  # RFC 2136: the name or address of the zones' primary server
     port: int = 53
@@ -82,13 +83,18 @@ class RecordState(StrEnum):
     NO_BALANCER = "no-balancer"  # none responds, so the records are left as they are
     NOT_ADOPTED = "not-adopted"  # it has records that the cluster did not create
     CNAME = "cname"  # a CNAME to the unmanaged name in `detail`; never replaced
-    OTHER_OWNER = "other-owner"  # the ownership record names the cluster in `detail`; never replaced
-    FENCED = "fenced"  # the ownership record has the later epoch in `detail`
+    OTHER_OWNER = "other-owner"  # the ownership record has the `OWNER/EPOCH` in `detail`, or is unreadable
+    FENCED = "fenced"  # the ownership record has a later epoch; `detail` is `OWNER/EPOCH`
     FAILED = "failed"  # `detail` has the provider's error
 
     @property
     def is_ok(self) -> bool:
         return self in (RecordState.SYNCED, RecordState.ALIAS)
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether someone else created the records, so that the agent does not change them."""
+        return self in (RecordState.NOT_ADOPTED, RecordState.CNAME, RecordState.OTHER_OWNER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,19 +104,20 @@ class DomainStatus:
     state: RecordState = field(default=RecordState.PENDING, metadata=LENIENT)
     addresses: tuple[str, ...] = ()  # the last known A and AAAA records, sorted
     detail: str = field(default="", metadata=OPTIONAL)  # for display only
-    # The load balancers that respond, but refuse a TLS handshake for the domain.
+    # The load balancers that respond, but present no unexpired certificate for the domain.
     without_certificate: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
     def describe_problem(self, domain: str) -> str:
         """Return why the records are not maintained, or "" if they are. The text may contain the provider's output."""
         marker = f"the TXT record {ownership_name(domain)}"
+        remedy = f"set dns.adopt_from to {self.detail}" if self.detail else f"delete {marker}"
         return {
             RecordState.PENDING: "the update is pending",
             RecordState.NO_BALANCER: "no load balancer responds",
             RecordState.NOT_ADOPTED: "it has records that the cluster did not create; add it to dns.adopt in hosts.yml",
             RecordState.CNAME: f"it is a CNAME to {self.detail}; delete that record",
-            RecordState.OTHER_OWNER: f"{marker} belongs to another cluster, {self.detail}",
-            RecordState.FENCED: f"{marker} has the later epoch {self.detail}",
+            RecordState.OTHER_OWNER: f"it belongs to another cluster; to take it over, {remedy}",
+            RecordState.FENCED: f"it has a later epoch; if you reinstalled all hosts, {remedy}",
             RecordState.FAILED: f"the update failed: {self.detail}",
         }.get(self.state, "")
 

@@ -27,6 +27,7 @@ from ..protocol.dns import (
     managed_domains,
 )
 from .hook import NO_DOMAIN, HookPublisher
+from .ownership import record_type
 from .probes import BalancerMonitor
 from .publisher import DomainClient, Publisher, Targets, ZonePublisher
 from .selection import select_balancers
@@ -61,6 +62,15 @@ def _client_factory(settings: DnsSettings) -> Callable[[str], DomainClient]:
 
 def _public_addresses(state: ClusterState, names: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({address for name in names for address in state.balancers[name].public_addresses}))
+
+
+def _with_ipv4(addresses: tuple[str, ...], state: ClusterState, balancers: Mapping[str, BalancerState]) -> tuple[str, ...]:
+    """Add the best IPv4 addresses if there is none. Many clients need one, and resolvers cache its absence for long."""
+    if any(record_type(address) == "A" for address in addresses):
+        return addresses
+    ipv4 = {name: [a for a in host.public_addresses if record_type(a) == "A"] for name, host in state.balancers.items()}
+    best = select_balancers({name: balancers[name] for name in ipv4 if ipv4[name]}) or ipv4
+    return tuple(sorted({*addresses, *(address for name in best for address in ipv4[name])}))
 
 
 class Term:
@@ -110,11 +120,14 @@ class Term:
             # Without a conclusive handshake, a load balancer is neither added nor withdrawn.
             certified = [n for n, host in state.balancers.items() if known.get(n, published & set(host.public_addresses))]
             serving = select_balancers(balancers, () if domain == NO_DOMAIN else certified)
-            records[domain] = _public_addresses(state, serving)
+            records[domain] = _with_ipv4(_public_addresses(state, serving), state, balancers)
             serves_all.intersection_update(serving)
         if self._active not in selected:  # moving a floating IP breaks connections, so it never moves back
             self._active = min(serves_all or selected)
-        return Targets(records=records, addresses=_public_addresses(state, selected), active=self._active)
+        # A domain in conflict lists foreign addresses, and an unconfirmed write may have added any load balancer's.
+        written = (domain.addresses for domain in self._domains.values() if not domain.state.is_foreign)
+        own = frozenset(_public_addresses(state, state.balancers)).union(*written)
+        return Targets(records=records, addresses=_public_addresses(state, selected), active=self._active, deletable=own)
 
     def _publish(self, targets: Targets, desired: Collection[str]) -> None:
         self._publisher = self._publisher or self._create_publisher()

@@ -16,6 +16,7 @@ from ..protocol.dns import DnsSettings, DomainStatus, RecordState
 from .publisher import ProviderError, Targets, retry_delay
 
 TIMEOUT = 30.0  # seconds; below the unit's watchdog
+REPEAT_AFTER = 2 * TIMEOUT  # seconds into a term, by when the former primary's last run has ended
 NO_DOMAIN = "*"  # stands in for the domains if there are none, because a floating IP must move regardless
 _STDERR_TAIL = 65536  # bytes
 _SIGKILL = 9
@@ -66,7 +67,10 @@ def _run(command: tuple[str, ...], environment: dict[str, str], request: bytes, 
 
 
 class HookPublisher:
-    """A `Publisher` that runs the hook at the start of a term and on each change, until it succeeds."""
+    """A `Publisher` that runs the hook at the start of a term and on each change, until it succeeds.
+
+    It runs once more after REPEAT_AFTER, because the former primary's hook may have finished later than this one.
+    """
 
     def __init__(
         self, settings: DnsSettings, *, epoch: int, is_primary: Callable[[], bool], clock: Callable[[], float] = now
@@ -74,8 +78,11 @@ class HookPublisher:
         self._settings, self._epoch, self._is_primary, self._clock = settings, epoch, is_primary, clock
         self._attempted: Targets | None = None
         self._failures, self._retry_at = 0, 0.0
+        self._repeat_at = clock() + REPEAT_AFTER
 
     def publish(self, targets: Targets) -> dict[str, DomainStatus]:
+        if self._clock() >= self._repeat_at:
+            self._attempted, self._repeat_at = None, float("inf")
         is_due = targets != self._attempted or (self._failures > 0 and self._clock() >= self._retry_at)
         if not is_due or not self._is_primary():
             return {}

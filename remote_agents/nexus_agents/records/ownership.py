@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from ..protocol.dns import DnsSettings, DomainStatus, RecordState
 
 MARKER_PREFIX = "heritage=nexus-ops,"
-_MARKER = re.compile(MARKER_PREFIX + r"owner=([^,]+),epoch=([0-9]{1,19})")
+_MARKER = re.compile(MARKER_PREFIX + r"owner=([\w.-]+),epoch=([0-9]{1,19})")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,20 +38,21 @@ def desired_records(addresses: tuple[str, ...], settings: DnsSettings, epoch: in
     return Records(addresses=addresses, ttls=frozenset({settings.ttl}), markers=(marker,))
 
 
-def find_conflict(current: Records, *, owner: str, epoch: int, adopt: bool) -> DomainStatus | None:
+def find_conflict(current: Records, *, owner: str, epoch: int, adopt: bool, adopt_from: str) -> DomainStatus | None:
     """Return why the records must not be changed, or None if they may be.
 
     `adopt` does not override another cluster's ownership, or two clusters would keep replacing each other's records.
+    `adopt_from` does, but only for the one `OWNER/EPOCH` that it names.
     """
     if current.cname:
         return DomainStatus(state=RecordState.CNAME, detail=current.cname)
     for marker in current.markers:
-        match = _MARKER.fullmatch(marker)
-        if match is None or match[1] != owner:
-            other = match[1] if match else "unknown"
-            return DomainStatus(state=RecordState.OTHER_OWNER, addresses=current.addresses, detail=other)
-        if int(match[2]) > epoch:
-            return DomainStatus(state=RecordState.FENCED, addresses=current.addresses, detail=match[2])
+        if (match := _MARKER.fullmatch(marker)) is None:
+            return DomainStatus(state=RecordState.OTHER_OWNER, addresses=current.addresses)
+        writer = f"{match[1]}/{match[2]}"
+        if writer != adopt_from and (match[1] != owner or int(match[2]) > epoch):
+            state = RecordState.FENCED if match[1] == owner else RecordState.OTHER_OWNER
+            return DomainStatus(state=state, addresses=current.addresses, detail=writer)
     if current.addresses and not current.markers and not adopt:
         return DomainStatus(state=RecordState.NOT_ADOPTED, addresses=current.addresses)
     return None

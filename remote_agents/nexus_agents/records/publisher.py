@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from ..common.runtime import now
@@ -42,6 +42,7 @@ class Targets:
     records: Mapping[str, tuple[str, ...]]  # domain -> sorted addresses; empty only for a removed domain
     addresses: tuple[str, ...] = ()  # of the selected load balancers, regardless of certificates
     active: str = ""  # see `DnsStatus.active`
+    deletable: frozenset[str] = field(default=frozenset(), compare=False)  # the addresses that the cluster may have written
 
 
 class Publisher(Protocol):
@@ -87,7 +88,7 @@ class ZonePublisher:
         due = sorted((name for name in attempts if attempts[name].repeat_at <= started), key=lambda n: attempts[n].repeat_at)
         outcomes: dict[str, DomainStatus] = {}
         while due and self._clock() - started < TIME_BUDGET:
-            outcomes |= in_parallel(lambda name: self._try_sync(name, targets.records[name]), due[:BATCH_SIZE])
+            outcomes |= in_parallel(lambda name: self._try_sync(name, targets), due[:BATCH_SIZE])
             del due[:BATCH_SIZE]
         for name, outcome in outcomes.items():
             failures = attempts[name].failures + 1 if outcome.state is RecordState.FAILED else 0
@@ -96,17 +97,21 @@ class ZonePublisher:
         self._attempts = attempts
         return outcomes
 
-    def _try_sync(self, domain: str, addresses: tuple[str, ...]) -> DomainStatus:
+    def _try_sync(self, domain: str, targets: Targets) -> DomainStatus:
         try:
             with closing(self._connect(domain)) as client:
-                return self._sync(client, addresses, adopt=bool(addresses) and domain in self._settings.adopt)
+                return self._sync(client, domain, targets)
         except ProviderError as error:
             return DomainStatus(state=RecordState.FAILED, detail=short_text(str(error)))
 
-    def _sync(self, client: DomainClient, addresses: tuple[str, ...], adopt: bool) -> DomainStatus:
-        current, desired = client.read(), desired_records(addresses, self._settings, self._epoch)
-        if conflict := find_conflict(current, owner=self._settings.owner, epoch=self._epoch, adopt=adopt):
+    def _sync(self, client: DomainClient, domain: str, targets: Targets) -> DomainStatus:
+        settings, addresses = self._settings, targets.records[domain]
+        adopt, adopt_from = (domain in settings.adopt, settings.adopt_from) if addresses else (False, "")
+        current, desired = client.read(), desired_records(addresses, settings, self._epoch)
+        if conflict := find_conflict(current, owner=settings.owner, epoch=self._epoch, adopt=adopt, adopt_from=adopt_from):
             return conflict
+        if not addresses and not targets.deletable.issuperset(current.addresses):  # the domain has moved elsewhere
+            return DomainStatus(state=RecordState.NOT_ADOPTED, addresses=current.addresses)
         if current != desired:
             if not self._is_primary():
                 raise ProviderError("cannot confirm that this host is still the primary")

@@ -28,7 +28,7 @@ from tests.support.consul.real_api import real_consul
 from tests.support.knot import Knot
 from tests.support.local_servers import TIMEOUT, free_ports
 
-from .conftest import APP, ONE, TWO
+from .conftest import APP, FOREIGN, ONE, TWO, V6
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]
 HOSTS = {
@@ -189,4 +189,21 @@ def test_floating_ip_moves_without_a_domain_and_does_not_move_back(cluster: Clus
     for status in ("passing", "critical", "passing"):
         cluster.set_gossip("b1", status)
         cluster.run(RECOVERY_TIME)
-    assert (tmp_path / "runs").read_text().splitlines() == [f"b1 {ONE} {TWO}", f"b2 {TWO}", f"b2 {ONE} {TWO}"]
+    runs = (tmp_path / "runs").read_text().splitlines()  # the third is the repetition after an election
+    assert runs == [f"b1 {ONE} {TWO}", f"b2 {TWO}", f"b2 {TWO}", f"b2 {ONE} {TWO}"]
+
+
+def test_removed_domain_that_was_pointed_elsewhere_keeps_its_records(cluster: Cluster, knot: Knot) -> None:
+    cluster.run()
+    knot.set(APP, "A", FOREIGN)
+    cluster.set_domains()
+    assert (cluster.run(), cluster.status.domains) == ([FOREIGN], {})
+
+
+def test_last_ipv4_address_is_never_withdrawn(cluster: Cluster, knot: Knot) -> None:
+    hosts = {**HOSTS, "b2": replace(HOSTS["b2"], public_addresses=(V6,))}
+    cluster.put(keys.DESIRED_HOSTS, DesiredHosts(range="127.0.0.0/16", hosts=hosts))
+    cluster.put(keys.drain_key("b1"), Drain())
+    assert cluster.run() == [ONE]
+    cluster.set_gossip("b1", "critical")
+    assert (cluster.run(), knot.lookup(APP, "AAAA")) == ([ONE], [V6])

@@ -38,8 +38,17 @@ def test_failure_hides_the_secret_and_is_retried_until_it_succeeds(tmp_path: Pat
     (tmp_path / "fixed").touch()
     at = 1.0
     assert publisher.publish(TARGETS)[APP].state is RecordState.SYNCED
-    at = 1000.0
+    at = 50.0
     assert publisher.publish(replace(TARGETS, records={APP: (ONE,)})) == {}
+
+
+def test_new_primary_repeats_it_once_to_undo_a_late_run_of_its_predecessor() -> None:
+    at, runs = 0, []
+    publisher = HookPublisher(hook("true"), epoch=2, is_primary=lambda: True, clock=lambda: at)
+    for at in range(0, 1000, 10):
+        if publisher.publish(Targets(records={APP: (ONE,)})):
+            runs.append(at)
+    assert runs == [0, 60]
 
 
 def test_former_primary_does_not_run_it() -> None:

@@ -31,7 +31,8 @@ def publisher(
 
 
 def publish(knot: Knot, domain: str, *addresses: str, **options: Any) -> DomainStatus:
-    return publisher(knot, **options).publish(Targets(records={domain: addresses}))[domain]
+    targets = Targets(records={domain: addresses}, deletable=frozenset({ONE, TWO, V6, FOREIGN}))
+    return publisher(knot, **options).publish(targets)[domain]
 
 
 @pytest.mark.parametrize("domain", [APP, "shop.test", "*.shop.test", "a.b.eu.shop.test", "other.test"])
@@ -59,8 +60,18 @@ def test_foreign_records_are_replaced_only_with_adopt(knot: Knot, kind: str, val
 
 def test_another_clusters_records_are_never_changed(knot: Knot) -> None:
     publish(knot, APP, FOREIGN, owner="staging")
-    expected = DomainStatus(state=RecordState.OTHER_OWNER, addresses=(FOREIGN,), detail="staging")
+    expected = DomainStatus(state=RecordState.OTHER_OWNER, addresses=(FOREIGN,), detail="staging/1")
     assert publish(knot, APP, ONE, epoch=9, adopt=(APP,)) == publish(knot, APP) == expected
+
+
+@pytest.mark.parametrize("owner", ["old", "prod"], ids=["new cluster", "reinstalled hosts"])
+def test_records_of_a_predecessor_are_adopted_only_as_reported(knot: Knot, owner: str) -> None:
+    publish(knot, APP, FOREIGN, owner=owner, epoch=7)
+    reported = publish(knot, APP, ONE, adopt=(APP,)).detail
+    assert not publish(knot, APP, ONE, adopt_from=f"{owner}/6").state.is_ok
+    assert not publish(knot, APP, adopt_from=reported).state.is_ok  # a removal adopts nothing
+    assert publish(knot, APP, ONE, adopt_from=reported).state is RecordState.SYNCED
+    assert knot.lookup(ownership_name(APP), "TXT") == ["heritage=nexus-ops,owner=prod,epoch=1"]
 
 
 @pytest.mark.parametrize("target", ["cdn.invalid", "missing.shop.test"])
@@ -80,7 +91,7 @@ def test_answers_from_a_wildcard_are_not_the_domains_records(knot: Knot, kind: s
 def test_new_primary_fences_the_old_one_even_without_a_change(knot: Knot) -> None:
     publish(knot, APP, ONE, epoch=9)
     publish(knot, APP, ONE, epoch=10)
-    assert publish(knot, APP, TWO, epoch=9) == DomainStatus(state=RecordState.FENCED, addresses=(ONE,), detail="10")
+    assert publish(knot, APP, TWO, epoch=9) == DomainStatus(state=RecordState.FENCED, addresses=(ONE,), detail="prod/10")
 
 
 @pytest.mark.parametrize("existing", [(), (ONE,)])
