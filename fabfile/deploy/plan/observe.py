@@ -18,7 +18,6 @@ from ...facts.identity import consul_address, hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
-from ...network.timing import Distance, distances_of
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -27,6 +26,7 @@ from .compatibility import check_consul_version_change
 
 if TYPE_CHECKING:
     from ...health.capacity import Workload
+    from ...network.timing import Distance
     from .planner import DeployPlan
 
 _LINK_TIMEOUT = 3.0  # seconds
@@ -86,6 +86,7 @@ def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tupl
         return ()
     from ...network.links import measure_links
     from ...network.sampling import sample_links
+    from ...network.timing import distances_of
 
     addresses = {name: address for name in on_mesh if (address := consul_address(facts[name]))}
     targets = sample_links(list(addresses), [host.name for host in cluster.hosts_with_role("manager")])
