@@ -1,7 +1,7 @@
 """Predict where the primary will place services, by running its planner until nothing changes.
 
 This is the only module of an agent that the operator's commands import, so that `plan` and `doctor` apply the same rules
-as the primary. It assumes that every instance becomes healthy, and that all services are updated at the same time.
+as the primary. It assumes that every instance becomes healthy, and that only `depends_on` delays an update.
 """
 
 from __future__ import annotations
@@ -65,25 +65,48 @@ def forecast(
     volumes = {name: VolumePlacement(host) for name, host in (volume_hosts or {}).items()}
     with_jobs = desired_services(specs, counts or {})
     desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
-    stop_first = set[str]()
+    stop_first, blocked = set[str](), dict[str, Shortage]()
+    awaited = {name for spec in specs.values() for name in spec.depends_on if name in desired}
     for _ in range(MAX_STEPS):
         revisions = {host: {name: spec.revision for name, spec in on_host.items()} for host, on_host in assigned.items()}
         instances = {(n, h): Instance(r, passing=True) for h in workers.keys() - dead for n, r in revisions[h].items()}
         observed = ObservedState(workers, revisions, instances, volume_placements=volumes)
         observed = replace(observed, claims=ClaimTracker().update(observed, assigned, specs, {}))
-        plan = plan_placement(observed, desired)
+        live = [spec for host in sorted(workers.keys() - dead) for spec in assigned[host].values()]
+        held, pending = _held_versions(specs, live, awaited)
+        plan = plan_placement(observed, desired | desired_services(held, counts or {}))
         if not plan.actions:
-            break
+            if not held:
+                break
+            # The primary stops here. Continue without the order, to check the dependents too.
+            blocked, awaited = {name: s for name, s in plan.shortages.items() if name in pending}, set()
         for action in plan.actions:
             if action.kind == "remove":
                 del assigned[action.host][action.instance]
                 continue
-            assigned[action.host][action.instance] = replace(specs[action.service], slot=action.slot)
+            assigned[action.host][action.instance] = replace(
+                held.get(action.service, specs[action.service]), slot=action.slot
+            )
             if action.kind == "replace" and desired[action.service].can_overlap:
                 stop_first.add(action.service)
-    shortages, memory = dict(plan.shortages), MemoryBudget(observed, desired)
+    shortages, memory = {**plan.shortages, **blocked}, MemoryBudget(observed, desired)
     for name in with_jobs.keys() - desired.keys():
         if shortage := plan_one_off(replace(with_jobs[name], count=1), observed, with_jobs).shortage:
             shortages[name] = shortage
     free = {name: memory.free(name) for name, w in workers.items() if w.alive and w.allocatable_mb is not None}
     return Forecast(assigned, shortages, frozenset(stop_first), free)
+
+
+def _held_versions(
+    specs: Mapping[str, ServiceSpec], live: Collection[ServiceSpec], awaited: set[str]
+) -> tuple[dict[str, ServiceSpec], set[str]]:
+    """Return the old versions that stay until a dependency is deployed, and those of `awaited` that are not deployed yet."""
+    services = [spec for spec in live if spec.name in specs and not specs[spec.name].is_job]
+    old = {spec.name: spec for spec in services if spec.revision != specs[spec.name].revision}
+    started = {spec.name for spec in services if spec.revision == specs[spec.name].revision}
+    pending = {name for name in awaited if not specs[name].replicas.is_zero and (name in old or name not in started)}
+    return {
+        name: replace(spec, replicas=specs[name].replicas, labels=specs[name].labels)
+        for name, spec in old.items()
+        if name not in started and not specs[name].rolled_back_from and pending.intersection(specs[name].depends_on)
+    }, pending

@@ -198,3 +198,10 @@ def check_random_changes(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_no_worker_is_overloaded_and_each_service_is_complete_or_has_a_reason(seed: int) -> None:
     check_random_changes(seed)
+
+
+@pytest.mark.parametrize(("db", "web", "waiting"), [(300, 100, ["db"]), (100, 300, []), (300, 900, ["db", "web"])])
+def test_forecast_updates_a_dependency_first(db: int, web: int, waiting: list[str]) -> None:
+    old = service("db", 200) | service("web", 200)
+    new = service("db", db, revision="r2") | service("web", web, revision="r2", depends_on=("db",))
+    assert sorted(forecast(hosts(a=460), new, {"a": old}).shortages) == waiting
