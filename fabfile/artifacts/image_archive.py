@@ -20,6 +20,7 @@ from ..common.errors import NexusError
 from ..config.model.image import LocalImage
 
 _CHUNK_SIZE = 1 << 17
+_MAX_JSON_BYTES = 8 << 20  # for the manifest and the configuration, which are read into memory
 _GZIP_LEVEL = 1  # the fastest level, which outruns most networks; higher levels gain little on most layers
 
 
@@ -30,8 +31,10 @@ class ImageArchive:
         """Read the manifest in `file`. Raises NexusError if the file is not an archive of `image`."""
         self._image, self._file, self._lock = image, file, Lock()
         try:
-            with tarfile.open(file) as tar:
+            with tarfile.open(file, "r:") as tar:
                 self._config, self._layers = self._read_manifest(tar)
+                for name in self._layers.values():  # an archive from a worker may be forged
+                    _open_member(tar, _resolve_member(tar, name))
         except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
             raise NexusError(f"cannot read the output of docker save {image.local_name}: {error}") from error
 
@@ -102,14 +105,17 @@ def _resolve_member(tar: tarfile.TarFile, name: str) -> tarfile.TarInfo:
 
 
 def _open_member(tar: tarfile.TarFile, member: tarfile.TarInfo) -> IO[bytes]:
-    file = tar.extractfile(member)
+    file = tar.extractfile(member) if member.isreg() and not member.issparse() else None
     if file is None:
-        raise ValueError(f"{member.name} is not a regular file")
+        raise ValueError(f"{member.name!r} is not a regular file")
     return file
 
 
 def _read_member(tar: tarfile.TarFile, name: str) -> bytes:
-    return _open_member(tar, _resolve_member(tar, name)).read()
+    member = _resolve_member(tar, name)
+    if member.size > _MAX_JSON_BYTES:
+        raise ValueError(f"{name!r} is too large")
+    return _open_member(tar, member).read()
 
 
 def _copy(reader: IO[bytes], writer: gzip.GzipFile) -> None:

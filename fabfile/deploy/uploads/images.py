@@ -11,7 +11,9 @@ import zlib
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import IO
 
 from ...artifacts import docker
 from ...artifacts.build_context import read_context
@@ -118,20 +120,23 @@ def _copy_from_worker(fleet: Fleet, item: WorkerImage, temporary: Path, progress
         image = replace(parse_local_image(image_repository(item.name), inspected), name=item.name)
         if not all(re.fullmatch("sha256:[0-9a-f]+", layer) for layer in image.layers):  # they become file names here
             raise ValueError("invalid layer digest")
+
+    def write(writer: IO[bytes], chunk: bytes) -> None:
+        if writer.write(chunk) and shutil.disk_usage(temporary).free < _MIN_FREE_BYTES:
+            raise HostError(item.origin, f"its image does not fit in {temporary.parent}", "free space, or set TMPDIR")
+
     with compressed.open("wb") as writer:
-
-        def write(chunk: bytes) -> None:
-            if writer.write(chunk) and shutil.disk_usage(temporary).free < _MIN_FREE_BYTES:
-                raise HostError(item.origin, f"its image does not fit in {temporary.parent}", "free space, or set TMPDIR")
-
         result = remote.run(
-            ["sh", "-c", 'docker save "$1" | gzip -1', "save", item.name], limit=_STREAM_LIMIT, on_chunk=write
+            ["sh", "-c", 'docker save "$1" | gzip -1', "save", item.name],
+            limit=_STREAM_LIMIT,
+            on_chunk=partial(write, writer),
         )
     if result.code:
         raise command_error(remote.host, result)
     try:
         with gzip.open(compressed) as reader, file.open("wb") as writer:
-            shutil.copyfileobj(reader, writer)
+            while chunk := reader.read(1 << 20):
+                write(writer, chunk)
     except (OSError, EOFError, zlib.error) as error:
         raise HostError(
             item.origin, f"cannot unpack its image: {error}", f"check the free space in {temporary.parent}"

@@ -65,3 +65,21 @@ def test_mismatched_or_unreadable_archive_is_refused(tmp_path: Path) -> None:
     (tmp_path / "saved.tar").write_bytes(b"not a tar")
     with pytest.raises(NexusError, match="cannot read"):
         ImageArchive(IMAGE, tmp_path / "saved.tar")
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "size"),
+    [
+        ("1/layer.tar", tarfile.DIRTYPE, 0),
+        ("1/layer.tar", tarfile.SYMTYPE, 0),
+        ("1/layer.tar", tarfile.GNUTYPE_SPARSE, 0),
+        ("c.json", tarfile.REGTYPE, 9 << 20),
+    ],
+)
+def test_forged_archive_is_refused_before_any_upload(name: str, kind: bytes, size: int, tmp_path: Path) -> None:
+    file, info = write_saved_image(tmp_path, oci=False), tarfile.TarInfo(name)
+    info.type, info.size, info.linkname = kind, size, "layer.tar"
+    with tarfile.open(file, "a") as tar:
+        tar.addfile(info, io.BytesIO(CONFIG.ljust(size)))
+    with pytest.raises(NexusError, match="cannot read"):
+        ImageArchive(IMAGE, file)
