@@ -14,8 +14,9 @@ from ...config.model.image import LOCAL_IMAGE_REGISTRY, host_arch
 from ...config.model.service import Published, Service, Services
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
+from ..desired.services import can_run_on
 from . import model
-from .variants import images_of, with_variants
+from .variants import host_architectures, images_of, with_variants
 
 _TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
 
@@ -47,10 +48,12 @@ def with_registry_architectures(
     specs = (*(published.needed or ()), *published.services.values(), *services)
     pulled = {image for s in services for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/")}
     known = {image: builds for spec in specs for image, builds in spec.variants.items() if image in pulled}
+    arches = host_architectures(facts, published)
     for service in (s for s in services if s.image):
         hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
         ready = [name for name in hosts if facts[name].docker == "ready" or name in docker_installs]
-        if not ready or len({facts[name].arch for name in hosts}) < 2:
+        workers = (host.name for host in fleet.cluster.hosts if can_run_on(service, host, published.volume_hosts))
+        if not ready or len({arches[name] for name in workers if name in arches}) < 2:
             continue
         for image in sorted(pulled.intersection(images_of(service)) - known.keys()):
             lookup = _query_registry(fleet, ready[0], image)

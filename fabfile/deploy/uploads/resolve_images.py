@@ -88,7 +88,7 @@ def _resolve_local_images(
     for warning in find_anonymous_volume_warnings(services, volumes):
         report(f"warning: {warning}")
     summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local)
-    plan = replace(_plan_transfers(fleet, builder, required, facts), summary_lines=summary)
+    plan = replace(_plan_transfers(fleet, builder, required, facts, published), summary_lines=summary)
     return with_variants(model.with_images(services, names), variants), plan
 
 
@@ -98,7 +98,11 @@ def _summarize(service: Service, name: str, architectures: Collection[str]) -> s
 
 
 def _plan_transfers(
-    fleet: Fleet, builder: ImageBuilder, required: Mapping[str, Collection[str]], facts: Mapping[str, Facts]
+    fleet: Fleet,
+    builder: ImageBuilder,
+    required: Mapping[str, Collection[str]],
+    facts: Mapping[str, Facts],
+    published: Published | None,
 ) -> ImagePlan:
     """Decide where each host gets the images that it lacks. `required` has the image names of each host."""
     from .images import find_missing_images
@@ -114,10 +118,12 @@ def _plan_transfers(
         if any(name in missing[host] for host in hosts)
     }
     builder.find_earlier(ids.values())
-    uploads, from_workers = [], []
+    uploads, from_workers, deployed = [], [], published_variants(published)
     for (name, arch), build_id in ids.items():
         lacking = tuple(host for host in users[name, arch] if name in missing[host])
-        holders = [host for host in users[name, arch] if host not in lacking]
+        # Only the builder can provide a new build, or any worker could supply its own by claiming to have it.
+        origins = users[name, arch] if arch in deployed.get(name, ()) else users[name, arch][:1]
+        holders = [host for host in origins if host not in lacking]
         if image := builder.local.get(build_id):
             if image.arch == arch:  # an older release did not record the architecture
                 uploads.append((replace(image, name=name), lacking))

@@ -17,7 +17,7 @@ from ...config.model.service import ARCH_PLACEHOLDER, Published, Service, Servic
 from ...facts.model import Facts
 from ..desired.services import can_run_on
 from .build_sources import SourcePacker
-from .variants import Builds, name_version, published_variants
+from .variants import Builds, host_architectures, name_version, published_variants
 
 
 def build_source_variants(
@@ -63,10 +63,9 @@ def build_source_variants(
 
 def _needed_architectures(service: Service, cluster: Cluster, facts: Mapping[str, Facts], published: Published) -> set[str]:
     """Return the architectures of the service's workers, including unreachable ones, or else those of all hosts."""
-    by_host = {name: host.architecture for name, host in published.hosts.hosts.items()} if published.hosts else {}
-    by_host |= {name: fact.arch for name, fact in facts.items() if fact.arch}
+    by_host = host_architectures(facts, published)
     eligible = (by_host.get(host.name) for host in cluster.hosts if can_run_on(service, host, published.volume_hosts))
-    return set(filter(None, eligible)) or set(filter(None, by_host.values()))
+    return set(filter(None, eligible)) or set(by_host.values())
 
 
 def _build(service: Service, architectures: Collection[str], packer: SourcePacker, known: Mapping[str, Builds]) -> Service:

@@ -14,6 +14,7 @@ from nexus_agents.protocol.spec import ServiceSpec, content_hash
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.service import Published, Service, Services
+from ...facts.model import Facts
 
 Builds = Mapping[str, str]  # architecture -> the ID of its build, which ends in a digest
 Variants = Mapping[str, Builds]  # by the name that the builds have on the workers
@@ -27,6 +28,13 @@ def published_variants(published: Published | None) -> dict[str, Builds]:
         for name in (*images_of(spec), *spec.variants):
             known[name] = {**spec.variants.get(name, {}), **known.get(name, {})}
     return known
+
+
+def host_architectures(facts: Mapping[str, Facts], published: Published) -> dict[str, str]:
+    """Return the known architectures by host, including those of unreachable hosts."""
+    hosts = published.hosts.hosts if published.hosts else {}
+    known = {name: host.architecture for name, host in hosts.items() if host.architecture}
+    return known | {name: fact.arch for name, fact in facts.items() if fact.arch}
 
 
 def images_of(spec: ServiceSpec) -> list[str]:

@@ -19,6 +19,7 @@ from fabfile.deploy.uploads.registry_images import Lookup
 from fabfile.deploy.uploads.resolve_images import resolve_service_images
 from fabfile.deploy.uploads.variants import name_version, published_variants
 from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
@@ -162,3 +163,18 @@ def test_release_image_needs_a_common_architecture(project: Project, monkeypatch
     monkeypatch.setattr(registry_images, "_query_registry", lambda _f, _h, image: Lookup(architectures=(image,)))
     with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("web", *BOTH)):
         project.deploy(*FACTS, services="web: {image: amd64, release: [up], release_image: arm64}")
+
+
+def test_worker_cannot_supply_a_new_version_by_claiming_to_have_it(project: Project) -> None:
+    spec, _ = project.deploy(*FACTS)
+    project.published, project.stored = Published(), {("a1", str(spec.image))}
+    assert [image.description for image in project.deploy(*FACTS)[1].from_workers] == [
+        f"{spec.image}: build for arm64 on a2"
+    ]
+
+
+def test_registry_is_queried_for_an_unreachable_worker(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry_images, "_query_registry", lambda *_: Lookup(architectures=("amd64",)))
+    hosts = {"a1": ClusterHost(address="198.19.1.1", roles=("worker",), architecture="arm64")}
+    project.published = Published(hosts=DesiredHosts(range="198.19.0.0/16", hosts=hosts))
+    assert project.deploy("x1", services="web: {image: nginx}")[0].architectures == ("amd64",)
