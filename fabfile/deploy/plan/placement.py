@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -42,14 +43,21 @@ def check_placement(plan: DeployPlan, published: Published, current: Workload | 
             if name in plan.retries or specs[name] != published.services.get(name)
         )
         notes += (f"{name} will wait: {shortage.describe()}" for name, shortage in sorted(forecast.shortages.items()))
-        notes += (f"{h}: {text}" for h, text in replace(planned, assignments=forecast.assignments).overcommitted().items())
+        settled = replace(planned, assignments=forecast.assignments)
+        notes += (f"{host}: {text}" for host, text in settled.overcommitted().items())
+        notes += (*_revert_notes(current, settled), *_limit_notes(published, planned))
     return tuple(f"! {note}" for note in notes)
 
 
 def _refuse_added_shortages(plan: DeployPlan, published: Published, planned: Workload) -> None:
     """Compare with the published services on the same hosts, so that a lost or smaller host never blocks a deploy."""
     hosts = desired_hosts(plan.cluster, plan.secrets, plan.addresses, plan.facts, published.hosts, selected=plan.facts).hosts
+    # An image is built for the architecture of unreachable workers only once one of them is back.
+    absent = {host.architecture for name, host in hosts.items() if name not in plan.facts and host.architecture}
     after = replace(planned.recovered(), hosts=hosts)
+    built = {service.image for service in plan.services if service.image_build}
+    for spec in (spec for spec in planned.specs.values() if spec.image in built and spec.architectures):
+        after = after.with_spec(replace(spec, architectures=tuple(sorted(absent.union(spec.architectures)))))
     added = added_shortages(replace(after, specs=published.services).forecast().shortages, after.forecast().shortages)
     if added and plan.services.source:
         errors = (_shortage_error(service, added[service.name]) for service in plan.services if service.name in added)
@@ -64,6 +72,30 @@ def _shortage_error(service: Service, shortage: Shortage) -> ValidationError:
     if service.memory_mb:
         return service.error_at(("memory",), text)
     return service.error_at((), f"{text}; {shortage.request_mb} MiB is the default without `memory`")
+
+
+def _revert_notes(current: Workload, settled: Workload) -> Iterator[str]:
+    """Yield a note for each update that releases memory which its previous version could not get back."""
+    running = {spec.name for specs in current.assignments.values() for spec in specs.values()}
+    for name in sorted(running & current.specs.keys() & settled.specs.keys()):
+        old, new = current.specs[name], settled.specs[name]
+        if request_mb(new) < request_mb(old) and not new.is_job:
+            reverted = settled.with_spec(replace(old, replicas=new.replicas))
+            if shortage := reverted.forecast().shortages.get(name):
+                yield f"a revert of {name} may not fit: {shortage.describe()}"
+
+
+def _limit_notes(published: Published, planned: Workload) -> Iterator[str]:
+    """Yield a note for each new or lower limit on running services whose real size is unknown."""
+    before = {name: host.allocatable_mb for name, host in published.hosts.hosts.items()} if published.hosts else {}
+    for name, host in sorted(planned.hosts.items()):
+        assigned = {spec.name for spec in planned.assignments.get(name, {}).values()}
+        unsized = sorted(s.name for s in planned.specs.values() if s.name in assigned and not s.memory_mb)
+        if unsized and host.allocatable_mb and host.allocatable_mb < (before.get(name) or math.inf):
+            yield (
+                f"{name}: services will be limited to {host.allocatable_mb} MiB of memory in total; "
+                f"check the usage of those without `memory`: {', '.join(unsized)}"
+            )
 
 
 def _failover_notes(spec: ServiceSpec, hosts: Mapping[str, ClusterHost]) -> Iterator[str]:

@@ -128,3 +128,25 @@ def test_architecture_can_remove_failover_or_every_worker() -> None:
     assert "no failover" in note
     with pytest.raises(InputError, match="armv7"):
         check_placement(with_architectures(make_plan(), "armv7"), Published(), Workload())
+
+
+def test_outage_of_an_architecture_does_not_block_a_new_build() -> None:
+    keys = ("memory: 400M", "replicas: 3")
+    published, workload = deployed(with_architectures(make_plan(*keys), "amd64", "arm64"))
+    plan = with_architectures(make_plan(*keys, "build: .", version=2), "amd64")
+    plan = replace(plan, facts={name: fact for name, fact in plan.facts.items() if name != "w1"}, host_plans={})
+    assert any("will wait" in note for note in check_placement(plan, published, replace(workload, dead=frozenset({"w1"}))))
+
+
+@pytest.mark.parametrize(("w1_kb", "is_noted"), [(24 * GIB, False), (12 * GIB, True)])
+def test_update_whose_revert_would_not_fit_is_pointed_out(w1_kb: int, is_noted: bool) -> None:
+    notes = check_placement(make_plan("memory: 2G", w1_kb=w1_kb), *deployed(make_plan("memory: 20G")))
+    assert any("revert" in note and "20480 MiB" in note for note in notes) == is_noted
+
+
+def test_new_or_lower_limit_on_services_without_memory_is_pointed_out() -> None:
+    published, workload = deployed(make_plan())
+    assert check_placement(make_plan(), published, workload) == ()
+    for plan, before in ((make_plan(), replace(published, hosts=None)), (make_plan(w1_kb=GIB // 2), published)):
+        [note] = check_placement(plan, before, workload)
+        assert all(part in note for part in ("w1", "web", f"{plan.hosts_to_publish(None).hosts['w1'].allocatable_mb} MiB"))
