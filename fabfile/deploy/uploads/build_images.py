@@ -59,7 +59,7 @@ class ImageBuilder:
         for service in services:
             build = service.image_build or recipes.get(_reference(service))
             groups.setdefault(repr((_reference(service), build)), []).append(replace(service, image_build=build))
-        names = {}
+        names: dict[str, str] = {}
         for group in groups.values():
             first = group[0]
             if first.image_build:
