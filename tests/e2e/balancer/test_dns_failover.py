@@ -46,7 +46,7 @@ def site(services_lab: Lab) -> Iterator[Site]:
         settings = dns.inventory_line(ttl=2, adopt=[ADOPTED]) + ca.inventory_line()
         lab.inventory.write_text(before.replace("[worker]", "[worker, loadbalancer]") + settings)
         try:
-            output = lab.deploy()
+            output = lab.inv_ok("deploy", "--yes", timeout=600)  # installs packages
             assert f"+ {NEW} → {', '.join(BALANCERS.values())}" in output
             assert dns.key not in output
             site = Site(lab, dns, ca)
