@@ -118,6 +118,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.STALE_REPORTS,
         keys.NETWORK_TABLE,
         keys.confirmation_key("w1", "router"),
+        keys.DNS_STATUS,
         keys.ADDRESS_LEDGER,
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
