@@ -198,11 +198,19 @@ GUARANTEES: Mapping[str, Guarantee] = {
         Guarantee(
             "P15",
             "a start-first update, revert or restart never takes a service below its desired number of healthy instances; "
-            "the host network is not covered",
+            "the host network, and a service of which no further copy fits in memory, are not covered",
             checked_by=(),
             invariants=("check_rollout_keeps_healthy_count", "check_restart_ends"),
             mutants=("start-first update replaces a healthy replica in place",),
             drills=("bad-release",),
+        ),
+        Guarantee(
+            "P16",
+            "a failover or an update never adds an instance to a worker that lacks the memory that it requests",
+            checked_by=(),
+            invariants=("check_instances_fit_in_memory",),
+            mutants=("running instances are not counted against a worker's memory",),
+            drills=("stop-host",),
         ),
     )
 }

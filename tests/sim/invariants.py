@@ -14,11 +14,24 @@ from typing import TYPE_CHECKING, Any
 
 from fabfile.health.history import ELECTED, check_history, from_first_election, parse_actions, parse_event
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.capacity import DEFAULT_REQUEST_MB
 
 from .agents import loaded
 from .observed import is_in_service, network_state, started_instances, stored_services
 from .scheduler import WALL_START
-from .services import BALANCER, JOB, PORT, ROUTED_SERVICES, START_FIRST_SERVICE, TTL_SERVICE, WORKERS, domain
+from .services import (
+    BALANCER,
+    JOB,
+    LARGE_MB,
+    LARGE_SERVICE,
+    PORT,
+    ROUTED_SERVICES,
+    START_FIRST_SERVICE,
+    TTL_SERVICE,
+    WORKER_MB,
+    WORKERS,
+    domain,
+)
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -326,6 +339,13 @@ def check_rollout_keeps_healthy_count(history: History, commit: Any) -> str | No
     return None
 
 
+def check_instances_fit_in_memory(history: History, start: Any) -> str | None:
+    host, instance = start
+    running = {instance, *(name for name, unit in host.units.items() if unit.active != "inactive")}
+    used = sum(LARGE_MB if keys.service_of(name) == LARGE_SERVICE else DEFAULT_REQUEST_MB for name in running)
+    return f"{host.name} starts {instance}, and then needs {used} of {WORKER_MB} MiB" if used > WORKER_MB else None
+
+
 def check_restart_ends(history: History, _: Any) -> str | None:
     entry = history.cluster.raft.committed_state.kv.get(keys.restart_request_key(START_FIRST_SERVICE))
     return "a restart request is still active" if entry and "failure" not in entry.decoded() else None
@@ -511,4 +531,5 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
     ),
     "P14": (("end", check_replicas_are_spread),),
     "P15": (("commit", check_rollout_keeps_healthy_count), ("end", check_restart_ends)),
+    "P16": (("start", check_instances_fit_in_memory),),
 }

@@ -345,6 +345,16 @@ MUTANTS = (
         workers=True,
         faults=ROLLOUTS,
     ),
+    Mutant(
+        "running instances are not counted against a worker's memory",
+        "orchestrator.placement.memory",
+        "MemoryBudget.__init__",
+        "observed.claims.items()",
+        "()",
+        ("P16",),
+        workers=True,
+        faults=(Fault(20.0, "power-off-worker", "w1", 30.0),),
+    ),
 )
 
 

@@ -19,6 +19,8 @@ from .scheduler import WALL_START
 from .services import (
     BROKEN,
     JOB,
+    LARGE_MB,
+    LARGE_SERVICE,
     MANAGERS,
     ROUTED_SERVICES,
     START_FIRST_SERVICE,
@@ -91,6 +93,7 @@ class Operator:
             api = with_release(service(START_FIRST_SERVICE, self.revision, min=count, max=count))
             specs += [replace(api, revision=api.revision + BROKEN) if broken else api, service(TTL_SERVICE, 1, "ttl")]
             specs += [with_release(with_volume(service("db", self.revision))), with_volume(service("backup", 1, "ttl"))]
+            specs += [replace(service(LARGE_SERVICE, self.revision, min=3, max=3), memory_mb=LARGE_MB)]
             specs += [as_job(service(JOB, self.revision, "ttl", min=0, max=0))]
         self.write(keys.DESIRED_SERVICES, DesiredServices(digest=str(self.revision), services={s.name: s for s in specs}))
 

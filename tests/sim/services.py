@@ -18,6 +18,8 @@ VOLUME = "data"  # shared by the services db and backup
 JOB = "report"  # runs every minute
 TTL_SERVICE = "job"  # a service without its own health check
 START_FIRST_SERVICE = "api"
+LARGE_SERVICE = "cache"  # a worker has the memory for only one instance, so it stops first and cannot fail over
+LARGE_MB, WORKER_MB = 2000, 3500
 BROKEN = "-broken"  # ends a revision that crashes before it passes its check
 RANGE = "10.77.0.0/16"
 PORT = 8080  # used by every service
@@ -31,7 +33,11 @@ def address(host: str) -> str:
 def desired_hosts(balancer: bool) -> DesiredHosts:
     """Return the hosts as a deploy would publish them. Workers are listed even if they are not simulated."""
     roles = {"manager": MANAGERS, "worker": WORKERS, "loadbalancer": non_managers(False, balancer)}
-    hosts = {name: ClusterHost(address=address(name), roles=(role,)) for role, names in roles.items() for name in names}
+    hosts = {
+        name: ClusterHost(address=address(name), roles=(role,), allocatable_mb=WORKER_MB)
+        for role, names in roles.items()
+        for name in names
+    }
     return DesiredHosts(range=RANGE, hosts=hosts)
 
 
