@@ -12,7 +12,6 @@ from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
 from ..console.terminal import create_console
 from ..console.verbosity import is_verbose
-from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 
@@ -129,6 +128,8 @@ def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
 
 
 def _timing_lines(plan: DeployPlan) -> Iterator[str]:
+    from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
+
     if plan.timing is None:
         return
     if plan.timing != (before := plan.deployed_timing or LAN):
