@@ -281,7 +281,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "with `dns`, the load balancers accept connections at their public addresses",
         Severity.BROKEN,
         "{what}",
-        "open TCP ports 80 and 443 at the provider, or correct `public` in hosts.yml",
+        "open TCP ports 80 and 443 at the provider\nor correct `public` in hosts.yml",
         kind=ProblemKind.PUBLIC_PORT_CLOSED,
     ),
     Check(
