@@ -53,6 +53,8 @@ def test_every_service_key_maps_to_model_field() -> None:
     derived -= {"slot", "address", "internal", "routed", "restart_id", "restart_after", "awaited_releases", "exclusive"}
     assert derived == {
         "secret_paths",
+        "architectures",
+        "variants",
         "name",
         "options",
         "home_paths",

@@ -35,7 +35,7 @@ def with_identity(content: bytes | None) -> Facts:
 
 def test_identity_written_by_deploy_is_read_back() -> None:
     assert read_identities({"m1": facts_for(desired_manifest("m1")), "new": bare_facts()}) == {
-        "m1": HostIdentity("prod", "0123456789abcdef", 3, 1, ("manager",), "m1", "10.77.0.0/16", SPEC_FORMAT)
+        "m1": HostIdentity("prod", "0123456789abcdef", 3, 1, ("manager",), "m1", "10.77.0.0/16", SPEC_FORMAT, "lan")
     }
 
 
