@@ -1,4 +1,4 @@
-"""Apply the timing profile to Consul's autopilot, which reads its configuration file only when a cluster bootstraps."""
+"""Configure Consul's autopilot, which reads its configuration file only when a cluster bootstraps."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from ...ssh.remote import Remote
 _PATH = "/v1/operator/autopilot/configuration"
 
 
-def configure_autopilot(servers: Iterable[Remote], profile: TimingProfile) -> bool:
-    """Set the profile's contact threshold and keep all other settings. Returns False if no server accepts it."""
+def configure_autopilot(servers: Iterable[Remote], profile: TimingProfile, managers: int) -> bool:
+    """Set the contact threshold, and the number of `managers` below which dead servers are not removed.
+
+    All other settings are kept. Returns False if no server accepts the change.
+    """
+    settings = {"LastContactThreshold": f"{profile.last_contact:g}s", "MinQuorum": managers}
 
     def update(consul: Consul) -> bool | None:
         if not consul.status.leader():  # the request would wait for one
             return None
-        settings = {**consul.request("GET", _PATH), "LastContactThreshold": f"{profile.last_contact:g}s"}
-        consul.request("PUT", _PATH, settings)
+        consul.request("PUT", _PATH, consul.request("GET", _PATH) | settings)
         return True
 
     try:

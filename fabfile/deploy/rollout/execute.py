@@ -143,7 +143,7 @@ def roll_out(
                     raise TimingChangedError(distances)
             gates.after(wave)
         if not (has_autopilot or _sync_autopilot(fleet.select(plan.reachable_managers()), plan)):
-            progress.notice("managers", "cannot apply the timing profile to Consul's autopilot; the next change retries")
+            progress.notice("managers", "cannot configure Consul's autopilot; the next change to a manager retries")
         verified = _verify_hosts(fleet, plan)
         if plan.levels and len(plan.host_plans) == len(plan.cluster.hosts):  # a rollback has no levels
             Vault(plan.cluster.state).release_subnets(plan.cluster)
@@ -179,10 +179,13 @@ def roll_out(
 
 
 def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
-    """Return whether autopilot has the plan's profile now. LAN is Consul's default, and needs no request."""
-    if plan.timing is None or {plan.timing, plan.deployed_timing} <= {LAN, None}:
+    """Return whether autopilot has the plan's profile and number of managers now."""
+    managers = [host.name for host in plan.cluster.hosts if host.has_role("manager")]
+    # A new number changes every manager's files. A new cluster reads it from them, and LAN is Consul's default.
+    may_resize = plan.running_managers() and any(not p.is_empty for n, p in plan.host_plans.items() if n in managers)
+    if plan.timing is None or (not may_resize and {plan.timing, plan.deployed_timing} <= {LAN, None}):
         return True
-    return bool(servers) and configure_autopilot(servers, plan.timing)
+    return bool(servers) and configure_autopilot(servers, plan.timing, len(managers))
 
 
 def _withdraw_former_balancers(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:

@@ -108,6 +108,7 @@ def test_single_host_grows_to_three_and_five_managers(one_host: Lab) -> None:
             lab.inventory.write_text(head + _hosts_section(managers))
             lab.deploy()
             assert voters(lab) == set(managers)
+            assert f"MinQuorum = {len(managers)}" in lab.consul("m1", "operator autopilot get-config")
             lab.wait_healthy()
         eventually(lambda: len(load.samples) > 50)
     assert not load.failed(), load.failed()[:5]
