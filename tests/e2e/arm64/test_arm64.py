@@ -28,6 +28,18 @@ NODE = compose.Node("arm64", "127.0.7.8", "198.18.7.18", users=("root",))
 IMAGE = f"{compose.PROJECT}-arm64:2"  # a separate repository, because the lab prunes the node image's
 EMULATOR = ("qemu-user-static", "binfmt-support", "arch-test", "mmdebstrap")
 _SETTLE = Path(nodes.__file__).parent / "node" / "settle.sh"
+# The router agent opens a netfilter socket itself, so it alone gets the amd64 interpreter.
+_SELECT_PYTHON = r"""
+python=$(realpath /usr/bin/python3)
+mv "$python" "$python-arm64"
+rm /usr/bin/python3
+cat >/usr/bin/python3 <<END
+#!/bin/sh
+if [ "\$3" = router ]; then exec $python "\$@"; fi
+exec $python-arm64 "\$@"
+END
+chmod +x /usr/bin/python3
+"""
 _BASE = "127.0.0.1:1/busybox"  # a registry that does not exist
 _DOCKERFILE = """\
 ARG TARGETARCH
@@ -82,6 +94,8 @@ def copy_native_tools() -> None:
     """Replace the node's network tools and Docker with those of w1. Their libraries have other paths than the arm64 ones."""
     docker = "docker dockerd docker-init containerd containerd-shim-runc-v2 runc iptables"
     tools = f"$(realpath $(which nft conntrack ip wg wireguard-go {docker})) /usr/lib/x86_64-linux-gnu/xtables/*"
+    tools += " $(realpath /usr/bin/python3) /usr/lib/python3*/lib-dynload/*"
+    subprocess.run([*exec_argv(NODE.name), "sh", "-ec", _SELECT_PYTHON], check=True)
     pack = f"tar -ch --hard-dereference {tools} $(ldd {tools} | grep -o '/[^ ]* (' | tr -d '(' | sort -u)"
     archive = subprocess.run([*exec_argv("w1"), "sh", "-c", pack], capture_output=True, check=True).stdout
     subprocess.run([*exec_argv(NODE.name), "tar", "-x", "--keep-directory-symlink", "-C", "/"], input=archive, check=True)

@@ -113,12 +113,12 @@ def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml:
 
 
 def test_worker_builds_the_image_without_a_local_docker(services_lab: Lab, services_yml: Path) -> None:
-    """The other worker gets a copy. A failed build changes no service, and a build runs in the services' slice."""
+    """The other workers get a copy. A failed build changes no service, and a build runs in the services' slice."""
     lab, directory, env = services_lab, services_yml.parent / "remote", {"DOCKER_HOST": "unix:///nonexistent"}
     (directory / "www").mkdir(parents=True)
     subprocess.run(["docker", "cp", "--follow-link", f"{container_name('w1')}:/bin/busybox", directory], check=True)
     (directory / "www/index.html").write_text("one\n")
-    services_yml.write_text(services_yml.read_text() + "  remote: {build: remote, port: 8093, replicas: 2}\n")
+    services_yml.write_text(services_yml.read_text() + "  remote: {build: remote, port: 8093, replicas: all}\n")
 
     def set_step(command: str) -> None:
         (directory / "Dockerfile").write_text(f"{_DOCKERFILE}RUN {json.dumps(['/bin/busybox', 'sh', '-c', command])}\n")
