@@ -103,7 +103,7 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return f"new version: {release_step}{_describe_order(after, service)}"
     if before.static_sha256 != after.static_sha256:
         return "new static files"
-    if before.architectures != after.architectures:
+    if before.architectures != after.architectures or before.variants != after.variants:
         return f"can run on {', '.join(after.architectures) or 'any architecture'}"
     if before.aliases != after.aliases:
         return "DNS names"
