@@ -30,6 +30,7 @@ from ..workspace.vault.sync import needs_sync, shared_file_path
 from .plan.observe import (
     check_consul_upgrade,
     fetch_acl_drift,
+    fetch_adoptions,
     fetch_published_services,
     fetch_stored_file,
     fetch_workload,
@@ -186,7 +187,7 @@ def _report_records(fleet: Fleet, plan: DeployPlan) -> None:
     from .plan.dns import route_domains
 
     if (dns := plan.cluster.dns) and (domains := route_domains(desired_routes(plan.services).routes, dns.zones)):
-        report_records(poll_services(fleet), domains, print_message)
+        report_records(poll_services(fleet), dns, domains, print_message)
 
 
 def _show_endpoints(plan: DeployPlan) -> None:
@@ -279,6 +280,7 @@ def _prepare(
 
         workload = fetch_workload(fleet, plan, published)
         plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
+    plan = replace(plan, record_changes=(*plan.record_changes, *fetch_adoptions(fleet, plan, published)))
     require_available(fleet, plan.packages)
     options.check(fleet, plan)
     upgrade = check_consul_upgrade(fleet, plan, print_message) or options.upgrade

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from nexus_agents.protocol.dns import BalancerState, DnsStatus, DomainStatus
+from nexus_agents.protocol.dns import BalancerState, DnsSettings, DnsStatus, DomainStatus, RecordState
 
 from ..common.formatting import join_truncated, sanitize_line
 from .problems import Problem, ProblemKind
@@ -36,6 +36,29 @@ def record_problems(health: ServicesHealth, expected: Collection[str] = ()) -> I
             by_reason.setdefault(domain.describe_problem(name), []).append(name)
     for reason, names in by_reason.items():
         yield Problem.plain(ProblemKind.DNS_RECORDS, sanitize_line(f"DNS for {join_truncated(names, _MAX_NAMES)}: {reason}"))
+
+
+def awaits_adoption(settings: DnsSettings, name: str, domain: DomainStatus) -> bool:
+    """Return whether the agent reported a conflict that `settings` allow it to override."""
+    if domain.state in (RecordState.OTHER_OWNER, RecordState.FENCED):
+        return bool(domain.detail) and domain.detail == settings.adopt_from
+    return domain.state is RecordState.NOT_ADOPTED and name in settings.adopt
+
+
+def describe_adoptions(health: ServicesHealth, settings: DnsSettings, domains: Collection[str]) -> Iterator[str]:
+    """Yield a plan line for each of `domains` whose reported records are replaced once `settings` are deployed."""
+    for name, domain in sorted(health.dns.domains.items()) if health.dns else ():
+        if name in domains and awaits_adoption(settings, name, domain):
+            yield sanitize_line(f"~ {name} is adopted (replaces {', '.join(domain.addresses) or 'its existing records'})")
+
+
+def is_settled(health: ServicesHealth, settings: DnsSettings, expected: Collection[str]) -> bool:
+    """Return whether every domain, including the `expected` ones, is up to date or has records that stay foreign."""
+    status = current_status(health)
+    return status is not None and all(
+        domain.state.is_ok or (domain.state.is_foreign and not awaits_adoption(settings, name, domain))
+        for name, domain in {**dict.fromkeys(expected, DomainStatus()), **status.domains}.items()
+    )
 
 
 def dns_problems(health: ServicesHealth) -> Iterator[Problem]:

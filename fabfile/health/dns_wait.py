@@ -5,10 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterator
 
+from nexus_agents.protocol.dns import DnsSettings
+
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import Reporter
 from ..common.refusals import Refusal
-from .dns import addresses_without, describe_records, record_problems, withdrawal_blocker
+from .dns import addresses_without, describe_records, is_settled, record_problems, withdrawal_blocker
 from .public_ports import find_closed_ports, public_targets
 from .services import ServicesHealth
 
@@ -16,10 +18,10 @@ RECORDS_TIMEOUT = 20.0  # seconds; every deploy takes this long while the provid
 WITHDRAWAL_TIMEOUT = 90.0  # seconds: a new primary, and two runs of a slow hook
 
 
-def report_records(readings: Iterator[ServicesHealth], domains: Collection[str], report: Reporter) -> None:
+def report_records(readings: Iterator[ServicesHealth], dns: DnsSettings, domains: Collection[str], report: Reporter) -> None:
     """Wait for the records of `domains`, and report them. A failure is a warning, because the agent keeps retrying."""
     try:
-        health = _read_until(readings, lambda health: not any(record_problems(health, domains)), RECORDS_TIMEOUT)
+        health = _read_until(readings, lambda health: is_settled(health, dns, domains), RECORDS_TIMEOUT)
     except HostError as error:
         report(f"warning: the DNS records were not checked: {error.first_line}")
         return

@@ -12,7 +12,7 @@ from ...artifacts.binaries import load_pins
 from ...common.errors import HostError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Host
-from ...config.model.service import Published
+from ...config.model.service import Published, desired_routes
 from ...consul_client import lock
 from ...facts.identity import consul_address, hosts_losing_role, read_identities
 from ...facts.managers import running_managers
@@ -23,6 +23,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from . import checks
 from .compatibility import check_consul_version_change
+from .dns import route_domains
 
 if TYPE_CHECKING:
     from ...health.capacity import Workload
@@ -104,6 +105,22 @@ def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) 
         return fetch_services_health(fleet.select(plan.running_managers())).workload
     except HostError:
         return None
+
+
+def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None) -> tuple[str, ...]:
+    """Describe the DNS records that the plan takes over for domains that are already deployed, if Consul responds."""
+    dns = plan.cluster.dns
+    if not (dns and (dns.adopt or dns.adopt_from) and published and plan.changed_hosts):
+        return ()
+    from ...health.dns import describe_adoptions
+    from ...health.queries import fetch_services_health
+
+    try:
+        health = fetch_services_health(fleet.select(plan.running_managers()))
+    except HostError:
+        return ()
+    routes = desired_routes(plan.services).routes if plan.services.source else published.routes or ()
+    return tuple(describe_adoptions(health, dns, route_domains(routes, dns.zones)))
 
 
 def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import RefusedError
-from fabfile.health.dns import describe_records, dns_problems
+from fabfile.health.dns import describe_adoptions, describe_records, dns_problems, is_settled
 from fabfile.health.dns_wait import wait_until_withdrawn
 from fabfile.health.network import NetworkHealth
 from fabfile.health.problems import ProblemKind
 from fabfile.health.public_ports import find_closed_ports
 from fabfile.health.services import ServicesHealth
-from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
+from nexus_agents.protocol.dns import DnsProvider, DnsSettings, DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from tests.support.samples.diagnostics import WEB
 
@@ -55,6 +55,24 @@ def test_every_failure_has_a_description(state: RecordState) -> None:
 
 def test_records_are_shown_with_host_names() -> None:
     assert list(describe_records(reading("lb1", "lb2"))) == ["a.org, b.org → lb1, lb2"]
+
+
+@pytest.mark.parametrize(
+    ("state", "detail", "keys", "is_adopted"),
+    [
+        (RecordState.NOT_ADOPTED, "", {}, False),
+        (RecordState.NOT_ADOPTED, "", {"adopt": ("a.org",)}, True),
+        (RecordState.SYNCED, "", {"adopt": ("a.org",)}, False),
+        (RecordState.CNAME, "c.org", {"adopt": ("a.org",)}, False),
+        (RecordState.OTHER_OWNER, "", {"adopt": ("a.org",)}, False),
+        (RecordState.OTHER_OWNER, "old/7", {"adopt_from": "old/7"}, True),
+    ],
+)
+def test_only_an_adoption_is_planned_and_awaited(state: RecordState, detail: str, keys: Any, is_adopted: bool) -> None:
+    health, dns = reading("lb1", state=state, detail=detail), DnsSettings(provider=DnsProvider.RFC2136, owner="", **keys)
+    assert [PUBLIC["lb1"] in line for line in describe_adoptions(health, dns, ["a.org"])] == [True] * is_adopted
+    assert is_settled(health, dns, ["a.org"]) != is_adopted
+    assert not is_settled(health, dns, ["unreported.org"])
 
 
 def test_withdrawal_ends_with_the_first_reading_without_the_balancer() -> None:
