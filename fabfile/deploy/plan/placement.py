@@ -31,7 +31,7 @@ def check_placement(plan: DeployPlan, published: Published, current: Workload | 
     """
     hosts = plan.hosts_to_publish(published.hosts).hosts
     specs = {service.name: service.spec() for service in plan.services} if plan.services.source else published.services
-    notes = [note for spec in specs.values() for note in _failover_notes(spec, hosts)]
+    notes = [note for spec in specs.values() for note in _failover_notes(spec, published.services.get(spec.name), hosts)]
     if current is not None and specs:
         planned = replace(current, hosts=hosts, specs=specs)
         forecast = planned.forecast()
@@ -98,8 +98,8 @@ def _limit_notes(published: Published, planned: Workload) -> Iterator[str]:
             )
 
 
-def _failover_notes(spec: ServiceSpec, hosts: Mapping[str, ClusterHost]) -> Iterator[str]:
-    """Yield a note if only its architecture ties the service to one worker."""
+def _failover_notes(spec: ServiceSpec, previous: ServiceSpec | None, hosts: Mapping[str, ClusterHost]) -> Iterator[str]:
+    """Yield a note if only its architecture, or a new or higher memory request, ties the service to one worker."""
     if spec.pinned_volumes or (spec.replicas.is_zero and not spec.is_job):
         return
     eligible = [
@@ -108,3 +108,7 @@ def _failover_notes(spec: ServiceSpec, hosts: Mapping[str, ClusterHost]) -> Iter
     usable = [name for name in eligible if can_run_on(spec.architectures, hosts[name].architecture)]
     if len(usable) == 1 < len(eligible):
         yield f"{spec.name} has no failover: it needs {' or '.join(spec.architectures)}, which only {usable[0]} has"
+    request = request_mb(spec)
+    large = [name for name in usable if (offered := hosts[name].allocatable_mb) is None or offered >= request]
+    if len(large) == 1 < len(usable) and (previous is None or request_mb(previous) < request):
+        yield f"{spec.name} has no failover: it needs {request} MiB of memory, which only {large[0]} offers"

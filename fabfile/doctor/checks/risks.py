@@ -209,7 +209,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the replicas of each service are on more than one host",
         Severity.RISK,
         "all replicas of {names} are on {host}",
-        "start, undrain or add a worker with matching labels",
+        "start, undrain or add a worker with matching labels and enough memory",
         _check_shared_hosts,
     ),
     Check(

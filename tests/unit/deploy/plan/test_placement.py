@@ -98,7 +98,8 @@ def test_stop_first_is_shown_in_every_form_of_the_plan() -> None:
 
 def test_outage_does_not_block_a_deploy() -> None:
     published, workload = deployed(make_plan())
-    [note] = check_placement(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
+    failover, note = check_placement(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
+    assert "no failover" in failover
     assert "will wait" in note
     assert check_placement(make_plan("memory: 200G"), Published(), None) == ()
 
@@ -128,6 +129,14 @@ def test_architecture_can_remove_failover_or_every_worker() -> None:
     assert "no failover" in note
     with pytest.raises(InputError, match="armv7"):
         check_placement(with_architectures(make_plan(), "armv7"), Published(), Workload())
+
+
+def test_memory_that_removes_failover_is_pointed_out_once() -> None:
+    plan = make_plan("memory: 1G", "replicas: 3")
+    for before in (deployed(make_plan("memory: 128M", "replicas: 3")), (Published(), Workload())):
+        [note] = check_placement(plan, *before)
+        assert all(part in note for part in ("no failover", "1024 MiB", "w1"))
+    assert check_placement(plan, *deployed(plan)) == ()
 
 
 def test_outage_of_an_architecture_does_not_block_a_new_build() -> None:
