@@ -31,6 +31,11 @@ _RCODE_CAUSES = {
     dns.rcode.NOTAUTH: "it does not serve the zone, or the key may not update it",
     dns.rcode.REFUSED: "it does not serve the zone, or the key may not update it",
 }
+_TSIG_CAUSES: dict[type[Exception], str] = {
+    dns.tsig.PeerBadSignature: "BADSIG: dns.rfc2136.secret does not match the server's key",
+    dns.tsig.PeerBadKey: "BADKEY: check dns.rfc2136.key, its algorithm and the server's ACL",
+    dns.tsig.PeerBadTime: "BADTIME: the clocks of the server and the primary differ",
+}
 
 
 class Rfc2136Client:
@@ -102,7 +107,7 @@ class Rfc2136Client:
         try:
             response = dns.query.tcp(request, self._socket.getpeername()[0], TIMEOUT, sock=self._socket)
         except (OSError, EOFError, dns.exception.DNSException) as error:
-            raise self._error(str(error) or type(error).__name__) from error
+            raise self._error(_TSIG_CAUSES.get(type(error)) or str(error) or type(error).__name__) from error
         if (code := response.rcode()) not in (dns.rcode.NOERROR, *expected):
             raise self._error(f"{dns.rcode.to_text(code)}: {_RCODE_CAUSES.get(code, 'see its log')}")
         if not response.had_tsig:

@@ -121,6 +121,11 @@ def test_failure_is_reported_without_the_secret(knot: Knot, options: dict[str, A
     assert knot.lookup(APP) == []
 
 
+def test_rejected_key_names_the_setting(knot: Knot) -> None:
+    assert "dns.rfc2136.secret" in publish(knot, APP, ONE, secret="d3Jvbmc=").detail
+    assert "dns.rfc2136.key" in publish(knot, APP, ONE, key_name="unknown").detail
+
+
 def test_delegated_name_is_not_written_to_the_parent_zone(knot: Knot) -> None:
     knot.set(APP, "NS", "ns.invalid.")
     before = knot.lookup("shop.test", "SOA")
