@@ -21,6 +21,7 @@ from .alerts import SECRET_REFERENCE, validate_secret_reference
 
 _STRING_LIST = {"type": "array", "items": {"type": "string"}, "minItems": 1}
 _NAME = r"[A-Za-z0-9_-]{1,63}(?:\.[A-Za-z0-9_-]{1,63})*\.?"
+_HIDDEN_DIRECTORIES = ("/home/", "/root/", "/tmp/", "/var/tmp/")  # noqa: S108 (hidden by nexus-records.service, not used)
 _validate_ttl = validators.duration_validator(1, 600)  # draining a load balancer takes this long
 
 
@@ -58,6 +59,14 @@ def _validate_server(value: object) -> tuple[str, int]:
     raise Invalid("is not a DNS server such as ns1.example.org or 203.0.113.53:5353")
 
 
+@validator({"type": "string", "pattern": f"^({_NAME})$", "maxLength": 253}, "")
+def _validate_key_name(value: object) -> str:
+    if not (isinstance(value, str) and len(value) <= 253 and re.fullmatch(_NAME, value)):
+        # The value may be the key itself, so it is not shown.
+        raise MessageOnlyError("must be the name of the TSIG key, such as nexus; `secret` refers to its value")
+    return value
+
+
 @validator({"enum": list(TSIG_ALGORITHMS)}, ", ".join(f"`{name}`" for name in TSIG_ALGORITHMS))
 def _validate_algorithm(value: object) -> str:
     if value not in TSIG_ALGORITHMS:
@@ -71,6 +80,8 @@ def _validate_command(value: object) -> tuple[str, ...]:
         raise Invalid("is not a list of strings, such as [/usr/local/bin/move-ip]")
     if not re.fullmatch(r"/.+|[^/\s]+", value[0]):
         raise MessageOnlyError("must start with the name or the absolute path of a program on the managers")
+    if hidden := next(filter(value[0].startswith, _HIDDEN_DIRECTORIES), None):
+        raise MessageOnlyError(f"the hook's sandbox hides {hidden}; install the program in /usr/local/bin")
     if any(map(SECRET_REFERENCE.search, value)):
         raise MessageOnlyError("must not contain a secret, which `ps` would show; set `secret` and read $NEXUS_DNS_SECRET")
     return tuple(value)
@@ -89,7 +100,7 @@ _DNS_KEYS = (
         DnsProvider.RFC2136,
         "send dynamic updates to a server such as Knot or BIND",
         _required("server", _validate_server, "the zones' primary server, which the managers reach over TCP"),
-        _required("key", validators.pattern_validator(_NAME, "a key name such as nexus", 253), "the name of the TSIG key"),
+        _required("key", _validate_key_name, "the name of the TSIG key"),
         _required("secret", validate_secret_reference, "the TSIG key, in base64"),
         Key("algorithm", _validate_algorithm, "the algorithm of the TSIG key", f"`{TSIG_ALGORITHMS[0]}`"),
     ),

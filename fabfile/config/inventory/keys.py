@@ -113,7 +113,7 @@ def _validate_network_range(value: object) -> str:
 @validator({"enum": list(PROFILES)}, " or ".join(f"`{name}`" for name in PROFILES))
 def _validate_timing(value: object) -> str:
     if not isinstance(value, str) or value not in PROFILES:
-        raise Invalid(f"must be {' or '.join(PROFILES)}; omit the key to let the deploy choose")
+        raise MessageOnlyError(f"must be {' or '.join(PROFILES)}; omit the key to let the deploy choose")
     return value
 
 

@@ -64,6 +64,8 @@ def test_settings_are_normalized(value: Any, expected: dict[str, Any]) -> None:
         ({**CLOUDFLARE, "cloudflare": {"token": "s3cr3t"}}, "dns.cloudflare.token"),
         ({**RFC2136, "rfc2136": {**SERVER, "server": "ns:70000"}}, "dns.rfc2136.server"),
         ({**RFC2136, "rfc2136": {**SERVER, "algorithm": "hmac-md5"}}, "dns.rfc2136.algorithm"),
+        ({**RFC2136, "rfc2136": {**SERVER, "key": "s3cr3t+/="}}, "dns.rfc2136.key"),
+        ({"hook": {"command": ["/root/move-ip"]}}, "dns.hook.command"),
         ({"hook": {"command": ["./move-ip"]}}, "dns.hook.command"),
         ({"hook": {"command": ["curl", "${secret:KEY}"]}}, "dns.hook.command"),
     ],
