@@ -186,7 +186,7 @@ def set_(c: Context, name: str, file: str = "", inventory_: str = "", debug: boo
     value = _read_secret_value(name, file)
     record_change_start(f"set the secret {name}")
     if set_secret(cluster, name, value, int(time.time())):
-        print_message(f"{name}: set. The next deploy sends it to the services that use it and replaces their instances.")
+        print_message(f"{name}: set. The next deploy applies it, and restarts the services and agents that use it.")
     else:
         print_message(f"{name}: already has this value")
 
