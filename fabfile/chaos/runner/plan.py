@@ -305,7 +305,8 @@ def _select_load_target(target: Target, state: ClusterState, excluded: Sequence[
         besides = f" besides {', '.join(excluded)}" if excluded else ""
         return None, "no load balancer" if not balancers else f"no passing service{besides} has a domain"
     chosen = max(public, key=lambda s: (s.name == target.service, passing[s.name]))
-    return LoadTarget(balancers[0].ssh, chosen.all_routes[0].probe_host, chosen.all_routes[0].path, slo=chosen.slo), ""
+    address = next((ip for ip in balancers[0].public if ":" not in ip), balancers[0].ssh)  # many operators lack IPv6
+    return LoadTarget(address, chosen.all_routes[0].probe_host, chosen.all_routes[0].path, slo=chosen.slo), ""
 
 
 def _capacity_elsewhere(target: Target, state: ClusterState) -> dict[str, int]:

@@ -73,6 +73,13 @@ def test_plan_has_target_load_target_and_watch_command() -> None:
     assert other.load_target.domain == "web.test"
 
 
+def test_load_goes_to_the_public_address() -> None:
+    hosts = tuple(replace(host, public=("2001:db8::1", "198.18.9.9")) for host in CLUSTER.hosts)
+    target = plan("kill-service", "service:web", replace(SNAPSHOT, cluster=replace(CLUSTER, hosts=hosts))).load_target
+    assert target is not None
+    assert target.address == "198.18.9.9"
+
+
 def test_plan_without_load_has_no_request_guarantee() -> None:
     drill_plan = plan("kill-consul", "w1", load=False)
     assert drill_plan.load_target is None
