@@ -80,7 +80,10 @@ def dns_problems(health: ServicesHealth) -> Iterator[Problem]:
 
 
 def describe_records(health: ServicesHealth) -> Iterator[str]:
-    """Yield a line for each set of load balancers that domains point to, such as `example.org → lb1, lb2`."""
+    """Yield a line for each set of load balancers that domains point to, such as `example.org → lb1, lb2`.
+
+    A further line explains each load balancer that is up again but not published yet.
+    """
     hosts = {address: name for name, addresses in balancer_addresses(health).items() for address in addresses}
     by_targets: dict[str, list[str]] = {}
     for name, domain in sorted(health.dns.domains.items()) if health.dns else ():
@@ -88,6 +91,10 @@ def describe_records(health: ServicesHealth) -> Iterator[str]:
             by_targets.setdefault(targets, []).append(name)
     for targets, names in by_targets.items():
         yield sanitize_line(f"{join_truncated(names, _MAX_NAMES)} → {targets}")
+    if status := current_status(health):
+        for name, addresses in balancer_addresses(health).items():
+            if status.balancers.get(name) is BalancerState.RECOVERING and not status.domains_at(addresses):
+                yield f"{name} has recovered, and is added if it stays healthy"
 
 
 def addresses_without(health: ServicesHealth, hosts: Collection[str]) -> set[str]:

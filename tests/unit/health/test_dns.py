@@ -16,7 +16,7 @@ from fabfile.health.network import NetworkHealth
 from fabfile.health.problems import ProblemKind
 from fabfile.health.public_ports import find_closed_ports
 from fabfile.health.services import ServicesHealth
-from nexus_agents.protocol.dns import DnsProvider, DnsSettings, DnsStatus, DomainStatus, RecordState
+from nexus_agents.protocol.dns import BalancerState, DnsProvider, DnsSettings, DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from tests.support.samples.diagnostics import WEB
 
@@ -51,6 +51,14 @@ def test_each_cause_is_one_problem(health: ServicesHealth, expected: object) -> 
 @pytest.mark.parametrize("state", RecordState)
 def test_every_failure_has_a_description(state: RecordState) -> None:
     assert bool(DomainStatus(state=state).describe_problem("a.org")) != state.is_ok
+
+
+@pytest.mark.parametrize(("published", "explained"), [("lb1", ["lb2"]), ("lb2", [])])
+def test_recovering_balancer_is_explained_until_it_is_published(published: str, explained: list[str]) -> None:
+    health = reading(published)
+    assert health.dns
+    _, *notes = describe_records(replace(health, dns=replace(health.dns, balancers={"lb2": BalancerState.RECOVERING})))
+    assert [note.split()[0] for note in notes] == explained
 
 
 def test_records_are_shown_with_host_names() -> None:
