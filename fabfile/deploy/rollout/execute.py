@@ -132,7 +132,7 @@ def roll_out(
         for wave in plan_waves(
             plan.cluster, plan.host_plans, [h.name for h in running], leader, first, demoted, new_balancers
         ):
-            progress.wave(wave.title, wave.hosts)
+            progress.wave("timing profile" if plan.repeats_first_start else wave.title, wave.hosts)
             gates.before(wave)
             lock.acquire_lock(hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
             apply_on_hosts(fleet, {n: plan.host_plans[n] for n in wave.hosts}, f"{holder.owner} {command}", progress)
