@@ -11,8 +11,11 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.console.inputs import load_inventory
+from fabfile.deploy.uploads.registry_images import _query_registry
 from fabfile.lab import demo_services
 from fabfile.lab.compose import container_name
+from fabfile.ssh.fleet import Fleet
 from tests.e2e.containers.test_containers import _REGISTRY, WORKERS, is_serving, start_registry
 from tests.e2e.support.instances import instance, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
@@ -167,6 +170,9 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab,
         assert (without_login.returncode, f"cannot resolve {image} to a digest" in without_login.stderr) == (1, True)
         lab.inv_ok("secrets.set", "LAB_TOKEN", "--file", str(value))
         assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
+        with Fleet(load_inventory(str(lab.inventory))) as fleet:
+            architectures = _query_registry(fleet, WORKERS[0], image).architectures
+        assert architectures == (lab.run(WORKERS[0], "dpkg --print-architecture").strip(),)
         lab.deploy()
         boxed = instance(lab, "boxed")
         assert f"{image}@sha256:" in lab.run(boxed.host, "docker inspect -f '{{.Config.Image}}' " + boxed.container)
