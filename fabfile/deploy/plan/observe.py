@@ -23,7 +23,6 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from . import checks
 from .compatibility import check_consul_version_change
-from .dns import route_domains
 
 if TYPE_CHECKING:
     from ...health.capacity import Workload
@@ -114,6 +113,7 @@ def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None)
         return ()
     from ...health.dns import describe_adoptions
     from ...health.queries import fetch_services_health
+    from .dns import route_domains
 
     try:
         health = fetch_services_health(fleet.select(plan.running_managers()))
