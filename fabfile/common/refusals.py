@@ -40,6 +40,7 @@ class Refusal(Enum):
     PLACEMENT_PAUSED = auto()
     QUORUM_AT_RISK = auto()
     OUTAGE_RISK = auto()
+    NO_CAPACITY = auto()  # no worker has the memory or the architecture for an instance
 
     # Identity
     OTHER_CLUSTER = auto()
@@ -84,6 +85,7 @@ class Refusal(Enum):
     MESH_MIGRATION_PENDING = auto()
     MESH_PEER_UNKNOWN = auto()
     MESH_SUBNET_CHANGED = auto()
+    HOSTS_TOO_DISTANT = auto()
     NETWORK_RANGE_CHANGED = auto()
     NETWORK_RANGE_FULL = auto()
     FIREWALLD_UNSUPPORTED = auto()
@@ -99,6 +101,7 @@ class Refusal(Enum):
     ROLLBACK_CHANGES_ROLES = auto()
     ROLLBACK_CHANGES_PEERS = auto()
     ROLLBACK_LEAVES_MESH = auto()
+    ROLLBACK_CHANGES_TIMING = auto()
     ROLLBACK_LOWERS_SECURITY = auto()
     ROLLBACK_RESTORES_OLD_SECRETS = auto()
     ROLLBACK_RESTORES_DELETED_TOKEN = auto()

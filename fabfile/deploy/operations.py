@@ -30,8 +30,11 @@ from ..workspace.vault.sync import needs_sync, shared_file_path
 from .plan.observe import (
     check_consul_upgrade,
     fetch_acl_drift,
+    fetch_adoptions,
     fetch_published_services,
     fetch_stored_file,
+    fetch_workload,
+    measure_unprofiled_cluster,
     probe_hosts,
     refuse_if_locked,
     refuse_orphans_and_duplicates,
@@ -55,7 +58,7 @@ class DeployOptions:
         required_hosts: The hosts that must be reachable; other unreachable hosts are skipped. None means all selected hosts.
         wait: Wait until the changed services are ready.
         rebuild_sources: Build and pack the sources of services instead of reusing the published ones.
-        show_endpoints: List the URLs and published ports after a successful change.
+        show_endpoints: List the DNS records, URLs and published ports after a successful change.
         retry: The services whose failed version is tried again. Only the deploy commands set it.
         on_confirmed: Called after the operator confirms and before the rollout.
         check: Called before the confirmation prompt. Raises to reject the plan.
@@ -147,6 +150,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
         with _pruning_afterwards(fleet, prepared, progress):
             _await_services(fleet, prepared, options.wait)
             options.on_applied(fleet, PendingWork(prepared.new_services, prepared.updated_services))
+            if cluster.dns and options.show_endpoints:
+                _report_records(fleet, prepared.plan)
 
     def summary() -> str:
         changed = len(prepared.plan.changed_hosts)
@@ -173,6 +178,16 @@ def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, .
     options = DeployOptions("plan", adopt=adopt, rebuild_sources=True, retry=[service.name for service in services])
     with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
         return _prepare(fleet, await_sources, selected, options, read_only=True).plan
+
+
+def _report_records(fleet: Fleet, plan: DeployPlan) -> None:
+    from ..config.model.service import desired_routes
+    from ..health.dns_wait import report_records
+    from ..health.wait import poll_services
+    from .plan.dns import route_domains
+
+    if (dns := plan.cluster.dns) and (domains := route_domains(desired_routes(plan.services).routes, dns.zones)):
+        report_records(poll_services(fleet), dns, domains, print_message)
 
 
 def _show_endpoints(plan: DeployPlan) -> None:
@@ -238,6 +253,10 @@ def _prepare(
     published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
     if not options.rebuild_sources:
         services = _with_packed_sources(cluster, services, published)
+    if any(service.has_source_variants for service in services):
+        from .uploads.source_variants import build_source_variants
+
+        services = build_source_variants(cluster, services, facts, published, print_message, rebuild=options.rebuild_sources)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
     plan = plan_deploy(
         cluster,
@@ -249,12 +268,19 @@ def _prepare(
         options.adopt,
         published=published,
         drift=drift,
+        distances=measure_unprofiled_cluster(fleet, facts),
         read_stored=partial(fetch_stored_file, fleet),
     )
     plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
+    if read_only or plan.service_changes or plan.host_changes or plan.retries:
+        from .plan.placement import check_placement  # lazy: a no-op deploy places nothing
+
+        workload = fetch_workload(fleet, plan, published)
+        plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
+    plan = replace(plan, record_changes=(*plan.record_changes, *fetch_adoptions(fleet, plan, published)))
     require_available(fleet, plan.packages)
     options.check(fleet, plan)
     upgrade = check_consul_upgrade(fleet, plan, print_message) or options.upgrade
@@ -305,12 +331,12 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
     """Roll out pass by pass: the network if it has new links, then each security level."""
     from .mesh_migration import migrate
     from .plan.planner import plan_deploy
-    from .rollout.execute import roll_out
+    from .rollout.execute import TimingChangedError, roll_out
     from .rollout.network import connect_hosts
     from .wait import wait_for_services
 
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
-    images, is_first_pass = initial.images, True
+    images, distances, is_first_pass = initial.images, initial.distances, True
 
     def plan_pass(level: int, old_ports_open: bool = False) -> DeployPlan:
         """Plan the next pass. The hosts are probed again if an earlier one has changed them."""
@@ -332,16 +358,26 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             published,
             drift,
             old_ports_open,
+            distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
 
+    def connect(plan: DeployPlan) -> None:
+        nonlocal distances
+        distances += connect_hosts(fleet, plan, options.command, progress)
+
     def deploy_levels(levels: Sequence[int], old_ports_open: bool = False, publishes: bool = True) -> None:
-        nonlocal images
+        nonlocal images, distances
         for level in levels:
             if len(levels) > 1:
                 print_message(f"security level {level} of {levels[-1]}")
             plan = replace(plan_pass(level, old_ports_open), images=images, publishes=publishes)
-            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+            try:
+                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+            except TimingChangedError as change:
+                distances = change.distances
+                plan = replace(plan_pass(level), images=images, repeats_first_start=True)
+                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
             images = ImagePlan()  # already uploaded
 
     def replace_instances() -> None:
@@ -358,13 +394,14 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             options.command,
             progress,
             replan=partial(plan_pass, levels[0], old_ports_open=True),
+            connect=connect,
             upgrade_hosts=partial(deploy_levels, levels, old_ports_open=True, publishes=False),
             replace_instances=replace_instances,
             close_old_ports=partial(deploy_levels, levels[-1:]),
         )
     else:
         if initial.new_links and initial.running_managers():
-            connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
+            connect(plan_pass(levels[0]))
         deploy_levels(levels)
     record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 

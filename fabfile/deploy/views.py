@@ -6,6 +6,8 @@ import textwrap
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from nexus_agents.protocol.timing import LAN
+
 from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
 from ..console.terminal import create_console
@@ -34,6 +36,8 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
         f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
         "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
         "services": list(service_lines(plan)),
+        "placement": list(plan.placement_notes),
+        "DNS records": list(plan.record_changes),
     }
     for title, lines in sections.items():
         if lines:
@@ -87,6 +91,14 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
         yield "services"
         yield from (f"  {line}" for line in service_lines(plan))
         yield ""
+    if plan.placement_notes:
+        yield "placement"
+        yield from (f"  {line}" for line in plan.placement_notes)
+        yield ""
+    if plan.record_changes:
+        yield "DNS records"
+        yield from (f"  {line}" for line in plan.record_changes)
+        yield ""
     yield from _procedure_lines(plan)
     if unchanged:
         label = "host configuration unchanged" if plan.has_changes or plan.retries else "nothing to do"
@@ -112,6 +124,24 @@ def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
         yield SUMMARY
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
+    yield from _timing_lines(plan)
+
+
+def _timing_lines(plan: DeployPlan) -> Iterator[str]:
+    from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
+
+    if plan.timing is None:
+        return
+    if plan.timing != (before := plan.deployed_timing or LAN):
+        reason = describe_distances(plan.distances[:1]) or f"set in {plan.cluster.source.name}"
+        change = f"{before.name} → " if plan.deployed_levels else ""
+        yield f"timing profile: {change}{describe_profile(plan.timing)}: {reason}"
+    elif plan.new_links and not plan.cluster.timing and plan.timing != MOST_TOLERANT:
+        effect = "Consul restarts on each host with" if plan.deployed_levels else "the cluster gets"
+        limit = f"{plan.timing.max_round_trip * 1000:.0f} ms"
+        yield f"if a round trip exceeds {limit}, {effect} the {MOST_TOLERANT.name} timing profile"
+    elif plan.timing != LAN:
+        yield f"timing profile: {describe_profile(plan.timing)}"
 
 
 def service_lines(plan: DeployPlan) -> Iterator[str]:
@@ -148,6 +178,7 @@ def image_lines(plan: DeployPlan) -> Iterator[str]:
     yield from plan.images.summary_lines
     for image, hosts in plan.images.uploads:
         yield f"+ {image.local_name} ({format_bytes(image.size)} at most) to {', '.join(hosts)}"
+    yield from (f"+ {image.description}" for image in plan.images.from_workers)
 
 
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
@@ -188,10 +219,13 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "acl_drift": list(plan.acl_drift),
         "published_hosts": list(plan.host_changes),
         "services": list(service_lines(plan)),
+        "placement": list(plan.placement_notes),
         "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
         "images": list(image_lines(plan)),
+        "timing": plan.timing.name if plan.timing else None,
+        **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "passes": len(plan.levels),
         "hosts": [
             {

@@ -12,6 +12,8 @@ from rich.text import Text
 from ..common.formatting import pluralize, sanitize_line
 from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
+from ..network.timing import describe_profile
+from .dns import describe_records
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
@@ -32,6 +34,7 @@ _NEXT_COMMANDS = {
     ProblemKind.SERVICE_DEGRADED: "inv service.logs {name}",
     ProblemKind.INSTANCE: "inv service.logs {name}",
     ProblemKind.JOB_FAILED: "inv service.logs {name}",
+    ProblemKind.NO_CERTIFICATE: "inv host.logs {host} --unit caddy",
     ProblemKind.VOLUME_LOCKED: "inv volume.list",
     ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
 }
@@ -61,6 +64,10 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if services.services:
         print()
         _print_services(services.services, urls)
+    if health.cluster.dns and (records := list(describe_records(services))):
+        print()
+        for line in records:
+            _print_wrapped("DNS: ", line)
     if verbose:
         _print_details(health)
 
@@ -160,5 +167,7 @@ def _print_details(health: ClusterHealth) -> None:
     managers = health.cluster.hosts_with_role("manager")
     print(f"\nprimary: {services.primary or 'none'} (epoch {services.epoch})")
     print(f"Raft leader: {consul.leader or 'none'} ({len(consul.voters)} of {len(managers)} managers vote)")
+    if health.timing:
+        print(f"timing profile: {describe_profile(health.timing)}")
     if consul.leader:
         _print_wrapped("", summarize_drift_reports(services.drift_reports, [host.host.name for host in health.hosts]))

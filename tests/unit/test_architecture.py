@@ -37,12 +37,13 @@ OTHER_PURE_MODULES = {
     "common": "deadline errors formatting resources secret_detection strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
-    "deploy/plan": "compatibility diff hosts mesh_migration network retained_files saved waves",
+    "deploy/plan": "compatibility diff hosts mesh_migration network placement retained_files saved waves",
+    "deploy/uploads": "variants",
     "doctor": "diagnose outdated",
-    "health": "drift guarantees history log_errors maintenance problems reachability services",
+    "health": "capacity drift guarantees history log_errors maintenance problems reachability services",
     "importers": "builds convert mounts ports secrets values writer",
     "monitoring": "prometheus",
-    "network": "peers",
+    "network": "peers timing",
     "ssh": "settings",
     "workspace/vault": "credentials merge redaction serialization",
 }
@@ -146,9 +147,10 @@ def test_pure_modules_do_no_io(path: Path) -> None:
 
 
 def test_host_code_imports_only_bundled_libraries() -> None:
-    """Hosts have the standard library, and the zipapp bundles dacite."""
+    """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs dnspython for RFC 2136."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}
-    assert [(relative(path), name) for path in sources(REMOTE) for name in top_level_imports(path) - available] == []
+    others = [(path, name) for path in sources(REMOTE) for name in top_level_imports(path) - available]
+    assert others == [(AGENTS / "records/rfc2136.py", "dns")]
 
 
 def test_no_package_shadows_a_library() -> None:

@@ -12,6 +12,7 @@ import re
 from voluptuous import Invalid, MultipleInvalid
 
 from nexus_agents.protocol.drills import SCHEDULED_FAULTS
+from nexus_agents.protocol.timing import PROFILES
 
 from ..model.cluster import ROLES
 from ..model.network import DEFAULT_RANGE, LAB_RANGE, MAX_RANGE_PREFIX, MIN_RANGE_PREFIX
@@ -20,6 +21,7 @@ from ..yaml.schema import ANY_NAME, Key, MessageOnlyError, did_you_mean, entry_n
 from ..yaml.validators import duration_validator, number_validator
 from . import ssh
 from .alerts import ALERTS_KEY
+from .dns import DNS_KEY, validate_public_addresses
 from .registries import REGISTRIES_KEY
 
 MIN_CONSUL_VERSION = (1, 8, 7)
@@ -108,6 +110,13 @@ def _validate_network_range(value: object) -> str:
     return str(network)
 
 
+@validator({"enum": list(PROFILES)}, " or ".join(f"`{name}`" for name in PROFILES))
+def _validate_timing(value: object) -> str:
+    if not isinstance(value, str) or value not in PROFILES:
+        raise MessageOnlyError(f"must be {' or '.join(PROFILES)}; omit the key to let the deploy choose")
+    return value
+
+
 @validator({"type": "number", "minimum": 0, "exclusiveMaximum": 1e6}, "a non-negative number")
 def _validate_guarantee(value: object) -> float:
     """Accept a limit in seconds or requests. The `chaos` package validates the names of the drill and the limit."""
@@ -168,6 +177,12 @@ HOST_KEYS = (
         validators.validate_endpoint_address,
         "the public address at which the other hosts reach its mesh port, if that differs (NAT) or is IPv6",
         "`address`",
+    ),
+    Key(
+        "public",
+        validate_public_addresses,
+        "the addresses at which users reach this load balancer, for the records that `dns` maintains",
+        "the first public IPv4 address among `advertise`, `ssh` and its interfaces; otherwise `advertise`",
     ),
     *SSH_KEYS,
     Key(
@@ -311,6 +326,12 @@ INVENTORY_KEYS = (
         "the address range of the cluster network, in which each host gets a /24; it cannot change after the first deploy",
         f"`{DEFAULT_RANGE}`, which holds 239 hosts; `{LAB_RANGE}` in the lab",
     ),
+    Key(
+        "timing",
+        _validate_timing,
+        "the [timing profile](../concepts/timing.md) for failure detection and elections",
+        "chosen from the measured round trips",
+    ),
     Key("firewall", validators.validate_boolean, "whether Nexus Ops manages the hosts' firewall", "`true`"),
     Key(
         "firewall_coexist",
@@ -338,6 +359,7 @@ INVENTORY_KEYS = (
         "ACME; Caddy's internal CA for private names",
         keys=_HTTPS_KEYS,
     ),
+    DNS_KEY,
     REGISTRIES_KEY,
     Key(
         "trusted_proxies",

@@ -6,6 +6,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.timing import LAN, TimingProfile
+
 from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
@@ -15,11 +17,19 @@ from ...facts.addresses import HostAddress
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
-from ...facts.paths import CADDY_BINARY, CADDYFILE, IDENTITY_FILE, MESH_PEERS_FILE, SYSTEMD_DIRECTORY, router_units
+from ...facts.paths import (
+    CADDY_BINARY,
+    CADDYFILE,
+    IDENTITY_FILE,
+    MESH_PEERS_FILE,
+    SERVICES_SLICE_FILE,
+    SYSTEMD_DIRECTORY,
+    router_units,
+)
 from ...network.peers import Vantage, list_peers, render_peers
 from ..plan.compatibility import SPEC_FORMAT
 from . import agents
-from .agents import alerts_manifest
+from .agents import alerts_manifest, records_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
 from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
@@ -45,6 +55,7 @@ class ClusterContext:
         placements: Volume name -> the host that stores it.
         existing_service_files: The service files on each host. They are retained if there is no services.yml.
         retained_files: The secrets and files of earlier service versions that each worker keeps.
+        allocatable_mb: The memory that the services of each worker may use together. None or missing means no limit.
         allowed_addresses: The hosts' own addresses, from which every firewall allows SSH. Derived.
         managers: The addresses that every Consul agent joins. Derived.
         network: The range of the cluster network. Derived.
@@ -68,6 +79,8 @@ class ClusterContext:
     placements: Mapping[str, str] = field(default_factory=dict)
     existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     retained_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
+    allocatable_mb: Mapping[str, int | None] = field(default_factory=dict)
+    timing: TimingProfile = LAN
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
     managers: tuple[str, ...] = field(init=False, compare=False, repr=False)
     network: str = field(init=False, compare=False, repr=False)
@@ -106,15 +119,20 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if router_units(host):
         token = context.secrets.tokens[f"router/{host.name}"].secret
         parts.append(router_manifest(_network_view(context, host), host, token, context.agents))
-    parts.append(agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers))
+    parts.append(
+        agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
+    )
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
     if alerts := context.cluster.alerts:
         parts.append(alerts_manifest(context.cluster, alerts, host, context.addresses, context.secrets, context.agents))
     if host.has_role("manager"):
+        if dns := context.cluster.dns:
+            parts.append(records_manifest(context.cluster, dns, context.cluster_id, host, context.secrets, context.agents))
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
-        parts.append(scheduled_drills_manifest(context.cluster, host))
+        parts.append(scheduled_drills_manifest(context.cluster, host, context.timing))
     if host.has_role("worker"):
+        parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
         existing = context.existing_service_files.get(host.name, ())
         registries, retained = context.cluster.registries, context.retained_files.get(host.name, ())
         parts.append(
@@ -139,6 +157,7 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         "security": level,
         "secrets": context.secrets.serial,
         "specs": SPEC_FORMAT,
+        "timing": context.timing.name,
         **({} if context.old_addresses else {"network": context.network}),
     }
     recover = text_file(
@@ -148,6 +167,11 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         directories=(Directory("/etc/nexus", "0755", "root", "root"),),
         files=(text_file(IDENTITY_FILE, json.dumps(identity) + "\n"), recover),
     )
+
+
+def _slice_manifest(allocatable_mb: int | None) -> Manifest:
+    """The slice has no `Unit`, because a restart would stop every service. systemd starts it with the first instance."""
+    return Manifest(files=(text_file(SERVICES_SLICE_FILE, render_template("systemd/nexus.slice.j2", allocatable_mb)),))
 
 
 def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
@@ -183,7 +207,7 @@ def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
 def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
     address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
-    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level)
+    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level, context.timing)
     return consul_manifest(view, artifact, context.secrets)
 
 

@@ -12,9 +12,9 @@ from ...artifacts.binaries import load_pins
 from ...common.errors import HostError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Host
-from ...config.model.service import Published
+from ...config.model.service import Published, desired_routes
 from ...consul_client import lock
-from ...facts.identity import hosts_losing_role, read_identities
+from ...facts.identity import consul_address, hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
@@ -25,7 +25,11 @@ from . import checks
 from .compatibility import check_consul_version_change
 
 if TYPE_CHECKING:
+    from ...health.capacity import Workload
+    from ...network.timing import Distance
     from .planner import DeployPlan
+
+_LINK_TIMEOUT = 3.0  # seconds
 
 
 def probe_hosts(
@@ -72,6 +76,51 @@ def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Publis
     servers = fleet.select(running_managers(fleet.cluster, facts))
     published = read_published_services(servers, with_routes=True)
     return replace(published, versions=read_service_versions(servers)) if published else None
+
+
+def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[Distance, ...]:
+    """Measure the mesh if a host was deployed before timing profiles existed. Links that are down are skipped."""
+    cluster = fleet.cluster
+    on_mesh = {name: identity for name, identity in read_identities(facts).items() if identity.network}
+    if cluster.timing or all(identity.timing for identity in on_mesh.values()):
+        return ()
+    from ...network.links import measure_links
+    from ...network.sampling import sample_links
+    from ...network.timing import distances_of
+
+    addresses = {name: address for name in on_mesh if (address := consul_address(facts[name]))}
+    targets = sample_links(list(addresses), [host.name for host in cluster.hosts_with_role("manager")])
+    return distances_of(measure_links(fleet, targets, addresses, _LINK_TIMEOUT)[0])
+
+
+def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) -> Workload | None:
+    """Return what runs where, or None if a deployed cluster cannot be queried."""
+    from ...health.capacity import Workload
+    from ...health.queries import fetch_services_health
+
+    if published is None:
+        return None if plan.deployed_levels else Workload()
+    try:
+        return fetch_services_health(fleet.select(plan.running_managers())).workload
+    except HostError:
+        return None
+
+
+def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None) -> tuple[str, ...]:
+    """Describe the DNS records that the plan takes over for domains that are already deployed, if Consul responds."""
+    dns = plan.cluster.dns
+    if not (dns and (dns.adopt or dns.adopt_from) and published and plan.changed_hosts):
+        return ()
+    from ...health.dns import describe_adoptions
+    from ...health.queries import fetch_services_health
+    from .dns import route_domains
+
+    try:
+        health = fetch_services_health(fleet.select(plan.running_managers()))
+    except HostError:
+        return ()
+    routes = desired_routes(plan.services).routes if plan.services.source else published.routes or ()
+    return tuple(describe_adoptions(health, dns, route_domains(routes, dns.zones)))
 
 
 def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:

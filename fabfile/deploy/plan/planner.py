@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout
+from nexus_agents.protocol.timing import TimingProfile
 
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
@@ -38,6 +39,7 @@ from ...facts.managers import (
 from ...facts.model import Facts
 from ...network import checks as network_checks
 from ...network.peers import vantage_of
+from ...network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
 from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -52,6 +54,7 @@ from . import checks, mesh_migration
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
 from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
+from .dns import check_public_addresses, diff_records
 from .hosts import desired_hosts, diff_hosts
 from .network import links_to_test
 from .retained_files import HostCopies, StoreReader, plan_retained_files
@@ -77,8 +80,14 @@ class DeployPlan:
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
+        record_changes: Lines that describe the effect on the public DNS records.
         publishes: Whether the rollout ends by publishing the hosts and the services.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
+        placement_notes: Lines that describe how memory and architectures restrict the services.
+        timing: The timing profile that the selected hosts get. None in a rollback.
+        deployed_timing: The profile that the cluster has, if any.
+        distances: The round trips that this deploy has measured so far, longest first.
+        repeats_first_start: Whether this deploy has only just started the managers, so there is no quorum to protect.
     """
 
     cluster: Cluster
@@ -102,7 +111,13 @@ class DeployPlan:
     moves_to_mesh: bool = False
     host_changes: tuple[str, ...] = ()
     publishes: bool = True
+    record_changes: tuple[str, ...] = ()
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+    placement_notes: tuple[str, ...] = ()
+    timing: TimingProfile | None = None
+    deployed_timing: TimingProfile | None = None
+    distances: tuple[Distance, ...] = ()
+    repeats_first_start: bool = False
 
     @property
     def retries(self) -> dict[str, str]:
@@ -129,7 +144,9 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
-        return bool(self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.uploads)
+        return bool(
+            self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.has_work
+        )
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -141,7 +158,7 @@ class DeployPlan:
 
     def running_managers(self) -> list[Host]:
         """Return the managers on which Consul is running as a server."""
-        return running_managers(self.cluster, self.facts)
+        return [] if self.repeats_first_start else running_managers(self.cluster, self.facts)
 
     def stopped_managers(self) -> list[Host]:
         """Return the deployed managers on which Consul is not running."""
@@ -161,6 +178,7 @@ def plan_deploy(
     drift: tuple[str, ...] | None = None,
     old_ports_open: bool = False,
     read_stored: StoreReader = lambda *_: b"",
+    distances: tuple[Distance, ...] = (),
 ) -> DeployPlan:
     """Check the preconditions, and compute the desired state and the changes of each selected host.
 
@@ -176,6 +194,7 @@ def plan_deploy(
         drift: The result of `fetch_acl_drift`.
         old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
         read_stored: Reads the large secrets and files that must be retained.
+        distances: The round trips that were measured for this deploy.
     """
     state = StateDirectory(cluster.state)
     identities, cluster_id = _check_identity(cluster, facts, adopt)
@@ -192,6 +211,7 @@ def plan_deploy(
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
     network_checks.check_range_unused(cluster, joining, {h.name: host_addresses[h.name] for h in selected})
+    check_public_addresses(cluster, selected, host_addresses)
     checks.check_ssh_port_conflicts(cluster, services, facts)
     check_quorum_preserved(cluster, facts, selected)
     checks.check_admin_access(cluster, facts, host_addresses)
@@ -243,6 +263,9 @@ def plan_deploy(
     if len(levels) > 1 or min(deployed.values(), default=FULL_SECURITY_LEVEL) < FULL_SECURITY_LEVEL:
         checks.require_reachable([_with_security_hint(f) for f in errors])
     copies = HostCopies(facts, secrets.services, read_stored)
+    listed = published.hosts if published else None
+    hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, {h.name for h in selected})
+    deployed_timing = deployed_profile(identities.values())
     context = ClusterContext(
         cluster,
         cluster_id,
@@ -258,6 +281,8 @@ def plan_deploy(
         legacy_ufw=frozenset(name for name, fact in facts.items() if fact.legacy_ufw),
         node_ids=existing_node_ids(facts),
         unmanaged_chains=known_chains(facts),
+        allocatable_mb={name: host.allocatable_mb for name, host in hosts.hosts.items()},
+        timing=choose_profile(cluster, deployed_timing, distances),
         services=services,
         placements=(published or Published()).volume_hosts,
         existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
@@ -276,8 +301,6 @@ def plan_deploy(
         if drift is None
         else bool(drift)
     )
-    listed = published.hosts if published else None
-    hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, plans)
     established = listed.hosts.keys() & identities.keys() if listed else ()
     return DeployPlan(
         cluster,
@@ -296,13 +319,19 @@ def plan_deploy(
         drift or (),
         source_uploads,
         packages={
-            h.name: names for h in selected if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh))
+            h.name: names
+            for h in selected
+            if (names := network_checks.missing_packages(h, facts[h.name], cluster.has_mesh, cluster.dns))
         },
         new_links=links_to_test(
             plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None, established
         ),
         host_changes=diff_hosts(listed, hosts) if published else (),
         moves_to_mesh=moves_to_mesh,
+        record_changes=tuple(diff_records(cluster, services, published or Published(), hosts)),
+        timing=context.timing,
+        deployed_timing=deployed_timing,
+        distances=distances,
         rollouts=_desired_rollouts(services, published),
     )
 
@@ -385,6 +414,7 @@ def plan_rollback(
             mesh_migration.check_rollback(host.name, identity.parse_identity(previous_identity), facts[host.name])
             identity.check_rollback(host.name, previous, identities.get(host.name))
             network_checks.check_rollback_peers(host.name, previous, facts[host.name])
+            check_rollback_timing(host.name, identity.parse_identity(previous_identity), identities.get(host.name))
             checks.check_rollback_tokens(host.name, previous, facts[host.name].manifest)
             if host.has_role("manager"):
                 checks.check_rollback_consul_version(

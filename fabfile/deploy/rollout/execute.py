@@ -10,8 +10,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 
 from nexus_agents.protocol.monitoring import ConsulAccess
+from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import ApplyError, HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import pluralize
@@ -23,13 +26,25 @@ from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
 from ...consul_client.published_hosts import publish_hosts, read_published_hosts
 from ...consul_client.published_services import publish_services
-from ...facts.identity import hosts_gaining_role, read_identities
+from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts
+from ...health.dns_wait import wait_until_withdrawn
 from ...health.model import agent_failures
 from ...health.primary import find_primary
+from ...health.wait import poll_services
 from ...network.links import require_links
 from ...network.packages import install_packages
+from ...network.timing import (
+    Distance,
+    beyond,
+    check_distances,
+    choose_profile,
+    describe_distances,
+    describe_excess,
+    describe_profile,
+    distances_of,
+)
 from ...ssh.errors import command_error
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
@@ -43,9 +58,11 @@ from ..plan.waves import plan_waves
 from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, upload_images
+from ..uploads.registry_images import with_registry_architectures
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
+from .autopilot import configure_autopilot
 from .gates import WaveGates, find_leader, has_leader
 from .new_managers import require_no_orphaned_workers, seed_epoch
 
@@ -54,6 +71,14 @@ TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an ag
 _TOKEN_POLL_INTERVAL = 0.5
 _NOTICE_VERBS = ("keep", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
 _ORCHESTRATOR_UNIT, _ORCHESTRATOR_SERVICE = "nexus-orchestrator.service", "nexus-orchestrator"
+
+
+class TimingChangedError(Exception):
+    """The first start has measured `distances` that need another timing profile. The caller must plan again with them."""
+
+    def __init__(self, distances: tuple[Distance, ...]) -> None:
+        super().__init__()
+        self.distances = distances
 
 
 def refuse_unlisted_primary(fleet: Fleet, plan: DeployPlan) -> None:
@@ -77,12 +102,14 @@ def roll_out(
 
     Raises:
         ApplyError, MultipleErrors: A wave failed. Later waves are not started.
+        TimingChangedError: The hosts of a new cluster are too far apart for the planned profile.
     """
     running = plan.running_managers()
     leader = None
     if running and any(not p.is_empty for n, p in plan.host_plans.items() if plan.cluster.host(n).has_role("manager")):
         leader = find_leader(plan.cluster, plan.addresses_of, fleet.select(running))
-    with lock.cluster_lock(hosts_to_lock(fleet, plan), command) as holder:
+    locked = lock.renewing_cluster_lock if plan.images.from_workers else lock.cluster_lock  # a build can outlast the lock
+    with locked(hosts_to_lock(fleet, plan), command) as holder:
         record_versions(
             StateDirectory(plan.cluster.state), {name: build for name, build in plan.binaries.items() if name == "consul"}
         )
@@ -93,8 +120,10 @@ def roll_out(
         install_network_packages(fleet, plan, progress)
         if plan.docker_installs:
             install_docker([fleet[name] for name in plan.docker_installs], progress)
+        has_autopilot = _sync_autopilot(fleet.select(running), plan)  # first, because the gates rely on it
         acl_sync = AclSync(fleet, plan, progress)
         gates = WaveGates(fleet, plan, acl_sync.after_wave, progress)
+        _withdraw_former_balancers(fleet, plan, progress)
         retire_orchestrators(fleet, plan, progress)
         acl_sync.before_waves()
         demoted = [h.name for h in demoted_managers(plan.cluster, plan.facts)]
@@ -103,20 +132,25 @@ def roll_out(
         for wave in plan_waves(
             plan.cluster, plan.host_plans, [h.name for h in running], leader, first, demoted, new_balancers
         ):
-            progress.wave(wave.title, wave.hosts)
+            progress.wave("timing profile" if plan.repeats_first_start else wave.title, wave.hosts)
             gates.before(wave)
             lock.acquire_lock(hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
             apply_on_hosts(fleet, {n: plan.host_plans[n] for n in wave.hosts}, f"{holder.owner} {command}", progress)
-            if not running:  # there is no cluster to protect yet, so the first start includes the network
-                require_new_links(fleet, plan, progress)
+            # There is no cluster to protect yet, so the first start includes the network.
+            if not running and not plan.repeats_first_start:
+                distances = require_new_links(fleet, plan, progress)
+                if distances and choose_profile(plan.cluster, plan.timing, distances) != plan.timing:
+                    raise TimingChangedError(distances)
             gates.after(wave)
+        if not (has_autopilot or _sync_autopilot(fleet.select(plan.reachable_managers()), plan)):
+            progress.notice("managers", "cannot configure Consul's autopilot; the next change to a manager retries")
         verified = _verify_hosts(fleet, plan)
         if plan.levels and len(plan.host_plans) == len(plan.cluster.hosts):  # a rollback has no levels
             Vault(plan.cluster.state).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
-        if plan.images.uploads:
+        if plan.images.has_work:
             upload_images(fleet, plan.images, progress)
         if plan.source_uploads:
             upload_sources(fleet, plan.source_uploads, progress)
@@ -137,8 +171,33 @@ def roll_out(
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             for change in plan.service_changes:
                 progress.step("services", change)
-            save_previous_versions(servers, plan.services)
-            publish_services(servers, plan.services, plan.hosts_to_publish(read_published_hosts(servers)))
+            # During the planning of a first deploy, no worker had Docker to query a registry.
+            notice = partial(progress.notice, "services")
+            services = with_registry_architectures(fleet, plan.services, plan.facts, None, notice, plan.docker_installs)
+            save_previous_versions(servers, services)
+            publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
+
+
+def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
+    """Return whether autopilot has the plan's profile and number of managers now."""
+    managers = [host.name for host in plan.cluster.hosts if host.has_role("manager")]
+    # A new number changes every manager's files. A new cluster reads it from them, and LAN is Consul's default.
+    may_resize = plan.running_managers() and any(not p.is_empty for n, p in plan.host_plans.items() if n in managers)
+    if plan.timing is None or (not may_resize and {plan.timing, plan.deployed_timing} <= {LAN, None}):
+        return True
+    return bool(servers) and configure_autopilot(servers, plan.timing, len(managers))
+
+
+def _withdraw_former_balancers(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+    """Take the hosts that lose the load balancer role out of DNS, before their Caddy stops."""
+    if not (plan.cluster.dns and plan.publishes):
+        return
+    losing = hosts_losing_role("loadbalancer", plan.cluster, read_identities(plan.facts))
+    names, servers = [h.name for h in losing if h.name in plan.host_plans], fleet.select(plan.running_managers())
+    if names and has_leader(servers) and (published := read_published_hosts(servers)):
+        hosts = {name: replace(h, public_addresses=()) if name in names else h for name, h in published.hosts.items()}
+        publish_hosts(servers, replace(published, hosts=hosts))
+        wait_until_withdrawn(poll_services(fleet), names, plan.cluster.dns.ttl, partial(progress.notice, "cluster"))
 
 
 def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
@@ -197,12 +256,27 @@ def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressL
         run_with_progress([fleet[name] for name in plan.packages], work, progress)
 
 
-def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
-    """Wait until the plan's new links work. Raises MultipleErrors with the pairs of hosts that cannot connect."""
-    if plan.new_links:
-        count = sum(map(len, plan.new_links.values())) // 2
-        progress.step("mesh", f"testing {pluralize(count, 'link')}")
-        require_links(fleet, plan.new_links, {name: a.mesh for name, a in plan.addresses.items()}, plan.facts)
+def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> tuple[Distance, ...]:
+    """Wait until the plan's new links work, and return their round trips.
+
+    Raises:
+        MultipleErrors: Pairs of hosts cannot connect.
+        RefusedError: A joining host is too far away.
+    """
+    if not plan.new_links:
+        return ()
+    count = sum(map(len, plan.new_links.values())) // 2
+    progress.step("mesh", f"testing {pluralize(count, 'link')}")
+    addresses = {name: address.mesh for name, address in plan.addresses.items()}
+    distances = distances_of(require_links(fleet, plan.new_links, addresses, plan.facts))
+    has_started = plan.secrets.management or plan.moves_to_mesh
+    check_distances(plan.cluster, distances, members=plan.deployed_levels if has_started else ())
+    profile = choose_profile(plan.cluster, plan.timing, distances)
+    if too_far := beyond(profile, distances):
+        progress.notice("mesh", describe_excess(profile, too_far))
+    if profile != plan.timing:
+        progress.notice("mesh", f"{describe_distances(distances[:1])}: using the timing profile {describe_profile(profile)}")
+    return distances
 
 
 def hosts_to_lock(fleet: Fleet, plan: DeployPlan) -> list[Remote]:

@@ -24,14 +24,13 @@ from .assignments import (
     action_event,
     apply_actions,
     assignment_operation,
-    desired_services,
     fit_transaction,
     refresh_assignments,
     value_bytes,
 )
 from .autoscaler import Autoscaler, live_reports
 from .catalog import CatalogEntry, catalog_entries
-from .cluster_view import ClusterView, WorkerLiveness, observed_instances
+from .cluster_view import REFRESHED_PREFIXES, ClusterView, WorkerLiveness, observed_instances
 from .dependencies import ApprovedVersions, Dependencies, approval_operation, read_approved_versions
 from .election.lock import MAX_OPERATIONS, FencedLock
 from .jobs import JobInputs, JobStep
@@ -40,7 +39,8 @@ from .network_store import NETWORK_OPERATIONS, NetworkStore
 from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
 from .placement.backoff import BackoffTracker
-from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker
+from .placement.claims import ClaimTracker, release_claims
+from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker, desired_services
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
 from .restarts import RestartTracker, apply_restarts
 from .rollouts.store import RolloutStore
@@ -51,6 +51,20 @@ from .volume_store import backfill_operations, find_volume_copies, limit_actions
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
 MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
+_RELOADED_PREFIXES = (
+    *REFRESHED_PREFIXES,
+    keys.NETWORK_TABLE,
+    keys.ADDRESS_LEDGER,
+    keys.ASSIGNMENTS,
+    keys.REPLICA_COUNTS,
+    keys.PLACEMENT_FAILURES,
+    keys.APPROVED_VERSIONS,
+    keys.BLOCKED_SERVICES,
+    keys.SHORTAGES,
+    keys.ANONYMOUS_VOLUMES,
+    keys.HOST_REQUEST_STATUS,
+    keys.STALE_REPORTS,
+)
 _JOB_RUNNING = RemainingService(code=RemainingReason.JOB_RUNNING, reason="until its run ends")
 _RELEASE_RUNNING = RemainingService(code=RemainingReason.RELEASE_RUNNING, reason="until its release command ends")
 
@@ -63,6 +77,7 @@ class PrimaryLoop:
         self._liveness = WorkerLiveness()
         self._autoscaler = Autoscaler()
         self._backoffs = BackoffTracker()
+        self._claims = ClaimTracker()
         self._assignments: Assignments | None = None  # None if they must be reloaded
         self._unreadable: Unreadable = {}
         self._notices = Notices()
@@ -80,6 +95,7 @@ class PrimaryLoop:
         self._liveness.dead_since.clear()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
         self._tracker, self._restarts = RolloutTracker(), RestartTracker()
+        self._claims = ClaimTracker()
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -108,7 +124,9 @@ class PrimaryLoop:
 
     def _cycle(self) -> str:
         if self._assignments is None or self._network.was_modified():
-            self._assignments = self._reload_state()
+            # Between clouds, one request per key would take longer than the lease.
+            with self._consul.prefetched(_RELOADED_PREFIXES):
+                self._assignments = self._reload_state()
         self._lock.prune_events()
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
@@ -152,9 +170,10 @@ class PrimaryLoop:
         self._repair_addresses(self._assignments, inputs)
         measured = live_reports(reports, workers, self._assignments)
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
-        observed = self._observe(workers, reports, unreadable)
+        observed = self._with_claims(self._observe(workers, reports, unreadable), specs)
         releases = self._view.releases()
         specs, held, release_step = self._order_versions(specs, counts, releases, observed)
+        observed = replace(observed, claims={**observed.claims, **release_claims(release_step.started)})
         if self._track_rollouts(published.services, {n: s for n, s in specs.items() if n not in held}, observed, reports):
             inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
         reverted = reverted_specs(published.services, self._rollouts.records)
@@ -174,6 +193,7 @@ class PrimaryLoop:
             {**plan.waiting, **release_step.waiting},
             collect_anonymous_volumes(specs, reports, self._notices.anonymous_volumes),
             maintenance_status(drains, pauses, drain_blockers, plan.missing_replicas),
+            plan.shortages,
         )
         extra = [set_operation(keys.PLACEMENT_FAILURES, to_data(self._backoffs.dump()))] if backoffs_changed else []
         extra += [set_operation(keys.REPLICA_COUNTS, self._autoscaler.dump())] if scale_reasons else []
@@ -187,6 +207,7 @@ class PrimaryLoop:
         if release_step.event:
             self.invalidate()  # reload the release record to get its new ModifyIndex
         if self._assignments is not None:
+            observed = self._with_claims(observed, published.services) if plan.actions else observed
             self._run_jobs(specs, with_jobs, observed, inputs)
         if self._assignments is not None:
             self._track_restarts(specs, observed, reports)
@@ -319,6 +340,12 @@ class PrimaryLoop:
             volume_copies=copies,
             unreadable=unreadable,
         )
+
+    def _with_claims(self, observed: ObservedState, published: Specs) -> ObservedState:
+        """Add the memory claims of the current assignments and release commands."""
+        claims = self._claims.update(observed, self._assignments or {}, published, self._rollouts.records)
+        running = (release.record for release in self._view.releases().values() if release.is_running)
+        return replace(observed, claims=claims | release_claims(running))
 
     def _service_assignments(self) -> Assignments:
         """Return the assignments without job runs, which are not deployed versions of a service."""

@@ -28,6 +28,7 @@ RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
 PLACEMENT_FAILURES = "nexus/misfits"  # service -> host -> assignments.PlacementFailure
 BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display only
+SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
@@ -49,6 +50,8 @@ ALERT_OUTBOX = "nexus/alerts/outbox/"  # alerts.Notification
 ALERT_HEARTBEAT = "nexus/alerts/outbox/heartbeat"  # alerts.Notification
 HOST_FACTS = "nexus/alerts/hosts/"  # alerts.HostFacts
 SILENCES = "nexus/alerts/silence/"  # alerts.Silence
+
+DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRIFT_REPORTS = "nexus/checks/"  # monitoring.DriftReport
@@ -75,6 +78,7 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
+SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
 INSTANCE_PREFIX = "nexus-svc-"
 
 

@@ -11,8 +11,11 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.console.inputs import load_inventory
+from fabfile.deploy.uploads.registry_images import _query_registry
 from fabfile.lab import demo_services
 from fabfile.lab.compose import container_name
+from fabfile.ssh.fleet import Fleet
 from tests.e2e.containers.test_containers import _REGISTRY, WORKERS, is_serving, start_registry
 from tests.e2e.support.instances import instance, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
@@ -112,6 +115,39 @@ def test_built_image_is_uploaded_and_rolled_out(services_lab: Lab, services_yml:
         assert services_lab.run(host, f"docker image inspect -f ok {demo_services.DEMO_IMAGE}").strip() == "ok"
 
 
+def test_worker_builds_the_image_without_a_local_docker(services_lab: Lab, services_yml: Path) -> None:
+    """The other workers get a copy. A failed build changes no service, and a build runs in the services' slice."""
+    lab, directory, env = services_lab, services_yml.parent / "remote", {"DOCKER_HOST": "unix:///nonexistent"}
+    (directory / "www").mkdir(parents=True)
+    subprocess.run(["docker", "cp", "--follow-link", f"{container_name('w1')}:/bin/busybox", directory], check=True)
+    (directory / "www/index.html").write_text("one\n")
+    services_yml.write_text(services_yml.read_text() + "  remote: {build: remote, port: 8093, replicas: all}\n")
+
+    def set_step(command: str) -> None:
+        (directory / "Dockerfile").write_text(f"{_DOCKERFILE}RUN {json.dumps(['/bin/busybox', 'sh', '-c', command])}\n")
+
+    set_step("grep -E 'memory:/nexus.slice/|^0::/$' /proc/self/cgroup")  # cgroup v2 hides the path from a container
+    assert "build for " in lab.inv("plan", env=env).stdout
+    lab.inv_ok("deploy", "--yes", env=env)
+    assert (sorted(service_hosts(lab, "remote")), index_pages(lab, "remote")) == (sorted(WORKERS), {"one"})
+    first = image_id(lab, "remote")
+    assert lab.inv("plan", env=env).returncode == lab.inv("plan").returncode == 0
+
+    set_step("echo error $((40 + 2)); false")
+    failed = lab.inv("deploy", "--yes", env=env)
+    assert (failed.returncode, "error 42" in failed.stderr, image_id(lab, "remote")) == (1, True, first), failed.stderr
+
+    (directory / "Dockerfile").write_text(_DOCKERFILE.replace("COPY www", "COPY --chmod=755 www"))  # needs BuildKit
+    (directory / "www/index.html").write_text("two\n")
+    lab.inv_ok("deploy", "--yes", env=env)
+    eventually(lambda: index_pages(lab, "remote") == {"two"})
+    lab.inv_ok("service.rollback", "remote", "--yes")
+    eventually(lambda: index_pages(lab, "remote") == {"one"})
+    assert lab.inv("plan", env=env).returncode == 0
+    for host in WORKERS:
+        assert "build." not in lab.run(host, "ls /var/lib/nexus-worker")
+
+
 def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab, services_yml: Path, tmp_path: Path) -> None:
     """`pull: always` resolves the tag to one digest. On the workers, the credentials are only in one root-only file."""
     saved = services_lab.run(WORKERS[0], f"systemctl start docker; docker save {demo_services.DEMO_IMAGE} | base64")
@@ -134,6 +170,9 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab,
         assert (without_login.returncode, f"cannot resolve {image} to a digest" in without_login.stderr) == (1, True)
         lab.inv_ok("secrets.set", "LAB_TOKEN", "--file", str(value))
         assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
+        with Fleet(load_inventory(str(lab.inventory))) as fleet:
+            architectures = _query_registry(fleet, WORKERS[0], image).architectures
+        assert architectures == (lab.run(WORKERS[0], "dpkg --print-architecture").strip(),)
         lab.deploy()
         boxed = instance(lab, "boxed")
         assert f"{image}@sha256:" in lab.run(boxed.host, "docker inspect -f '{{.Config.Image}}' " + boxed.container)

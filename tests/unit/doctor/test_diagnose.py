@@ -350,6 +350,10 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (routing_failure(ProblemKind.SERVICE_UNREACHABLE), "service address", "broken", "w1: failed"),
     (routing_failure(ProblemKind.LOOPBACK_ONLY), "loopback", "broken", "w1: failed"),
     (routing_failure(ProblemKind.ROUTING_UNKNOWN), "routing test", "unknown", "w1: cannot test"),
+    (routing_failure(ProblemKind.DNS_RECORDS), "DNS records", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.NO_CERTIFICATE), "standby certificates", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.PUBLIC_PORT_CLOSED), "public ports", "broken", "w1: failed"),
+    ({"domains": {"a.test", "*"}}, "DNS failover", "risk", "DNS keeps sending users to a load balancer that fails: a.test"),
     (withdrawn(1, 210), "free addresses", "soon", "w1: 210 of 229 instance"),
     (withdrawn(15, 240), "free addresses", "soon", "240 of 254 service"),
     (withdrawn(1, 1), "held addresses", "risk", "w2: has not confirmed"),
@@ -500,6 +504,18 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: the list of mesh peers has an old key of m2 and still has the removed w9",
     ),
     ({"links": (Link("m1", "w1", LinkState.FILTERED),)}, "mesh link", "broken", "w1: a firewall blocks mesh traffic"),
+    (
+        {"links": (Link("m1", "w1", LinkState.UP, "", 0.08),)},
+        "distance",
+        "risk",
+        "a round trip takes 80 ms between m1 and w1",
+    ),
+    (
+        {"facts": {name: with_identity(network="10.77.0.0/16", timing=t) for name, t in (("m1", "wan"), ("w1", "lan"))}},
+        "timing",
+        "risk",
+        "w1: lacks the wan timing profile",
+    ),
     ({"link_errors": {"w1": "timed out"}}, "mesh test", "unknown", "w1: cannot test the mesh links"),
     ({"config_errors": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
     ({"config_warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),
@@ -520,6 +536,7 @@ def test_check_reports_problem_with_severity_and_text(
 def test_every_check_has_a_test_case() -> None:
     """A new check needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {"any host", "job"}  # these have their own tests below
+    covered |= {"capacity", "failover capacity", "overcommitted"}  # in tests/unit/health/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 
 
@@ -586,8 +603,8 @@ def test_clock_skew_is_reported_only_beyond_measurement_margin(clocks: dict[str,
 def test_superseded_or_unused_certificate_is_ignored() -> None:
     """Caddy retains old certificates for a while."""
     old, new = (Certificate("lb1", "users", ("a.test",), NOW - 80 * DAY, NOW + days * DAY) for days in (1, 60))
-    assert findings_by_check(make_diagnostics(certificates=(new, old), domains={"a.test"})) == {}
-    assert findings_by_check(make_diagnostics(certificates=(old,), domains={"b.test"})) == {}
+    assert findings_by_check(make_diagnostics(certificates=(new, old), domains={"a.test"})).keys() == {"DNS failover"}
+    assert findings_by_check(make_diagnostics(certificates=(old,), domains={"b.test"})).keys() == {"DNS failover"}
 
 
 def test_only_safe_findings_have_auto_fix() -> None:

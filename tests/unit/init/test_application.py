@@ -101,8 +101,8 @@ def test_dockerfile_port(text: str, port: int | None) -> None:
 
 def test_dockerfile(tmp_path: Path) -> None:
     files = {"Dockerfile": 'FROM a\nCOPY node_modules .\nVOLUME ["/data"]\nCMD run', "Procfile": "web: other"}
-    app, services = describe(tmp_path, files, build_labels={"arch": "arm64"})
-    assert (services["web"]["volumes"], services["web"]["labels"]) == (["web-data:/data"], {"arch": "arm64"})
+    app, services = describe(tmp_path, files)
+    assert services["web"]["volumes"] == ["web-data:/data"]
     assert {".nexus", "hosts.yml", ".env"} <= set(app.ignore[".dockerignore"])
     assert "node_modules" not in app.ignore[".dockerignore"]
     assert "EXPOSE" in app.steps[0]
@@ -136,7 +136,6 @@ def test_procfile_without_dependencies_needs_no_docker(tmp_path: Path) -> None:
     app, services = describe(tmp_path, {"Procfile": "web: python app.py"})
     assert services["web"]["command"] == ["python3", "app.py"]
     assert "/hosts.yml" in app.ignore[".nexusignore"]
-    assert not app.builds_image
 
 
 def test_procfile_in_another_language_needs_a_dockerfile(tmp_path: Path) -> None:

@@ -1,0 +1,114 @@
+"""Check that a plan's services fit on its hosts, and describe how memory and architectures restrict them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ...common.errors import InputError, ValidationError
+from ...config.model.service import Published, Service
+from ...health.capacity import Workload, added_shortages, shortage_hint
+from .hosts import desired_hosts
+
+if TYPE_CHECKING:
+    from .planner import DeployPlan
+
+
+def check_placement(plan: DeployPlan, published: Published, current: Workload | None) -> tuple[str, ...]:
+    """Return the lines of the plan's `placement` section.
+
+    Args:
+        current: None if Consul is down. Nothing is refused then, because the deploy may be the fix.
+
+    Raises:
+        InputError: A change to services.yml does not fit, even with every host deployed and available.
+    """
+    hosts = plan.hosts_to_publish(published.hosts).hosts
+    specs = {service.name: service.spec() for service in plan.services} if plan.services.source else published.services
+    notes = [note for spec in specs.values() for note in _failover_notes(spec, published.services.get(spec.name), hosts)]
+    if current is not None and specs:
+        planned = replace(current, hosts=hosts, specs=specs)
+        forecast = planned.forecast()
+        if forecast.shortages or planned != planned.recovered():
+            _refuse_added_shortages(plan, published, planned)
+        notes += (
+            f"{name} is updated stop-first: an extra instance ({request_mb(specs[name])} MiB) does not fit"
+            for name in sorted(forecast.stop_first)
+            if name in plan.retries or specs[name] != published.services.get(name)
+        )
+        notes += (f"{name} will wait: {shortage.describe()}" for name, shortage in sorted(forecast.shortages.items()))
+        settled = replace(planned, assignments=forecast.assignments)
+        notes += (f"{host}: {text}" for host, text in settled.overcommitted().items())
+        notes += (*_revert_notes(current, settled), *_limit_notes(published, planned))
+    return tuple(f"! {note}" for note in notes)
+
+
+def _refuse_added_shortages(plan: DeployPlan, published: Published, planned: Workload) -> None:
+    """Compare with the published services on the same hosts, so that a lost or smaller host never blocks a deploy."""
+    hosts = desired_hosts(plan.cluster, plan.secrets, plan.addresses, plan.facts, published.hosts, selected=plan.facts).hosts
+    # An image is built for the architecture of unreachable workers only once one of them is back.
+    absent = {host.architecture for name, host in hosts.items() if name not in plan.facts and host.architecture}
+    after = replace(planned.recovered(), hosts=hosts)
+    built = {service.image for service in plan.services if service.image_build}
+    for spec in (spec for spec in planned.specs.values() if spec.image in built and spec.architectures):
+        after = after.with_spec(replace(spec, architectures=tuple(sorted(absent.union(spec.architectures)))))
+    added = added_shortages(replace(after, specs=published.services).forecast().shortages, after.forecast().shortages)
+    if added and plan.services.source:
+        errors = (_shortage_error(service, added[service.name]) for service in plan.services if service.name in added)
+        file = plan.services.source.name
+        raise InputError([error.render(file) for error in errors], f"{shortage_hint(added)}; nothing was changed")
+
+
+def _shortage_error(service: Service, shortage: Shortage) -> ValidationError:
+    text = f"does not fit: {shortage.describe()}"
+    if shortage.reason is not ShortageReason.MEMORY:
+        return service.error_at((), text)
+    if service.memory_mb:
+        return service.error_at(("memory",), text)
+    return service.error_at((), f"{text}; {shortage.request_mb} MiB is the default without `memory`")
+
+
+def _revert_notes(current: Workload, settled: Workload) -> Iterator[str]:
+    """Yield a note for each update that releases memory which its previous version could not get back."""
+    running = {spec.name for specs in current.assignments.values() for spec in specs.values()}
+    for name in sorted(running & current.specs.keys() & settled.specs.keys()):
+        old, new = current.specs[name], settled.specs[name]
+        if request_mb(new) < request_mb(old) and not new.is_job:
+            reverted = settled.with_spec(replace(old, replicas=new.replicas))
+            if shortage := reverted.forecast().shortages.get(name):
+                yield f"a revert of {name} may not fit: {shortage.describe()}"
+
+
+def _limit_notes(published: Published, planned: Workload) -> Iterator[str]:
+    """Yield a note for each new or lower limit on running services whose real size is unknown."""
+    before = {name: host.allocatable_mb for name, host in published.hosts.hosts.items()} if published.hosts else {}
+    for name, host in sorted(planned.hosts.items()):
+        assigned = {spec.name for spec in planned.assignments.get(name, {}).values()}
+        unsized = sorted(s.name for s in planned.specs.values() if s.name in assigned and not s.memory_mb)
+        if unsized and host.allocatable_mb and host.allocatable_mb < (before.get(name) or math.inf):
+            yield (
+                f"{name}: services will be limited to {host.allocatable_mb} MiB of memory in total; "
+                f"check the usage of those without `memory`: {', '.join(unsized)}"
+            )
+
+
+def _failover_notes(spec: ServiceSpec, previous: ServiceSpec | None, hosts: Mapping[str, ClusterHost]) -> Iterator[str]:
+    """Yield a note if only its architecture, or a new or higher memory request, ties the service to one worker."""
+    if spec.pinned_volumes or (spec.replicas.is_zero and not spec.is_job):
+        return
+    eligible = [
+        name for name, host in hosts.items() if "worker" in host.roles and spec.labels.items() <= host.labels.items()
+    ]
+    usable = [name for name in eligible if can_run_on(spec.architectures, hosts[name].architecture)]
+    if len(usable) == 1 < len(eligible):
+        yield f"{spec.name} has no failover: it needs {' or '.join(spec.architectures)}, which only {usable[0]} has"
+    request = request_mb(spec)
+    large = [name for name in usable if (offered := hosts[name].allocatable_mb) is None or offered >= request]
+    if len(large) == 1 < len(usable) and (previous is None or request_mb(previous) < request):
+        yield f"{spec.name} has no failover: it needs {request} MiB of memory, which only {large[0]} offers"
