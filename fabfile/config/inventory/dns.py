@@ -137,7 +137,7 @@ DNS_KEY = Key(
 
 
 def find_dns_errors(config: Any) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield (path below `dns`, message) for each error that involves several keys. Each key must be valid by itself."""
+    """Yield (path below `dns`, message) for each error that involves several keys. Assumes that each key is valid."""
     if not isinstance(config, dict):
         return
     if sum(provider in config for provider in DnsProvider) != 1:
