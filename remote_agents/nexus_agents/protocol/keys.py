@@ -51,6 +51,14 @@ ALERT_HEARTBEAT = "nexus/alerts/outbox/heartbeat"  # alerts.Notification
 HOST_FACTS = "nexus/alerts/hosts/"  # alerts.HostFacts
 SILENCES = "nexus/alerts/silence/"  # alerts.Silence
 
+BACKUPS = "nexus/backups/"
+BACKUP_POLICIES = "nexus/backups/policies"  # backups.BackupPolicies
+BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult
+REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
+DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
+DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
+REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
+
 DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
@@ -190,6 +198,46 @@ def metrics_key(host: str) -> str:
 def drift_report_key(host: str) -> str:
     """Return the key of a host's `DriftReport`."""
     return DRIFT_REPORTS + host
+
+
+def backup_reports_prefix(host: str) -> str:
+    """Return the prefix of a worker's backup reports and drill results."""
+    return f"{BACKUP_REPORTS}{host}/"
+
+
+def backup_report_key(host: str, volume: str) -> str:
+    """Return the key of a worker's `BackupReport`."""
+    return f"{BACKUP_REPORTS}{host}/{volume}/backup"
+
+
+def drill_report_key(host: str, volume: str) -> str:
+    """Return the key of a worker's `DrillResult`."""
+    return f"{BACKUP_REPORTS}{host}/{volume}/drill"
+
+
+def drill_assignments_prefix(host: str) -> str:
+    """Return the prefix of a worker's restore drills."""
+    return f"{DRILL_ASSIGNMENTS}{host}/"
+
+
+def drill_assignment_key(host: str, volume: str) -> str:
+    """Return the key of a worker's `DrillAssignment`."""
+    return f"{DRILL_ASSIGNMENTS}{host}/{volume}"
+
+
+def drill_record_key(volume: str) -> str:
+    """Return the key of a volume's `DrillRecord`."""
+    return DRILL_RECORDS + volume
+
+
+def repository_status_key(volume: str, destination: str) -> str:
+    """Return the key of a `RepositoryStatus`. The volume can be `backups.CONSUL`."""
+    return f"{REPOSITORY_STATUS}{volume}/{destination}"
+
+
+def repository_ledger_key(volume: str, destination: str) -> str:
+    """Return the key that lists the snapshots that the primary has seen in a repository."""
+    return f"{REPOSITORY_LEDGERS}{volume}/{destination}"
 
 
 def host_of(key: str) -> str:

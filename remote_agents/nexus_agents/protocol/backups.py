@@ -1,0 +1,306 @@
+"""Define backups: where they go, who may open a repository, and what workers and managers report about them.
+
+Each destination has one restic repository per volume, and one for Consul's snapshots. Times are Unix seconds, durations
+are seconds and sizes are bytes. Messages that contain secrets are never stored in Consul.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, TracksRejected, short_text, wire
+from .spec import ServiceSpec
+
+# On mesh addresses. They are below 1024, so that no local user can listen in place of a stopped server.
+KEY_SERVICE_PORT = 870
+APPEND_PORT = 871  # rest-server for workers: append-only, with one login per repository
+ADMIN_PORT = 872  # rest-server for managers: the same directory, with deletion
+
+ADMIN_USER = "manager"
+CONSUL = "_consul"  # in place of a volume's name for Consul's snapshots; no volume can have this name
+CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
+DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
+CLOCK_TOLERANCE = 300.0  # how far the clocks of two hosts may differ
+
+_TEXT = wire(omit=True, lenient=True, clean=short_text)
+_ENTRIES = wire(lenient=True, skip_invalid=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class S3Key:
+    """A key pair for S3-compatible storage. Secret."""
+
+    access_key: str = field(repr=False)
+    secret_key: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Destination:
+    """An entry of `backups` in hosts.yml: either `address`, or `s3` with `key`. Secret."""
+
+    address: str = field(default="", metadata=OPTIONAL)  # of the repository host, in the mesh
+    append_port: int = field(default=APPEND_PORT, metadata=OPTIONAL)
+    admin_port: int = field(default=ADMIN_PORT, metadata=OPTIONAL)
+    s3: str = field(default="", metadata=OPTIONAL)  # https://ENDPOINT/BUCKET or https://ENDPOINT/BUCKET/PREFIX
+    region: str = field(default="", metadata=OPTIONAL)
+    key: S3Key | None = field(default=None, metadata=OPTIONAL)
+    worker_key: S3Key | None = field(default=None, metadata=OPTIONAL)  # without it, workers use `key`
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Credentials:
+    """Everything that restic needs to open one repository. Only `password` and `login` are secret."""
+
+    destination: str
+    url: str  # in restic's syntax
+    password: str = field(repr=False)
+    login: Mapping[str, str] = field(default_factory=dict, repr=False)  # the storage's environment variables
+
+    def environment(self) -> dict[str, str]:
+        """Return restic's environment variables."""
+        return {**self.login, "RESTIC_REPOSITORY": self.url, "RESTIC_PASSWORD": self.password}
+
+
+def repository_name(volume: str) -> str:
+    """Return the directory of a volume's repository, or of CONSUL's, in a destination. It is also its rest-server user."""
+    # The prefix is required: rest-server would take a volume named `data` or `keys` for a part of a repository.
+    return "consul" if volume == CONSUL else f"volume-{volume}"
+
+
+def _derive(master_key: str, *purpose: str) -> str:
+    """Return 64 hex digits. Existing repositories depend on the result, so it must never change."""
+    return hmac.new(master_key.encode(), "/".join(purpose).encode(), "sha256").hexdigest()
+
+
+def repository_password(master_key: str, volume: str) -> str:
+    """Return the password of a volume's repositories. It does not depend on the destination, which can be renamed."""
+    return _derive(master_key, "repository", repository_name(volume))
+
+
+def server_password(master_key: str, address: str, user: str) -> str:
+    """Return the rest-server password of ADMIN_USER or a `repository_name`.
+
+    A repository host sees the passwords that clients send, so they are valid only at its own mesh `address`.
+    """
+    return _derive(master_key, "login", address, user)
+
+
+def key_service_token(consul_token: str) -> str:
+    """Return what a worker sends to the key service. It is derived from its `backup` token, and rotates with it."""
+    return _derive(consul_token, "key-service")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Keyring:
+    """What opens every repository. Secret: only the operator and the managers have it."""
+
+    master_key: str = field(repr=False)
+    destinations: Mapping[str, Destination]
+
+    def credentials(self, destination: str, volume: str, *, admin: bool = False) -> Credentials:
+        """Return the credentials for one repository. Those for an `admin` can delete, and must never reach a worker.
+
+        Raises:
+            KeyError: The destination is unknown.
+        """
+        target, name = self.destinations[destination], repository_name(volume)
+        if target.key:
+            key = target.key if admin else target.worker_key or target.key
+            url = f"s3:{target.s3.rstrip('/')}/{name}"
+            login = {"AWS_ACCESS_KEY_ID": key.access_key, "AWS_SECRET_ACCESS_KEY": key.secret_key}
+            if target.region:
+                login["AWS_DEFAULT_REGION"] = target.region
+        else:
+            user, port = (ADMIN_USER, target.admin_port) if admin else (name, target.append_port)
+            url = f"rest:http://{target.address}:{port}/{name}/"
+            password = server_password(self.master_key, target.address, user)
+            login = {"RESTIC_REST_USERNAME": user, "RESTIC_REST_PASSWORD": password}
+        return Credentials(
+            destination=destination, url=url, password=repository_password(self.master_key, volume), login=login
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ManagerSecrets:
+    """The file that `ManagerSettings.secrets` names."""
+
+    keyring: Keyring
+    worker_tokens: Mapping[str, str] = field(repr=False)  # host -> its `key_service_token`
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ManagerSettings:
+    """The settings of the `backup-manager` agent, in addition to those with which every agent reaches Consul."""
+
+    host: str
+    address: str  # in the mesh
+    secrets: str  # the path of the `ManagerSecrets`
+    snapshot_token: str  # the path of the token that may take Consul snapshots
+    restic: str = "/usr/local/lib/nexus/restic"
+    cache: str = "/var/cache/nexus-backup-manager"
+    port: int = KEY_SERVICE_PORT
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerSettings:
+    """The settings of a worker's backups and drills, in addition to those with which every agent reaches Consul."""
+
+    host: str
+    managers: tuple[str, ...]  # their mesh addresses
+    restic: str = "/usr/local/lib/nexus/restic"
+    port: int = KEY_SERVICE_PORT
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupPolicy:
+    """How a volume is backed up: with the `dump` command if there is one, else `live`, else during a short stop."""
+
+    service: str  # runs the dump, and is copied for a drill
+    every: float
+    keep: float
+    destinations: tuple[str, ...]  # never empty
+    dump: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `backup` command
+    load: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `restore` command
+    live: bool = field(default=False, metadata=OPTIONAL)
+    drill_every: float | None = field(default=None, metadata=OPTIONAL)
+    limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second
+    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when the volume first got a policy
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupPolicies(TracksRejected):
+    """The operator writes it to `keys.BACKUP_POLICIES` while hosts.yml has `backups`, even if no volume opts in."""
+
+    destinations: tuple[str, ...] = ()
+    volumes: Mapping[str, BackupPolicy] = field(default_factory=dict, metadata=wire(skip_invalid=True))
+    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when it was first published
+
+
+class SnapshotKind(StrEnum):
+    """What a snapshot contains."""
+
+    FILES = "files"
+    DUMP = "dump"
+    CONSUL = "consul"
+
+    @property
+    def tag(self) -> str:
+        return f"kind={self.value}"
+
+
+def tag_value(tags: Iterable[str], name: str) -> str:
+    """Return the value of the restic tag `name=value`, or an empty string."""
+    return next((tag.partition("=")[2] for tag in tags if tag.startswith(f"{name}=")), "")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotInfo:
+    """A restic snapshot. Its writer chose everything but the `id`."""
+
+    id: str = field(metadata=wire(clean=short_text))  # 64 hex digits
+    at: float = field(metadata=TIMESTAMP)  # the time of its data
+    # None: it has no `SnapshotKind.tag`, like the first pass before a short stop. It is no backup and is never restored.
+    kind: SnapshotKind | None = field(default=None, metadata=LENIENT)
+    host: str = field(default="", metadata=_TEXT)
+    size: int = 0  # when restored
+    tags: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+
+
+class FailureReason(StrEnum):
+    """Why a backup, a drill or the maintenance of a repository failed."""
+
+    UNREACHABLE = "unreachable"
+    FULL = "full"
+    DENIED = "denied"  # the storage rejected the login
+    WRONG_KEY = "wrong-key"
+    MISSING = "missing"  # the repository does not exist
+    LOCKED = "locked"
+    DAMAGED = "damaged"
+    LOST = "lost"  # snapshots have disappeared from the repository
+    NO_KEY = "no-key"  # no manager granted the credentials
+    DUMP_FAILED = "dump-failed"
+    INCOMPLETE = "incomplete"  # some files were unreadable
+    INTERRUPTED = "interrupted"
+    NO_BACKUP = "no-backup"
+    LOAD_FAILED = "load-failed"
+    CHECK_FAILED = "check-failed"
+    OTHER = "other"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failure:
+    """A reason, with details for display."""
+
+    reason: FailureReason = field(default=FailureReason.OTHER, metadata=LENIENT)
+    detail: str = field(default="", metadata=_TEXT)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupResult:
+    """The last attempt to back up a volume to one destination."""
+
+    at: float = field(metadata=TIMESTAMP)  # when it started
+    duration: float = 0
+    failure: Failure | None = field(default=None, metadata=OPTIONAL)
+    snapshot: SnapshotInfo | None = field(default=None, metadata=OPTIONAL)  # of the last success, also after a failure
+    added: int = field(default=0, metadata=OPTIONAL)  # uploaded
+    stopped_for: float = field(default=0, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupReport:
+    """A worker writes it to `keys.backup_report_key`. It counts only while the worker holds the volume."""
+
+    results: Mapping[str, BackupResult] = field(default_factory=dict, metadata=_ENTRIES)  # by destination
+    running_since: float | None = field(default=None, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillAssignment:
+    """The primary writes it to `keys.drill_assignment_key`, and deletes it after the result or the `deadline`."""
+
+    id: str
+    at: float = field(metadata=TIMESTAMP)
+    deadline: float = field(metadata=TIMESTAMP)
+    spec: ServiceSpec
+    destination: str
+    snapshot: SnapshotInfo
+    own_host: bool = field(default=False, metadata=OPTIONAL)  # no other worker can run the service
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillResult:
+    """A worker writes it to `keys.drill_report_key`. It counts only if it has the `id` of the worker's assignment."""
+
+    id: str = field(default="", metadata=_TEXT)  # empty for a manual drill
+    host: str = field(metadata=wire(clean=short_text))
+    at: float = field(metadata=TIMESTAMP)  # when it started
+    duration: float = 0
+    destination: str = field(default="", metadata=_TEXT)
+    snapshot: SnapshotInfo | None = field(default=None, metadata=OPTIONAL)
+    failure: Failure | None = field(default=None, metadata=OPTIONAL)
+    own_host: bool = field(default=False, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillRecord:
+    """A volume's drills, under `keys.drill_record_key`. The primary records scheduled ones, and the operator manual ones."""
+
+    last: DrillResult | None = None
+    passed: DrillResult | None = None  # the last proven restore
+
+    def with_result(self, result: DrillResult) -> DrillRecord:
+        return DrillRecord(last=result, passed=self.passed if result.failure else result)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryStatus:
+    """What the primary has observed in a repository, under `keys.repository_status_key`."""
+
+    checked_at: float = field(default=0, metadata=TIMESTAMP)  # the last attempt; they are at most an hour apart
+    newest: SnapshotInfo | None = None  # the last good backup; a failure does not clear it
+    count: int = 0  # of backups
+    failure: Failure | None = field(default=None, metadata=OPTIONAL)
+    failing_since: float | None = field(default=None, metadata=OPTIONAL)
