@@ -1,4 +1,4 @@
-"""Resolve the Consul and Caddy binaries for a cluster and cache them locally.
+"""Resolve the Consul, Caddy and restic binaries for a cluster and cache them locally.
 
 Each binary is downloaded once (see `download`), verified and compressed. When everything is cached, resolving costs a few
 file reads. The cache layout is:
@@ -37,6 +37,7 @@ from .model import (
     Pins,
     Program,
     SourcesByArch,
+    candidate_sources,
     check_elf_header,
     common_candidate_sources,
     parse_pins,
@@ -280,6 +281,21 @@ def resolve_binaries(
     if unreachable:
         raise ArtifactUnavailableError(f"{program}: {'; '.join(unreachable)}", hint)
     raise ArtifactError(f"{program}: no single version is available for {' and '.join(arches)}", hint)
+
+
+def resolve_pinned(program: Program, arch: Arch, cache: Path, report: Reporter, pins: Pins | None = None) -> Artifact:
+    """Return any pinned build of a program whose version hosts.yml does not choose: a cached one, or the first reachable.
+
+    Raises:
+        ArtifactUnavailableError: No source provides the binary.
+        ArtifactError: The binary does not match its pinned checksum.
+    """
+    sources = candidate_sources(program, ClusterBinarySource(), arch, pins or load_pins(program))
+    try:
+        return _fetch_first_available([BinaryRequest(program, arch, source, cache, report) for source in sources])
+    except ArtifactUnavailableError as error:
+        hint = f"try again, or copy {display_path(cache / program)} from a machine that has downloaded it"
+        raise ArtifactUnavailableError(f"{program} for {arch}: {error.message}", hint) from error
 
 
 def _annotate_origin(artifact: Artifact, pins: Pins, retained_version: str | None, fell_back: bool) -> Artifact:

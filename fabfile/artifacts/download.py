@@ -58,7 +58,7 @@ def fetch_binary(program: Program, source: BinarySource, binary: Path, report: R
 
             report(f"{program}: fetching {Path(source.path).name} from the apt mirror")
             package = debian.fetch_deb(source.path, source.checksum, binary.with_name("package.deb"))
-            debian.extract_from_deb(package, f"usr/bin/{program}", binary)
+            debian.extract_from_deb(package, source.member, binary)
 
 
 def _download(source: VendorRelease, destination: Path, report: Reporter) -> None:
@@ -116,7 +116,7 @@ def _interrupted_error(source: VendorRelease, reason: str) -> ArtifactError:
 
 @contextmanager
 def _open_member(archive: Path, name: str, source: VendorRelease) -> Iterator[IO[bytes]]:
-    """Open a member of a zip or tar archive, depending on the URL's suffix. Raises ArtifactError if it is missing."""
+    """Open the program in a zip, bzip2 or tar file, depending on the URL's suffix. Raises ArtifactError if it is missing."""
     import tarfile
     import zipfile
 
@@ -124,9 +124,15 @@ def _open_member(archive: Path, name: str, source: VendorRelease) -> Iterator[IO
         if source.url.endswith(".zip"):
             with zipfile.ZipFile(archive) as zip_file, zip_file.open(name) as inner:
                 yield inner
+        elif source.url.endswith(".bz2"):
+            import bz2
+
+            with bz2.open(archive) as inner:
+                yield inner
         else:
             with tarfile.open(archive) as tar:
-                member = tar.extractfile(name)
+                # rest-server's archive has a top-level directory.
+                member = next((tar.extractfile(entry) for entry in tar if Path(entry.name).name == name), None)
                 if member is None:
                     raise KeyError(name)
                 yield member

@@ -1,10 +1,10 @@
-"""Describe Consul, Caddy and agent builds, and choose the source of each binary.
+"""Describe the builds of the installed programs, and choose the source of each binary.
 
 The sources, in order of preference, are a local file, the vendor's release (HashiCorp's zip, Caddy's tarball), and Debian's
 package from the operator's apt mirror. Every download must match a checksum in `pins.json`, which also records where each
 checksum comes from. A release without a pinned checksum can only be supplied as a local file.
 
-An explicitly requested version is never substituted. Debian's older packages have known vulnerabilities, so they replace
+An explicitly requested version is never substituted. Debian's Consul and Caddy have known vulnerabilities, so they replace
 the default release only in the lab. This module does no I/O; `binaries` fetches what it selects.
 """
 
@@ -21,7 +21,7 @@ from ..common.errors import ArtifactError
 from ..config.model.cluster import Arch
 from ..config.model.cluster import BinarySource as ClusterBinarySource
 
-Program = Literal["consul", "caddy"]
+Program = Literal["consul", "caddy", "restic", "rest-server"]
 VersionNumbers = tuple[int, int, int]
 
 # e_machine and EI_CLASS (1: 32 bit, 2: 64 bit), from the ELF specification.
@@ -106,6 +106,11 @@ class DebianPackage:
     version: str
     path: str
     checksum: str
+
+    @property
+    def member(self) -> str:
+        """The program's path in the package. It is named like the package."""
+        return "usr/bin/" + Path(self.path).name.partition("_")[0]
 
     @property
     def label(self) -> str:

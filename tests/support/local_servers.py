@@ -58,8 +58,8 @@ def _reserve(port: int) -> bool:
     return True
 
 
-def unpack_binary(artifact: Artifact, directory: Path) -> Path:
-    """Return a symlink in `folder` to the executable, which is decompressed once into the download cache."""
+def unpacked_binary(artifact: Artifact) -> Path:
+    """Return the path of the executable, which is decompressed once into the download cache."""
     shared = cache_dir(os.environ) / "test-binaries" / artifact.sha256 / artifact.program
     shared.parent.mkdir(parents=True, exist_ok=True)
     with shared.with_suffix(".lock").open("w") as lock:
@@ -70,7 +70,12 @@ def unpack_binary(artifact: Artifact, directory: Path) -> Path:
                 shutil.copyfileobj(source, target)
             partial.chmod(0o755)
             partial.replace(shared)
+    return shared
+
+
+def unpack_binary(artifact: Artifact, directory: Path) -> Path:
+    """Return a symlink in `directory` to the executable."""
     link = directory / artifact.program
     link.unlink(missing_ok=True)
-    link.symlink_to(shared)
+    link.symlink_to(unpacked_binary(artifact))
     return link
