@@ -1,0 +1,1 @@
+"""Back up volumes with restic, restore them, and prove that they can be restored."""

@@ -1,0 +1,312 @@
+"""Run restic, with typed results, classified errors and bounded waits.
+
+restic saves a snapshot even if some files were unreadable, it cannot know whether a service stayed stopped, and a worker
+cannot delete anything. Files are therefore saved under the host name PENDING_HOST. They become a backup only when
+`Restic.confirm` adds a second snapshot of the same data with the real host name.
+"""
+
+from __future__ import annotations
+
+import calendar
+import contextlib
+import os
+import re
+import select
+import subprocess
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Any
+
+from ..common.runtime import now
+from ..protocol.backups import Credentials, FailureReason, SnapshotInfo, SnapshotKind, tag_value
+from ..protocol.codec import ProtocolError, parse_json, try_from_data
+from .errors import BackupError
+
+BINARY = "/usr/local/lib/nexus/restic"
+CACHE_DIR = "/var/cache/nexus-restic"
+PENDING_HOST = "_pending"  # not a valid host name
+PROBE_TIMEOUT = 20.0  # seconds
+LIST_TIMEOUT = 120.0
+STALL_TIMEOUT = 3600.0  # without progress; a dump can prepare for a long time before it prints anything
+# restic retries a request for 15 minutes, and doubles the delay each time. It is stopped at this delay, in seconds.
+MAX_RETRY_DELAY, MAX_PROBE_RETRY_DELAY = 20.0, 2.0
+_EXIT_TIMEOUT = 2.0  # seconds in which an interrupted restic can remove its lock
+_WAIT_FOR_PRUNE = "--retry-lock=30m"
+_ENVIRONMENT = {
+    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "RESTIC_PROGRESS_FPS": "1",  # also ends restic with SIGPIPE soon after this process is killed
+    "GOMAXPROCS": "2",  # each thread has its own compression buffers
+    "GOGC": "50",
+}
+_EXIT_REASONS = {
+    3: FailureReason.INCOMPLETE,
+    10: FailureReason.MISSING,
+    11: FailureReason.LOCKED,
+    12: FailureReason.WRONG_KEY,
+}
+# Every other failure has exit code 1. The first match wins.
+_MESSAGE_REASONS = {
+    FailureReason.DUMP_FAILED: r"command failed|no data read",
+    FailureReason.OTHER: r"\b(write|open|mkdir) /\S+: no space left",  # on this host, not in the repository
+    FailureReason.FULL: r"\((507|413)\)|insufficient storage|no space left|quota (was )?exceeded|cap exceeded|free drive",
+    FailureReason.DENIED: r"\(40[13]\)|access denied|access key|signature we calculated",
+    FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
+    FailureReason.DAMAGED: r"verification failed|invalid data|not found in|damaged|too short|<data/\w+> does not exist",
+}
+_RETRY = re.compile(r"returned error, retrying after (?:(\d+)m)?([\d.]+)s: ")
+_TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-])(\d\d):(\d\d))")
+_COMMAND_OUTPUT = "subprocess "  # restic's prefix for the stderr of --stdin-from-command
+
+OnProgress = Callable[[int, int], None]  # bytes done, and the total or 0
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A saved snapshot, and the bytes that it added to the repository."""
+
+    snapshot_id: str
+    added: int
+    size: int
+    at: float  # Unix seconds
+
+
+class Restic:
+    """One repository. Every method raises BackupError. Secrets reach restic only through its environment.
+
+    Args:
+        cache_dir: Holds encrypted metadata and temporary files. Without it, nothing is cached.
+        limit_kib: The upload rate per second.
+    """
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        *,
+        binary: str | Path = BINARY,
+        cache_dir: str | Path | None = None,
+        limit_kib: int | None = None,
+    ) -> None:
+        self.destination = credentials.destination
+        self._environment = {**_ENVIRONMENT, **credentials.environment()}
+        self._argv = [str(binary), "--stuck-request-timeout=1m"]
+        self._argv += [f"--cache-dir={cache_dir}"] if cache_dir else ["--no-cache"]
+        self._argv += [f"--limit-upload={limit_kib}"] if limit_kib else []
+        if cache_dir:
+            self._environment["TMPDIR"] = str(cache_dir)  # /tmp can be in memory
+
+    def probe(self) -> None:
+        """Check that the repository responds and that the key opens it."""
+        self.run("cat", "config", "--no-lock", timeout=PROBE_TIMEOUT, max_retry_delay=MAX_PROBE_RETRY_DELAY)
+
+    def snapshots(self, *ids: str, timeout: float = LIST_TIMEOUT) -> list[SnapshotInfo]:
+        """Return all snapshots, or those with these IDs, oldest first. Only those with a `kind` are backups."""
+        output = self.run("snapshots", "--json", "--no-lock", *ids, timeout=timeout, max_retry_delay=MAX_PROBE_RETRY_DELAY)
+        entries = _json(output)
+        if not isinstance(entries, list):
+            raise BackupError(FailureReason.OTHER, "restic printed an invalid list of snapshots")
+        return sorted(filter(None, map(parse_snapshot, entries)), key=lambda snapshot: (snapshot.at, snapshot.id))
+
+    def backup_command(
+        self, argv: Sequence[str], *, filename: str, host: str, tags: Sequence[str], on_progress: OnProgress | None = None
+    ) -> Upload:
+        """Save a command's output, unless it fails. The command inherits the repository's secrets."""
+        source = [f"--stdin-filename={filename}", "--stdin-from-command", "--", *argv]
+        return self._backup([f"--host={host}", _WAIT_FOR_PRUNE, *source], tags, on_progress)
+
+    def backup_directory(
+        self,
+        directory: Path,
+        *,
+        exclude: str,
+        tags: Sequence[str] = (),
+        parent: str = "",
+        timeout: float | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> Upload:
+        """Save a pending snapshot whose only top-level entry is `directory`, without its entry named `exclude`.
+
+        Args:
+            parent: The snapshot with which files are compared to skip unchanged ones. The default is the latest.
+            timeout: In seconds. With a timeout, a locked repository is an error instead of a reason to wait.
+        """
+        pattern = re.sub(r"[][*?\\]", r"\\\g<0>", str(directory / exclude))
+        args = [f"--host={PENDING_HOST}", "--group-by=paths", f"--exclude={pattern}"]
+        args += [f"--parent={parent}"] if parent else []
+        args += [_WAIT_FOR_PRUNE] if timeout is None else []
+        return self._backup([*args, "--", directory.name], tags, on_progress, cwd=directory.parent, timeout=timeout)
+
+    def confirm(self, pending_id: str, host: str) -> SnapshotInfo:
+        """Turn a pending snapshot into a backup, which has a new ID."""
+        output = self.run("rewrite", _WAIT_FOR_PRUNE, f"--new-host={host}", pending_id)
+        saved = re.search(r"^saved new snapshot (\w+)$", output, re.M)
+        if not saved or not (snapshots := self.snapshots(saved[1])):
+            raise BackupError(FailureReason.LOST, f"the new snapshot {pending_id[:8]} is not in the repository")
+        return snapshots[0]
+
+    def restore(self, snapshot_id: str, target: str | Path, on_progress: OnProgress | None = None) -> None:
+        """Restore a snapshot into a directory. Like volume.sh, it omits extended attributes such as `trusted.*`."""
+        attributes = [f"--include-xattr={name}" for name in ("user.*", "security.capability", "system.posix_acl_*")]
+        args = ["restore", "--json", "--no-lock", "--sparse", *attributes, f"--target={target}", "--", snapshot_id]
+        self.run(*args, on_progress=on_progress)
+
+    def dump(self, snapshot_id: str, path: str, stdout: int | IO[bytes]) -> None:
+        """Write one file of a snapshot. After an error, the output is incomplete."""
+        self.run("dump", "--no-lock", "--", snapshot_id, path, stdout=stdout)
+
+    def run(
+        self,
+        *args: str,
+        timeout: float | None = None,
+        stdin: int | IO[bytes] = subprocess.DEVNULL,
+        stdout: int | IO[bytes] = subprocess.PIPE,
+        cwd: Path | None = None,
+        on_progress: OnProgress | None = None,
+        max_retry_delay: float = MAX_RETRY_DELAY,
+    ) -> str:
+        """Run a restic command and return its output without the progress messages. `timeout` is in seconds."""
+        argv, output = [*self._argv, *args], _Output(on_progress, max_retry_delay)
+        try:
+            process = subprocess.Popen(
+                argv, stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, cwd=cwd, env=self._environment
+            )
+        except OSError as error:
+            raise BackupError(FailureReason.OTHER, f"cannot run restic: {error}") from error
+        with process:
+            try:
+                for pipe, line in _read_lines(process, timeout):
+                    (output.add_error if pipe is process.stderr else output.add)(line)
+                code = process.wait()
+            finally:
+                _stop(process)
+        if code:
+            raise classify(code, output.errors)
+        return "\n".join(output.lines)
+
+    def _backup(
+        self,
+        args: Sequence[str],
+        tags: Sequence[str],
+        on_progress: OnProgress | None,
+        *,
+        cwd: Path | None = None,
+        timeout: float | None = None,
+    ) -> Upload:
+        options = ["--json", "--cleanup-cache", *(f"--tag={tag}" for tag in tags)]
+        output = self.run(
+            "backup",
+            *options,
+            *args,
+            cwd=cwd,
+            timeout=timeout,
+            on_progress=on_progress,
+            max_retry_delay=MAX_RETRY_DELAY if timeout is None else MAX_PROBE_RETRY_DELAY,
+        )
+        for summary in map(_json, output.splitlines()):
+            if isinstance(summary, dict) and "snapshot_id" in summary:
+                return Upload(
+                    snapshot_id=summary["snapshot_id"],
+                    added=summary["data_added_packed"],
+                    size=summary["total_bytes_processed"],
+                    at=_parse_time(summary["backup_start"]),
+                )
+        raise BackupError(FailureReason.OTHER, "restic did not report a snapshot")
+
+
+class _Output:
+    """Collects restic's output, and raises BackupError as soon as waiting longer is pointless."""
+
+    def __init__(self, on_progress: OnProgress | None, max_retry_delay: float) -> None:
+        self.lines: list[str] = []
+        self.errors: deque[str] = deque(maxlen=20)
+        self._on_progress, self._max_retry_delay = on_progress, max_retry_delay
+        self._done, self._advanced_at = -1, now()
+
+    def add(self, line: str) -> None:
+        if not line.startswith('{"message_type":"status"'):
+            self.lines.append(line)
+            return
+        status = _json(line) or {}
+        done = status.get("bytes_done") or status.get("bytes_restored") or 0
+        if done != self._done:
+            self._done, self._advanced_at = done, now()
+        elif now() - self._advanced_at > STALL_TIMEOUT:
+            raise BackupError(FailureReason.INTERRUPTED, f"no progress for {STALL_TIMEOUT / 60:.0f} minutes")
+        if self._on_progress:
+            self._on_progress(done, status.get("total_bytes", 0))
+
+    def add_error(self, line: str) -> None:
+        if isinstance(message := _json(line), dict):
+            line = message.get("message") or f"{message.get('item')}: {message.get('error', {}).get('message')}"
+        self.errors.extend(filter(None, line.splitlines()))
+        if not line.startswith(_COMMAND_OUTPUT) and (retry := _RETRY.search(line)):
+            error = classify(1, [line], default=FailureReason.UNREACHABLE)
+            is_permanent = error.reason in (FailureReason.FULL, FailureReason.DENIED)
+            if is_permanent or 60 * int(retry[1] or 0) + float(retry[2]) >= self._max_retry_delay:
+                raise error
+
+
+def classify(code: int, errors: Sequence[str], default: FailureReason = FailureReason.OTHER) -> BackupError:
+    """Return the error for restic's exit code and its last lines on stderr."""
+    if code < 0 or code == 130:
+        return BackupError(FailureReason.INTERRUPTED, "restic was killed or ran out of memory")
+    own = [_RETRY.split(line)[-1].removeprefix("Fatal: ") for line in errors if not line.startswith(_COMMAND_OUTPUT)]
+    printed = [line.partition(": ")[2] for line in errors if line.startswith(_COMMAND_OUTPUT)]
+    if code in _EXIT_REASONS:
+        return BackupError(_EXIT_REASONS[code], own[0] if own else "")
+    for reason, pattern in _MESSAGE_REASONS.items():
+        for line in reversed(own):
+            # restic kills the command when the repository fails.
+            if re.search(pattern, line, re.I) and "command failed: signal: killed" not in line:
+                is_explained = reason is FailureReason.DUMP_FAILED and printed
+                return BackupError(reason, printed[-1] if is_explained else line)
+    return BackupError(default, "; ".join(own[-3:]) or f"restic exited with code {code}")
+
+
+def parse_snapshot(entry: Mapping[str, Any]) -> SnapshotInfo | None:
+    """Convert an entry of `restic snapshots --json`, which a compromised worker can forge. Return None if it is invalid."""
+    tags, host = entry.get("tags") or [], entry.get("hostname", "")
+    kind, size = tag_value(tags, "kind"), (entry.get("summary") or {}).get("total_bytes_processed", 0)
+    is_backup = host != PENDING_HOST and (size or kind == SnapshotKind.FILES)
+    data = {"id": entry.get("id"), "at": _parse_time(entry.get("time", "")), "host": host, "size": size}
+    return try_from_data(SnapshotInfo, {**data, "kind": kind if is_backup else None, "tags": [t[:100] for t in tags[:20]]})
+
+
+def _parse_time(text: str) -> float:
+    """Convert RFC 3339 to Unix seconds. The result is 0 for invalid text and for times before 1970."""
+    match = _TIME.fullmatch(text)
+    if not match or int(match[1]) < 1970:
+        return 0.0
+    offset = int(f"{match[8]}1") * (int(match[9]) * 3600 + int(match[10]) * 60) if match[8] else 0
+    return max(0.0, calendar.timegm(tuple(map(int, match.groups()[:6]))) + float(match[7] or 0) - offset)
+
+
+def _json(text: str) -> Any:
+    try:
+        return parse_json(text)
+    except ProtocolError:
+        return None
+
+
+def _read_lines(process: subprocess.Popen[bytes], timeout: float | None) -> Iterator[tuple[IO[bytes], str]]:
+    """Yield the lines of both output pipes until they are closed. Raises BackupError after the timeout."""
+    started = now()
+    buffers = {pipe: b"" for pipe in (process.stdout, process.stderr) if pipe}
+    while buffers:
+        left = None if timeout is None else started + timeout - now()
+        if left is not None and left <= 0:
+            raise BackupError(FailureReason.UNREACHABLE, f"timed out after {timeout:.0f} s")
+        for pipe in select.select(list(buffers), [], [], left)[0]:
+            if chunk := os.read(pipe.fileno(), 1 << 16):
+                *lines, buffers[pipe] = (buffers[pipe] + chunk).split(b"\n")
+            else:
+                lines = [buffers.pop(pipe)]
+            yield from ((pipe, line.decode(errors="replace")) for line in lines if line)
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    process.terminate()
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(_EXIT_TIMEOUT)
+    process.kill()
