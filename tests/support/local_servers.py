@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import fcntl
+import functools
 import gzip
 import os
 import random
 import shutil
 import socket
+import subprocess
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from fabfile.artifacts.binaries import cache_dir
@@ -79,3 +82,23 @@ def unpack_binary(artifact: Artifact, directory: Path) -> Path:
     link.unlink(missing_ok=True)
     link.symlink_to(unpacked_binary(artifact))
     return link
+
+
+@functools.cache
+def install_from_conda(package: str, version: str, name: str) -> str | None:
+    """Install a package from conda-forge into the cache, and return the path of its program `name`.
+
+    Returns None if micromamba is missing or the installation fails.
+    """
+    installer, directory = shutil.which("micromamba"), cache_dir(os.environ) / f"conda-{package}-{version}"
+    if installer is None:
+        return None
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # shared with other test processes
+        program = directory / "bin" / name
+        if not program.exists():
+            argv = [installer, "create", "-y", "-q", "-p", str(directory), "-c", "conda-forge", f"{package}={version}"]
+            with suppress(subprocess.TimeoutExpired):
+                subprocess.run(argv, capture_output=True, timeout=300, check=False)
+        return str(program) if program.exists() else None

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import os
 import platform
-import shutil
-import subprocess
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,7 +13,7 @@ from fabfile.artifacts.binaries import BinaryRequest, cache_dir, find_cached, lo
 from fabfile.artifacts.model import Artifact, common_candidate_sources
 from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
-from tests.support.local_servers import free_ports, unpack_binary
+from tests.support.local_servers import free_ports, install_from_conda, unpack_binary
 from tests.support.platforms import skip_unless_linux
 
 __all__ = ["ARCH", "caddy_binary", "count_listeners", "free_ports", "newest_in_cache"]
@@ -42,7 +38,7 @@ def caddy_binary(version: str | None, directory: Path) -> str:
     skip_unless_linux()
     artifact = _download(version)
     if isinstance(artifact, ArtifactUnavailableError):
-        return _install_from_conda(version or load_pins("caddy").default) or pytest.skip(artifact.message)
+        return install_from_conda("caddy", version or load_pins("caddy").default, "caddy") or pytest.skip(artifact.message)
     return str(unpack_binary(artifact, directory))
 
 
@@ -53,26 +49,6 @@ def _download(version: str | None) -> Artifact | ArtifactUnavailableError:
         return resolve_binary("caddy", BinarySource(version), ARCH, cache_dir(os.environ), print, fallback=True)
     except ArtifactUnavailableError as error:
         return error
-
-
-@functools.cache
-def _install_from_conda(version: str) -> str | None:
-    """Install Caddy from conda-forge, for machines that cannot reach the upstream releases.
-
-    Returns None if micromamba is missing or the installation fails.
-    """
-    installer, directory = shutil.which("micromamba"), cache_dir(os.environ) / f"conda-caddy-{version}"
-    if installer is None:
-        return None
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    with directory.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # shared with other test processes
-        program = directory / "bin/caddy"
-        if not program.exists():
-            argv = [installer, "create", "-y", "-q", "-p", str(directory), "-c", "conda-forge", f"caddy={version}"]
-            with suppress(subprocess.TimeoutExpired):
-                subprocess.run(argv, capture_output=True, timeout=300, check=False)
-        return str(program) if program.exists() else None
 
 
 def count_listeners(port: int, address: str = "127.0.0.1") -> int:
