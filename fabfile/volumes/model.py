@@ -35,6 +35,7 @@ class Placement:
         restoring: Set while a service's restore command is running, or after it was interrupted. The previous data is
             in the copy NAME.RESTORING.
         command: The command that set the hold.
+        fenced: The hosts that may still run its services on a stale copy; see `fence`.
     """
 
     name: str
@@ -44,11 +45,12 @@ class Placement:
     index: int = 0
     restoring: str = ""
     command: str = ""
+    fenced: tuple[str, ...] = ()
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
         hold = None if self.hold is None else VolumeHold(reason=self.hold, since=self.since, command=self.command)
-        return VolumePlacement(host=self.host, hold=hold, restoring=self.restoring)
+        return VolumePlacement(host=self.host, hold=hold, restoring=self.restoring, fenced=self.fenced)
 
     @property
     def incomplete_restore_hint(self) -> str:
@@ -211,7 +213,9 @@ def parse_placement(key: str, value: bytes | str | None, index: int) -> Placemen
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
     name = key.removeprefix(keys.VOLUMES)
-    return Placement(name, placement.host, reason, float(hold.since), index, placement.restoring, hold.command)
+    return Placement(
+        name, placement.host, reason, float(hold.since), index, placement.restoring, hold.command, fenced=placement.fenced
+    )
 
 
 def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[VolumeDirectory]]:

@@ -50,6 +50,8 @@ class PlacementStore:
     def write(self, before: Placement, host: str, hold: str | None) -> Placement:
         """Replace the entry, preserving `restoring` and `command`. Raises RefusedError if it changed since it was read."""
         after = replace(before, host=host, hold=hold, since=round(time.time(), 3) if hold is not None else 0)
+        if hold is None:  # the host's copy becomes the active one
+            after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
 
         def put(consul: Consul) -> Placement:
             consul.request("PUT", f"/v1/kv/{keys.volume_key(before.name)}?cas={before.index}", to_data(after.value()))

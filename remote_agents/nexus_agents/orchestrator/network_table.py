@@ -27,6 +27,7 @@ class NetworkInputs:
     confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.confirmation_key`
     unreadable: Unreadable = field(default_factory=dict)
     report_epochs: Mapping[str, int] = field(default_factory=dict)  # by host, if its report has one
+    fenced: frozenset[tuple[str, str]] = frozenset()  # (host, service); see `volume_store.fenced_services`
 
 
 class NetworkPlanner:
@@ -116,6 +117,8 @@ class NetworkPlanner:
             spec, report = assignments.get(host, {}).get(instance), self.inputs.reports.get(host, {}).get(instance)
             if instance in self.inputs.unreadable.get(host, ()):
                 yield endpoint
+            elif (host, keys.service_of(instance)) in self.inputs.fenced:
+                continue
             elif spec is None or endpoint.draining:
                 # Reports can be delayed during a failover, so an older report can lack a running instance.
                 epoch = endpoint.unassigned_in or self._epoch

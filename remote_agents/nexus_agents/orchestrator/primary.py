@@ -47,7 +47,7 @@ from .rollouts.store import RolloutStore
 from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
-from .volume_store import backfill_operations, find_volume_copies, limit_actions, placement_operations
+from .volume_store import backfill_operations, fenced_services, find_volume_copies, limit_actions, placement_operations
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
 MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
@@ -131,14 +131,16 @@ class PrimaryLoop:
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
         self._mark_stale_reports()
-        published, reports = self._view.desired_specs(), self._relevant_reports(hosts, self._assignments)
+        published = self._view.desired_specs()
+        fenced = fenced_services(self._view.volume_placements(), published, self._assignments)
+        reports = self._relevant_reports(hosts, self._assignments, fenced)
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
         self._rollouts.refresh(self._view.rollout_indexes())
         running = published and network_specs(published, self._rollouts.records, self._assignments, reports)
         inputs = NetworkInputs(
-            hosts, running, reports, self._view.confirmations(), self._unreadable, self._view.report_epochs()
+            hosts, running, reports, self._view.confirmations(), self._unreadable, self._view.report_epochs(), fenced
         )
         if table := self._network.table:
             self.catalog = catalog_entries(table, reports, workers)
@@ -297,11 +299,13 @@ class PrimaryLoop:
             self._lock.write([set_operation(keys.STALE_REPORTS, stale)], [])
             self._stale_reports = stale
 
-    def _relevant_reports(self, hosts: DesiredHosts, assignments: Assignments) -> InstanceReports:
-        """Return the listed hosts' reports on instances that they have been assigned. Any other claim is ignored."""
+    def _relevant_reports(
+        self, hosts: DesiredHosts, assignments: Assignments, fenced: frozenset[tuple[str, str]]
+    ) -> InstanceReports:
+        """Return the listed hosts' reports on instances that they have been assigned, unless those are `fenced`."""
         self._known = {host: {*self._known.get(host, ()), *assignments.get(host, ())} for host in hosts.hosts}
         return {
-            host: {name: report for name, report in on_host.items() if name in self._known[host]}
+            host: {n: r for n, r in on_host.items() if n in self._known[host] and (host, keys.service_of(n)) not in fenced}
             for host, on_host in self._view.reports().items()
             if host in self._known
         }

@@ -13,6 +13,7 @@ from typing import Any
 from ..common.consul import decode_entry, encode_value
 from ..protocol import keys, volumes
 from ..protocol.codec import to_data, try_from_data
+from ..protocol.spec import DesiredServices
 from .assignments import Assignments
 from .placement.model import Action, DesiredService, ObservedState, VolumePlacement
 
@@ -26,9 +27,25 @@ def read_volume_placements(entries: Iterable[Mapping[str, Any]]) -> dict[str, Vo
         stored = try_from_data(volumes.VolumePlacement, decode_entry(entry)) or volumes.VolumePlacement()
         name = str(entry["Key"]).removeprefix(keys.VOLUMES)
         placements[name] = VolumePlacement(
-            stored.host, stored.hold.reason if stored.hold else None, int(entry["ModifyIndex"])
+            stored.host, stored.hold.reason if stored.hold else None, int(entry["ModifyIndex"]), stored.fenced
         )
     return placements
+
+
+def fenced_services(
+    placements: Mapping[str, VolumePlacement], published: DesiredServices | None, assignments: Assignments
+) -> frozenset[tuple[str, str]]:
+    """Return (host, service) for each service that is unassigned from a host, but may still run there on a stale volume.
+
+    Such an instance does not drain. It leaves the network table at once, and its successor does not wait for it to stop.
+    """
+    return frozenset(
+        (host, name)
+        for volume, placement in placements.items()
+        for host in placement.fenced
+        for name, spec in (published.services if published else {}).items()
+        if volume in spec.pinned_volumes and name not in map(keys.service_of, assignments.get(host, ()))
+    )
 
 
 def find_volume_copies(report_keys: Iterable[str], assignments: Assignments) -> dict[str, set[str]]:

@@ -48,6 +48,8 @@ class VolumePlacement:
     hold: VolumeHold | None = field(default=None, metadata=wire(clean=_hold))
     # Set during a restore and after an interrupted one: the suffix of the copy that has the previous data.
     restoring: str = field(default="", metadata=wire(omit=True, clean=_safe_name))
+    # The hosts that were unavailable when a restore replaced their copy. They may still run the volume's services.
+    fenced: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True, skip_invalid=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

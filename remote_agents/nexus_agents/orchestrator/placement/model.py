@@ -101,11 +101,13 @@ class VolumePlacement:
         host: Empty if the stored value is invalid.
         hold: Why no service may use the volume now, or None.
         index: The ModifyIndex at which the placement was read.
+        fenced: The hosts whose copy a restore has replaced.
     """
 
     host: str
     hold: str | None = None
     index: int = 0
+    fenced: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
