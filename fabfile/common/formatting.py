@@ -119,3 +119,10 @@ def format_bytes(value: float) -> str:
             return f"{value:.{1 if value < 9.95 and unit != 'B' else 0}f} {unit}"
         value /= 1000
     return f"{value:,.2f} TB"
+
+
+def format_interval(seconds: float) -> str:
+    """Format a whole number of seconds as in a configuration file: `90s`, `10m`, `30d`."""
+    units = (("d", 86400), ("h", 3600), ("m", 60))
+    unit, length = next((unit for unit in units if seconds % unit[1] == 0), ("s", 1))
+    return f"{round(seconds / length)}{unit}"

@@ -49,7 +49,7 @@ def service_rows() -> tuple[ReferenceRow, ...]:
                 sub.doc,
                 sub.default or ("required" if sub.missing_message else ""),
                 sub.display_range,
-                "no" if sub.name in UNVERSIONED_KEYS else replaces,
+                "no" if sub.name in UNVERSIONED_KEYS or sub.name.startswith("backup") else replaces,
             )
             for sub in (*key.keys, *key.entry_keys)
         ]

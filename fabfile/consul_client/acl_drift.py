@@ -31,11 +31,7 @@ def detect_acl_drift(servers: Iterable[Remote], cluster: Cluster, secrets: Secre
         One line per difference, or None if the drift is unknown. It is also None while a host in hosts.yml has no tokens
         in the vault: a deploy is needed then anyway, so no server is queried.
     """
-    names = {
-        name
-        for host in cluster.hosts
-        for name in credentials.token_names(host, cluster.alerts is not None, cluster.dns is not None)
-    }
+    names = {name for host in cluster.hosts for name in credentials.token_names(host, cluster)}
     if secrets is None or secrets.management is None or not names <= secrets.tokens.keys():
         return None
     desired = acl_policies.desired_acls(cluster, secrets)

@@ -133,7 +133,15 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         inputs = dict.fromkeys((keys.PRIMARY_LOCK, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS), _READ)
         return {**_READ_NODES, "key_prefix": inputs, "key": {keys.DNS_STATUS: _WRITE}}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
-        return {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
+        backup_health = {"key_prefix": dict.fromkeys((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES), _READ)}
+        own = {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
+        return {**own, **backup_health} if host in managers else own
+    if kind == "backup":  # reads what to back up and to drill, and reports the results
+        sources = (keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, keys.drill_assignments_prefix(host))
+        return {"key_prefix": {**dict.fromkeys(sources, _READ), keys.backup_reports_prefix(host): _WRITE}}
+    if kind == "backup-manager":  # follows the primary and the volumes, reports on the repositories and assigns drills
+        outputs = (keys.REPOSITORY_STATUS, keys.DRILL_ASSIGNMENTS, keys.DRILL_RECORDS, keys.REPOSITORY_LEDGERS)
+        return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys(outputs, _WRITE)}}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one
         return {"acl": "write"}
     raise KeyError(name)
@@ -141,9 +149,7 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
 
 def desired_acls(cluster: Cluster, secrets: Secrets) -> DesiredAcls:
     """Return all policies and tokens that the cluster needs, in a deterministic order."""
-    names = sorted(
-        name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None, cluster.dns is not None)
-    )
+    names = sorted(name for host in cluster.hosts for name in token_names(host, cluster))
     managers = [h.name for h in cluster.hosts_with_role("manager")]
     policies = [Policy(policy_name(name), _canonical_json(token_rules(name, managers))) for name in names]
     grants = [TokenSpec(name, secrets.tokens[name].accessor, policy_name(name)) for name in names]

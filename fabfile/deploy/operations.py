@@ -280,6 +280,11 @@ def _prepare(
 
         workload = fetch_workload(fleet, plan, published)
         plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
+    if read_only or plan.service_changes or plan.backup_changes:
+        from ..config.services.warnings import find_backup_warnings
+
+        for warning in find_backup_warnings(services, cluster, (published or Published()).volume_hosts):
+            print_message(f"warning: {warning}")
     plan = replace(plan, record_changes=(*plan.record_changes, *fetch_adoptions(fleet, plan, published)))
     require_available(fleet, plan.packages)
     options.check(fleet, plan)

@@ -30,19 +30,24 @@ def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
 
 
 def read_service_versions(servers: Iterable[Remote]) -> ServiceVersions | None:
-    """Read the needed versions in one transaction. Returns None if they are unknown; nothing may be removed then.
+    """Read the needed versions in one transaction. Returns None if they are unknown; nothing may be removed then."""
+    return parse_service_versions(read_version_keys(servers))
+
+
+def read_version_keys(servers: Iterable[Remote], *others: str) -> dict[str, bytes]:
+    """Read the input of `parse_service_versions`, and the keys below the prefixes `others`. Empty if no server responds.
 
     It uses plain HTTP, so that a no-op deploy does not import the Consul client.
     """
-    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in _PREFIXES]).encode()
+    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in (*_PREFIXES, *others)]).encode()
     for remote in servers:
         with suppress(OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
             headers = {"X-Consul-Token": remote.token} if remote.token else {}
             response = remote.http.request("PUT", "/v1/txn?consistent", body, headers)
             if response.status == 200:
                 entries = [result["KV"] for result in json.loads(response.body)["Results"] or ()]
-                return parse_service_versions({entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in entries})
-    return None
+                return {entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in entries}
+    return {}
 
 
 def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:

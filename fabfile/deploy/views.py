@@ -37,6 +37,7 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
         "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
         "services": list(service_lines(plan)),
         "placement": list(plan.placement_notes),
+        "backups": list(plan.backup_changes),
         "DNS records": list(plan.record_changes),
     }
     for title, lines in sections.items():
@@ -90,6 +91,10 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
     if plan.service_changes or plan.retries:
         yield "services"
         yield from (f"  {line}" for line in service_lines(plan))
+        yield ""
+    if plan.backup_changes:
+        yield "backups"
+        yield from (f"  {line}" for line in plan.backup_changes)
         yield ""
     if plan.placement_notes:
         yield "placement"
@@ -217,6 +222,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "changes": len(plan.changed_hosts),
         "acl": plan.acl_stale,
         "acl_drift": list(plan.acl_drift),
+        "backups": list(plan.backup_changes),
         "published_hosts": list(plan.host_changes),
         "services": list(service_lines(plan)),
         "placement": list(plan.placement_notes),

@@ -108,7 +108,7 @@ def show_removal(removal: Removal) -> None:
     """Print the effects of the removal."""
     host, source = removal.host, removal.cluster.source
     print_message(f"removing {host.name} ({host.ssh}: {', '.join(host.roles)}) from {removal.cluster.name}:")
-    tokens = token_names(host, removal.cluster.alerts is not None, removal.cluster.dns is not None)
+    tokens = token_names(host, removal.cluster)
     for topic, effect in describe_removal(removal, find_host_entry(read_config_text(source, ""), host.name), tokens):
         print_message(f"  {topic:<9} {effect}")
 

@@ -66,7 +66,7 @@ def show_replacement(removal: Removal, new: Host, edits: AddressEdits) -> None:
     line, _ = find_host_entry(read_config_text(source, ""), host.name)
     changes = {key: (_as_option(getattr(host, key)) or "unset", _as_option(value)) for key, value in edits.items()}
     print_message(f"replacing {host.name} ({host.ssh}: {', '.join(host.roles)}) with a new machine:")
-    tokens = token_names(host, removal.cluster.alerts is not None, removal.cluster.dns is not None)
+    tokens = token_names(host, removal.cluster)
     for topic, effect in describe_replacement(removal, new.ssh, line, changes, tokens):
         print_message(f"  {topic:<9} {effect}")
 

@@ -31,11 +31,9 @@ def test_every_protection_cites_a_test() -> None:
 
 
 def test_secret_files_have_the_documented_permissions() -> None:
-    tokens = {
-        name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, alerts=True, dns=True)
-    }
     cluster = replace(CLUSTER, alerts=AlertSettings({"slack": {"url": "https://x.example/"}}, {}))
     cluster = replace(cluster, dns=DnsSettings(provider=DnsProvider.HOOK, owner=""))
+    tokens = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, cluster)}
     context = replace(CONTEXT, cluster=cluster, secrets=replace(SECRETS, tokens=tokens))
     deployed = {
         (file.path, file.mode, file.owner if file.mode == "0600" else f"{file.owner}:{file.group}")

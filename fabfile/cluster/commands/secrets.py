@@ -205,6 +205,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     times = {name: time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(secret.at)) for name, secret in stored.items()}
     passwords = (registry.password for registry in cluster.registries.values())
     extra_names = {*stored, *passwords, *alert_secret_names(cluster.alerts), *dns_secret_names(cluster)}
+    extra_names |= cluster.backup_secret_names
     users = {
         n: (*used, *inventory_uses_of_secret(cluster, n)) for n, used in services_by_secret(services, extra_names).items()
     }

@@ -21,6 +21,7 @@ from ..yaml.schema import ANY_NAME, Key, MessageOnlyError, did_you_mean, entry_n
 from ..yaml.validators import duration_validator, number_validator
 from . import ssh
 from .alerts import ALERTS_KEY
+from .backups import BACKUPS_KEY
 from .dns import DNS_KEY, validate_public_addresses
 from .registries import REGISTRIES_KEY
 
@@ -368,6 +369,7 @@ INVENTORY_KEYS = (
         "(X-Forwarded-For) is passed on to services",
         "none: the connecting address is the client",
     ),
+    BACKUPS_KEY,
     SNAPSHOTS_KEY,
     DRILLS_KEY,
     ALERTS_KEY,

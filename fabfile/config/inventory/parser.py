@@ -19,7 +19,7 @@ from ..model.cluster import ROLES, BinarySource, Cluster, DrillSchedule, Host, R
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.schema import schema_for_keys
-from . import alerts, dns
+from . import alerts, backups, dns
 from .keys import INVENTORY_KEYS, SSH_KEYS
 
 RESERVED_HOST_NAMES = ("all", *ROLES, *(f"{role}s" for role in ROLES))  # these are selectors in `--hosts`
@@ -84,6 +84,9 @@ def _find_cross_key_errors(document: YamlDocument, errors: Sequence[ValidationEr
     )
     if _is_valid(("dns",), errors):
         yield from (document.error_at(("dns", *path), message) for path, message in dns.find_dns_errors(root.get("dns")))
+    if _is_valid(("backups",), errors):
+        for key_path, message in backups.find_backup_errors(root.get("backups", {}), hosts):
+            yield document.error_at(("backups", *key_path), message)
     defaults = root.get("defaults")
     yield from _find_duplicate_addresses(valid_hosts, defaults if isinstance(defaults, dict) else {}, document, errors)
 
@@ -201,6 +204,7 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
         drills=DrillSchedule(**value["drills"]) if "drills" in value else None,
         alerts=alerts.build_alert_settings(value["alerts"], snapshots.every) if "alerts" in value else None,
         dns=dns.build_dns_settings(value["dns"]) if "dns" in value else None,
+        backups=backups.build_destinations(value.get("backups", {})),
         metrics_from=tuple(value.get("metrics_from", ())),
         network_range=value.get("network_range"),
         timing=value.get("timing"),

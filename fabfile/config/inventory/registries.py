@@ -99,4 +99,5 @@ def inventory_uses_of_secret(cluster: Cluster, secret: str) -> tuple[str, ...]:
     alerts = ("alerts",) if secret in alert_secret_names(cluster.alerts) else ()
     dns = ("dns",) if secret in dns_secret_names(cluster) else ()
     registries = (f"registry {name}" for name, registry in cluster.registries.items() if registry.password == secret)
-    return (*registries, *alerts, *dns)
+    backups = ("backups",) if secret in cluster.backup_secret_names else ()
+    return (*registries, *alerts, *dns, *backups)

@@ -21,6 +21,8 @@ ROLES: tuple[Role, ...] = get_args(Role)
 Arch = Literal["amd64", "arm64", "armv7"]
 ARCHES: tuple[Arch, ...] = get_args(Arch)
 
+BACKUPS_DIRECTORY = "/var/lib/nexus-backups"  # the default on a repository host
+
 # The lab's containers and its virtual machine. 127.0.0.1 is excluded: it is usually a tunnel to a real host.
 _LAB_ADDRESS = re.compile(r"(127\.0\.7|198\.18\.7)\.\d+|127\.0\.8\.1")
 
@@ -75,6 +77,27 @@ class RegistryLogin:
 
     username: str
     password: str
+
+
+@dataclass(frozen=True, slots=True)
+class BackupDestination:
+    """An entry of `backups`: either a `host` of the cluster, or the URL of an `s3` bucket. Keys are names of secrets."""
+
+    host: str = ""
+    path: str = BACKUPS_DIRECTORY
+    max_size: int | None = None  # bytes
+    s3: str = ""
+    region: str = ""
+    access_key: str = ""
+    secret_key: str = ""
+    worker_access_key: str = ""
+    worker_secret_key: str = ""
+
+    @property
+    def secret_names(self) -> dict[str, str]:
+        """The secrets that it refers to, by key."""
+        keys = ("access_key", "secret_key", "worker_access_key", "worker_secret_key")
+        return {key: name for key in keys if (name := getattr(self, key))}
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +163,7 @@ class Cluster:
         network_range: The configured range of the cluster network. `network` applies the default.
         dns: The settings of DNS failover. `secret` is a `${secret:NAME}` and `owner` is empty; a deploy resolves both.
         timing: The name of the timing profile, or None if the deploy chooses it.
+        backups: The backup destinations by name, in file order. Empty if backups are disabled.
     """
 
     name: str
@@ -166,6 +190,11 @@ class Cluster:
     network_range: str | None = None
     dns: DnsSettings | None = None
     timing: str | None = None
+    backups: Mapping[str, BackupDestination] = field(default_factory=dict)
+
+    @property
+    def backup_secret_names(self) -> set[str]:
+        return {name for destination in self.backups.values() for name in destination.secret_names.values()}
 
     @property
     def network(self) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
@@ -21,6 +21,9 @@ from .cluster import Host
 from .image import ImageBuild
 from .routes import MaintenancePage, ServiceRoute
 from .versions import ServiceVersions, with_current_settings
+
+if TYPE_CHECKING:
+    from nexus_agents.protocol.backups import BackupPolicies
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 
@@ -69,6 +72,18 @@ class Objective:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeBackup:
+    """The `backup` setting of a volume. Durations are in seconds."""
+
+    every: float
+    keep: float
+    to: tuple[str, ...] = ()  # names of `Cluster.backups`; empty means all
+    live: bool = False
+    drill: float | None = None
+    limit: int | None = None  # bytes per second
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Service(ServiceSpec):
     """An entry of services.yml with all defaults applied. It has an `image`, a `command`, both, or only static files.
 
@@ -94,8 +109,9 @@ class Service(ServiceSpec):
     local: bool = False  # the image comes from the operator's Docker
     pull: str = "missing"  # or "always"
     release_target: str = ""  # the Dockerfile stage that is built as `release_image`
-    backup: tuple[str, ...] = ()  # `volume.backup` runs it in the container instead of copying files
+    backup: tuple[str, ...] = ()  # a backup runs it in the instance instead of copying files
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
+    volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based
@@ -119,6 +135,10 @@ class Service(ServiceSpec):
         path = ("services", self.name, *key)
         lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
         return ValidationError(path, message, next(filter(None, lines), self.line))
+
+    def volume_key(self, volume: str) -> KeyPath:
+        """Return the key of the first entry that mounts a volume, for `error_at`."""
+        return ("volumes", [mount.source for mount in self.volumes].index(volume))
 
     @property
     def stop_first_reason(self) -> str:
@@ -227,6 +247,10 @@ class Services:
                 return service
         raise KeyError(name)
 
+    def dump_service(self, volume: str) -> Service | None:
+        """Return the service whose `backup` command covers the volume, which must be its only one."""
+        return next((s for s in self.entries if s.backup and s.pinned_volumes == (volume,)), None)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Published:
@@ -240,6 +264,7 @@ class Published:
     hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing
     unreadable: tuple[str, ...] = ()  # published services that are not in `services` because their spec is corrupt
     versions: ServiceVersions | None = field(default=None, compare=False)  # see `deploy.retention`; None if unknown
+    backups: BackupPolicies | None = field(default=None, compare=False)  # read with `versions`; None if missing
 
     @property
     def needed(self) -> tuple[ServiceSpec, ...] | None:

@@ -127,6 +127,7 @@ def parse_services(
         source.name,
         volumes.NESTED_MOUNT_HINT,
     )
+    schema.raise_if_errors(volumes.find_backup_errors(services, tree), source.name, volumes.BACKUP_HINT)
     services = attach_route_files(attach_file_contents(services, contents), contents)
     if (size := len(encode([desired_services(services), desired_routes(services)]))) > MAX_DESIRED_SERVICES_BYTES:
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
@@ -266,6 +267,8 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     values.pop("env_file", None)  # already merged into env
     values |= split_secret_env(values.get("env", {}))
     values |= split_secret_files(values.get("secret_files", {}))
+    if "volumes" in values:
+        values["volume_backups"] = volumes.declared_backups(tree.value["services"][name]["volumes"])
     if "check" in values:
         values["check"] = health.restore_exec_spelling(values["check"], (*path, "check", "exec"), tree)
     if "schedule" in values:  # zero replicas, so that older agents without support for jobs do not run it continuously

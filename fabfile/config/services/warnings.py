@@ -47,6 +47,34 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
     )
 
 
+def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Mapping[str, str]) -> tuple[str, ...]:
+    """Warn once about each volume whose data would not survive its host. `volume_hosts` has the current placements."""
+    source = services.source.name if services.source else "services.yml"
+    declared = {volume: service for service in services for volume in service.volume_backups}
+    users = {volume: s for s in reversed(services.entries) if not s.replicas.all for volume in s.pinned_volumes}
+    return tuple(
+        service.error_at(service.volume_key(volume), f"the volume {volume} {problem}").render(source)
+        for volume, service in sorted((users | declared).items())
+        for problem in _backup_problems(volume, service, cluster, volume_hosts.get(volume))
+    )
+
+
+def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str | None) -> Iterator[str]:
+    if volume not in service.volume_backups:
+        yield "has no backup; see docs/guides/back-up-volumes.md, or set `backup: false` on the volume"
+    if not (backup := service.volume_backups.get(volume)):
+        return
+    stores = {cluster.backups[name].host for name in backup.to or cluster.backups}
+    candidates = {host} if host else {h.name for h in cluster.hosts if service.can_run_on(h)}
+    if len(stores) == 1 and stores <= candidates:
+        verb, advice = ("is", "") if stores == candidates else ("may be placed", ", or choose another worker with labels")
+        yield f"{verb} on {min(stores)}, which also has its only backups; add a repository elsewhere{advice}"
+    if service.backup and len(service.pinned_volumes) > 1:
+        yield f"is backed up as files: the backup command is not used, because {service.name} has several volumes"
+    if backup.live and database_data_directory(service.image or ""):
+        yield "is copied while the database writes to it, so its backups may be corrupt; remove `live`"
+
+
 def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, Iterable[str]]) -> tuple[str, ...]:
     """Warn about images that declare a data directory for which the service has no volume.
 

@@ -11,6 +11,7 @@ import re
 
 from voluptuous import Invalid, MultipleInvalid
 
+from ...common.formatting import format_interval
 from .schema import ExpectedNumberError, ExpectedStringError, Validator, validator
 
 STRING_JSON_SCHEMA = {"type": "string"}
@@ -19,6 +20,9 @@ _MAX_LINE_LENGTH = 8192  # characters in one argument or value
 _DURATION_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 _AMOUNT = r"([0-9]{1,9}(\.[0-9]{1,9})?)"
 _DURATION = f"({_AMOUNT}h)?({_AMOUNT}m)?({_AMOUNT}s)?({_AMOUNT}ms)?|{_AMOUNT}"
+_INTERVAL_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400, "y": 365 * 86400}
+_INTERVAL = r"([0-9]{1,9}[smhdwy]){1,4}"
+_SIZE = rf"{_AMOUNT} ?([KMGTkmgt])(i?[Bb])?"
 
 
 def validate_string(value: object) -> str:
@@ -113,6 +117,40 @@ def _format_duration_for_docs(seconds: float) -> str:
     text = _format_duration(seconds)
     amount, unit = re.fullmatch(r"(\d+)(\w+)", text).groups()  # type: ignore[union-attr]
     return f"{amount} {'min' if unit == 'm' else unit}"
+
+
+def interval_validator(low: int, high: int, example: str) -> Validator:
+    """Return a validator for long durations from `low` to `high` seconds, which returns seconds.
+
+    The unit is required, because a bare `30` could mean seconds, days or a number of copies.
+    """
+    limits = f"{format_interval(low)} to {format_interval(high)}"
+
+    @validator({"type": "string", "pattern": f"^{_INTERVAL}$"}, f"{limits}; the units are `s m h d w y`")
+    def validate(value: object) -> float:
+        text = value if isinstance(value, str) and re.fullmatch(_INTERVAL, value) else ""
+        seconds = sum(int(amount) * _INTERVAL_UNITS[unit] for amount, unit in re.findall(r"([0-9]+)(.)", text))
+        if not low <= seconds <= high:
+            raise Invalid(f"is not a duration from {limits} with a unit, such as {example} (m is minutes)")
+        return float(seconds)
+
+    return validate
+
+
+def size_validator(low: str, example: str) -> Validator:
+    """Return a validator for sizes of at least `low`, such as `1M`. It returns bytes; units are powers of 1024."""
+
+    def parse(value: object) -> int:
+        match = re.fullmatch(_SIZE, value) if isinstance(value, str) else None
+        return int(float(match[1]) * 1024 ** ("KMGT".index(match[3].upper()) + 1)) if match else 0
+
+    @validator({"type": "string", "pattern": f"^{_SIZE}$"}, f"at least {low}; the units are `K M G T`")
+    def validate(value: object) -> int:
+        if not parse(low) <= parse(value) < 1 << 60:
+            raise Invalid(f"is not a size of at least {low} with a unit, such as {example}")
+        return parse(value)
+
+    return validate
 
 
 def number_validator(low: float, high: float, expected: str, whole: bool = True, range: str = "") -> Validator:

@@ -70,12 +70,22 @@ def _import_planner() -> None:
 
 def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
     """Return the services and hosts that are published in Consul, or None if no manager is running and reachable."""
+    from nexus_agents.protocol.codec import try_decode
+    from nexus_agents.protocol.keys import BACKUP_POLICIES
+
     from ...consul_client.published_services import read_published_services
-    from ..retention import read_service_versions
+    from ..retention import parse_service_versions, read_version_keys
 
     servers = fleet.select(running_managers(fleet.cluster, facts))
     published = read_published_services(servers, with_routes=True)
-    return replace(published, versions=read_service_versions(servers)) if published else None
+    if published is None:
+        return None
+    values = read_version_keys(servers, BACKUP_POLICIES)
+    if BACKUP_POLICIES in values:
+        from nexus_agents.protocol.backups import BackupPolicies
+
+        published = replace(published, backups=try_decode(BackupPolicies, values[BACKUP_POLICIES]) or BackupPolicies())
+    return replace(published, versions=parse_service_versions(values))
 
 
 def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[Distance, ...]:

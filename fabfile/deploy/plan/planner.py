@@ -81,6 +81,7 @@ class DeployPlan:
         images: The resolved images of the services, and the hosts to upload them to.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
         record_changes: Lines that describe the effect on the public DNS records.
+        backup_changes: Lines that describe how the backup policies differ from the published ones.
         publishes: Whether the rollout ends by publishing the hosts and the services.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
         placement_notes: Lines that describe how memory and architectures restrict the services.
@@ -118,6 +119,7 @@ class DeployPlan:
     deployed_timing: TimingProfile | None = None
     distances: tuple[Distance, ...] = ()
     repeats_first_start: bool = False
+    backup_changes: tuple[str, ...] = ()
 
     @property
     def retries(self) -> dict[str, str]:
@@ -144,9 +146,8 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
-        return bool(
-            self.changed_hosts or self.acl_stale or self.host_changes or self.service_changes or self.images.has_work
-        )
+        published = self.host_changes or self.service_changes or self.backup_changes
+        return bool(self.changed_hosts or self.acl_stale or published or self.images.has_work)
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -332,8 +333,17 @@ def plan_deploy(
         timing=context.timing,
         deployed_timing=deployed_timing,
         distances=distances,
+        backup_changes=_backup_changes(cluster, services, published or Published()),
         rollouts=_desired_rollouts(services, published),
     )
+
+
+def _backup_changes(cluster: Cluster, services: Services, published: Published) -> tuple[str, ...]:
+    if not (cluster.backups or published.backups):
+        return ()
+    from ...config.model.backups import diff_policies, policies_to_publish
+
+    return diff_policies(published.backups, policies_to_publish(cluster, services, published.backups, time.time()))
 
 
 def _desired_rollouts(services: Services, published: Published | None) -> dict[str, Rollout]:

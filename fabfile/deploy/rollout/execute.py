@@ -24,6 +24,7 @@ from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
+from ...consul_client.published_backups import publish_backup_policies
 from ...consul_client.published_hosts import publish_hosts, read_published_hosts
 from ...consul_client.published_services import publish_services
 from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
@@ -176,6 +177,10 @@ def roll_out(
             services = with_registry_architectures(fleet, plan.services, plan.facts, None, notice, plan.docker_installs)
             save_previous_versions(servers, services)
             publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
+        if plan.backup_changes:
+            for change in plan.backup_changes:
+                progress.step("backups", change)
+            publish_backup_policies(servers, plan.cluster, plan.services)
 
 
 def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:

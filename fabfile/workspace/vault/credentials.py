@@ -13,7 +13,7 @@ import json
 from dataclasses import replace
 
 from ...common.errors import NexusError
-from ...config.model.cluster import Host
+from ...config.model.cluster import Cluster, Host
 from ...config.model.routes import ServiceRoute
 from ...config.model.secrets import Secrets, ServiceSecrets
 from ...config.model.service import Service
@@ -24,17 +24,22 @@ _BASE64_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456
 _BCRYPT_ALPHABET = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"  # bcrypt's base64 variant
 
 
-def token_names(host: Host, alerts: bool = False, dns: bool = False) -> tuple[str, ...]:
+def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     """Return the names of a host's ACL tokens, as `kind/host`.
 
     There is one each for the Consul agent, the daily check, each role's agent and the metrics agent. Managers also get one
-    for snapshots, workers and load balancers one for the router, and every host gets one for alerts if `alerts` is true.
-    With `dns`, managers get one for the records agent.
+    for snapshots, and workers and load balancers one for the router. The `cluster` adds those of its optional features:
+    alerts, DNS records and backups.
     """
     kinds = ("agent", "check", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
     kinds += ("router",) * (host.has_role("worker") or host.has_role("loadbalancer"))
-    kinds += ("snapshot",) * host.has_role("manager") + ("alerts",) * alerts
-    kinds += ("records",) * (dns and host.has_role("manager"))
+    kinds += ("snapshot",) * host.has_role("manager")
+    if cluster and cluster.alerts:
+        kinds += ("alerts",)
+    if cluster and cluster.dns:
+        kinds += ("records",) * host.has_role("manager")
+    if cluster and cluster.backups:
+        kinds += ("backup",) * host.has_role("worker") + ("backup-manager",) * host.has_role("manager")
     return tuple(f"{kind}/{host.name}" for kind in kinds)
 
 

@@ -18,6 +18,7 @@ from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from ...config.model.service import Services
 from ...config.services.keys.certificates import find_certificate_errors, find_wildcard_errors
 from ...config.services.keys.secrets import all_secret_names, check_service_secrets
+from ...config.services.keys.volumes import BACKUP_HINT, find_unknown_repositories
 from ..state import StateDirectory
 from .store import Vault
 
@@ -33,7 +34,7 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
 
     Raises:
         InputError: A secret that a service or a setting in hosts.yml needs is not set, a certificate cannot be served,
-            or a domain cannot get a certificate.
+            a domain cannot get a certificate, or a volume's backup repository does not exist.
     """
     if errors := find_wildcard_errors(services, cluster):
         raise InputError(errors, "see docs/guides/domains.md")
@@ -41,6 +42,14 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
         check_alert_secrets(cluster, Vault(cluster.state).load())
     if cluster.dns:
         read_dns_secret(cluster, Vault(cluster.state).load())
+    if services.source and (
+        errors := [e.render(services.source.name) for e in find_unknown_repositories(services, cluster)]
+    ):
+        raise InputError(errors, BACKUP_HINT)
+    if cluster.backups:
+        from .backups import check_backup_secrets
+
+        check_backup_secrets(cluster, Vault(cluster.state).load())
     registries = used_registries(services) & cluster.registries.keys()
     if registries or any(all_secret_names(service) for service in services):
         secrets = Vault(cluster.state).load()

@@ -84,9 +84,7 @@ class Vault:
 
     def prune_unused(self, cluster: Cluster) -> None:
         """Remove unused tokens, certificates and mesh keys. Call this after a deploy has revoked the tokens."""
-        needed = {
-            name for host in cluster.hosts for name in token_names(host, cluster.alerts is not None, cluster.dns is not None)
-        }
+        needed = {name for host in cluster.hosts for name in token_names(host, cluster)}
         hosts = {host.name for host in cluster.hosts}
 
         def prune(secrets: Secrets) -> Secrets:
@@ -162,7 +160,7 @@ def add_missing_secrets(secrets: Secrets, cluster: Cluster) -> Secrets:
             if candidate and _is_reusable(candidate, names[name], secrets)
             else issue_certificate(secrets.authority, names[name])
         )
-    needed = [t for h in cluster.hosts for t in token_names(h, cluster.alerts is not None, cluster.dns is not None)]
+    needed = [t for h in cluster.hosts for t in token_names(h, cluster)]
     tokens = {**secrets.tokens, **{t: generate_token() for t in needed if t not in secrets.tokens}}
     snapshots = secrets.snapshots or _generate_age_identity()
     return replace(

@@ -25,7 +25,7 @@ from tests.support.samples.cluster import make_cluster
 
 pytestmark = pytest.mark.slow
 MANAGEMENT = "management"
-TOKEN_NAMES = token_names(make_cluster(w2="worker loadbalancer").host("w2"), alerts=True)
+TOKEN_NAMES = (*token_names(make_cluster(w2="worker loadbalancer").host("w2")), "alerts/w2", "backup/w2")
 NODE_IDS = {name: str(uuid.uuid5(uuid.NAMESPACE_URL, name)) for name in ("w1", "w2")}
 REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
 # The permissions that a worker's tokens had in release 0.2.0.

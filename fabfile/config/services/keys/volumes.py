@@ -12,16 +12,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Optional, Required, Schema
 
 from nexus_agents.protocol.spec import VolumeMount
 
-from ....common.errors import ValidationError
+from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
-from ...model.service import VOLUMES_DIRECTORY, Service
+from ...model.cluster import Cluster
+from ...model.service import VOLUMES_DIRECTORY, Service, Services, VolumeBackup
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, validator
@@ -36,6 +37,59 @@ _validate_volume_name = validators.pattern_validator(
 _READ_ONLY_BY_MODE = {"ro": True, "rw": False}
 _DOCKER_MOUNT_OPTIONS = ("cached", "consistent", "delegated", "nocopy", "rprivate", "rshared", "rslave", "z", "Z")
 
+BACKUP_HINT = "see docs/guides/back-up-volumes.md"
+_HOUR, _DAY = 3600, 86400
+
+
+@validator(
+    {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}]},
+    "a name, or a list of names",
+)
+def _validate_repository_names(value: object) -> tuple[str, ...]:
+    names = value if isinstance(value, list) else [value]
+    if not (names and all(isinstance(name, str) for name in names)):
+        raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
+    return tuple(dict.fromkeys(map(validators.validate_identifier, names)))
+
+
+_POLICY_KEYS = (
+    Key(
+        "every",
+        validators.interval_validator(10, 31 * _DAY, "10m"),
+        "the time between two backups",
+        missing_message="is required: the time between two backups, such as 10m",
+    ),
+    Key(
+        "keep",
+        validators.interval_validator(_HOUR, 3650 * _DAY, "30d"),
+        "how long backups are retained; older ones are thinned out, and the newest is never deleted",
+        missing_message="is required: how long backups are retained, such as 30d",
+    ),
+    Key("to", _validate_repository_names, "the repositories, from `backups` in hosts.yml", "all"),
+    Key(
+        "live",
+        validators.validate_boolean,
+        "copy the files while the service runs, which is unsafe for a database",
+        "`false`: the service's `backup` command, or else a short stop",
+    ),
+    Key("drill", validators.interval_validator(30, 365 * _DAY, "1d"), "the time between two restore drills", "none"),
+    Key("limit", validators.size_validator("1K", "10M"), "the maximum upload rate, in bytes per second", "none"),
+)
+_POLICY_SCHEMA = Schema(schema.schema_for_keys(_POLICY_KEYS))
+
+
+@validator({"anyOf": [{"enum": [False]}, schema.json_schema_for_keys(_POLICY_KEYS)]}, "a mapping, or `false`")
+def _validate_backup(value: object) -> VolumeBackup | None:
+    if value is False:
+        return None
+    if not isinstance(value, dict):
+        raise Invalid("is not false or a mapping such as {every: 10m, keep: 30d}")
+    backup = VolumeBackup(**_POLICY_SCHEMA(value))
+    if backup.keep < backup.every:
+        raise Invalid("is shorter than `every`, so only one backup would exist", ["keep"])
+    return backup
+
+
 _SHORT_FORM_JSON_SCHEMA = {
     "type": "string",
     "pattern": r"^([A-Za-z0-9][A-Za-z0-9._-]*:)?/[^:,\"'\s]*(:/[^:,\"'\s]*)?(:r[ow])?$",
@@ -49,6 +103,7 @@ _LONG_FORM_JSON_SCHEMA = {
         "target": validators.STRING_JSON_SCHEMA,
         "read_only": {"type": "boolean"},
         "shared": {"type": "boolean"},
+        "backup": _validate_backup.schema,
     },
 }
 
@@ -101,6 +156,7 @@ _VOLUME_SCHEMA = Schema(
             Required("target", "is required: the path at which it is mounted"): _validate_volume_target,
             Optional("read_only"): validators.validate_boolean,
             Optional("shared"): validators.validate_boolean,
+            Optional("backup"): _validate_backup,
         }
     )
 )
@@ -109,7 +165,11 @@ _VOLUME_SCHEMA = Schema(
 def validate_volume(value: object) -> VolumeMount:
     """Parse `data:/srv/data`, `/srv/media:/media:ro`, a mapping, or `/srv/media` (a writable path for a command)."""
     if isinstance(value, dict):
-        return VolumeMount(**_VOLUME_SCHEMA(value))
+        fields = _VOLUME_SCHEMA(value)
+        backup, volume = fields.pop("backup", None), VolumeMount(**fields)
+        if backup and not volume.is_pinned:
+            raise schema.MessageOnlyError("requires a named volume that is not shared, such as source: data", ["backup"])
+        return volume
     text = validators.validate_string(value)
     parts = text.split(":")
     if len(parts) > 3 or not all(parts):
@@ -135,7 +195,7 @@ def validate_volume(value: object) -> VolumeMount:
 
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
-    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared}}`, "
+    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared, backup}}`, "
     f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
@@ -161,6 +221,39 @@ def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
     if errors:
         raise MultipleInvalid(errors)
     return tuple(volumes)
+
+
+def declared_backups(entries: Sequence[Any]) -> dict[str, VolumeBackup | None]:
+    """Return the `backup` settings in the valid entries of `volumes`, by volume. They are not part of the spec."""
+    return {e["source"]: _validate_backup(e["backup"]) for e in entries if isinstance(e, dict) and "backup" in e}
+
+
+def find_backup_errors(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
+    """Yield errors between the `backup` settings of volumes and other keys or services."""
+    first_use: dict[str, KeyPath] = {}
+    for service in (s for s in services if s.volume_backups):
+        for n, entry in enumerate(tree.value["services"][service.name]["volumes"]):
+            for volume, backup in declared_backups([entry]).items():
+                path = ("services", service.name, "volumes", n, "backup")
+                if (first := first_use.setdefault(volume, path)) != path:
+                    yield tree.error_at(path, f"is already set for {volume} in {first[1]}; set it once per volume")
+                elif backup and service.replicas.all:
+                    yield tree.error_at(path, "cannot be used with `replicas: all`, which has separate data on every worker")
+                elif backup and backup.live and (owner := services.dump_service(volume)):
+                    yield tree.error_at((*path, "live"), f"cannot be used with the backup command of {owner.name}")
+
+
+def find_unknown_repositories(services: Services, cluster: Cluster) -> Iterator[ValidationError]:
+    """Yield an error for each `backup` setting that refers to a repository that hosts.yml does not have."""
+    for service in services:
+        for volume, backup in service.volume_backups.items():
+            key = (*service.volume_key(volume), "backup") if backup else ()
+            if backup and not cluster.backups:
+                example = "backups: {nearby: {host: NAME}}"
+                yield service.error_at(key, f"requires a repository in {cluster.source.name}, such as {example}")
+            elif backup and (unknown := [name for name in backup.to if name not in cluster.backups]):
+                advice = schema.did_you_mean(unknown[0], cluster.backups) or f"it has {', '.join(cluster.backups)}"
+                yield service.error_at((*key, "to"), f"{unknown[0]} is not a repository in {cluster.source.name}; {advice}")
 
 
 def find_volume_errors(services: Mapping[str, Mapping[str, Any]], tree: YamlDocument) -> Iterator[ValidationError]:
@@ -336,6 +429,15 @@ VOLUMES_KEY = Key(
     "persistent [volumes](../guides/volumes.md) and host directories: `data:/srv/data` mounts a named volume, and "
     "`/srv/media:/media` a host directory",
     "none: data that an instance writes can be lost with it",
+    entry_keys=(
+        Key(
+            "backup",
+            _validate_backup,
+            "enables [scheduled backups](../guides/back-up-volumes.md) of a named volume; `false` if it needs none",
+            "none, and `inv plan` warns",
+        ),
+        *(replace(key, name=f"backup.{key.name}") for key in _POLICY_KEYS),
+    ),
 )
 
 
@@ -343,20 +445,17 @@ BACKUP_KEYS = (
     Key(
         "backup",
         process.validate_command,
-        "a command, such as `pg_dump`, that `inv volume.backup` runs in the running container; its output is the backup. "
+        "a command, such as `pg_dump`, that each backup runs in the running instance; its output is the backup. "
         "Applies only if the service has exactly one named volume of its own; with several, their files are backed up",
         "the volume's files are backed up",
         keep_spelling=True,
-        range="like `command`; requires `image` and `restore`",
-        requires=(
-            ("image", "requires image; for a command, the volume's files are backed up"),
-            ("restore", "requires restore: the command that loads the backup"),
-        ),
+        range="like `command`; requires `restore`",
+        requires=(("restore", "requires restore: the command that loads the backup"),),
     ),
     Key(
         "restore",
         process.validate_command,
-        "a command that `inv volume.restore` runs in the container, with the backup on standard input",
+        "a command that restores and drills run in an isolated copy of the service, with the backup on standard input",
         "the volume's files are restored",
         keep_spelling=True,
         range="like `command`; requires `backup`",

@@ -16,11 +16,10 @@ from nexus_agents.protocol import keys
 from tests.support.samples.cluster import CLUSTER, CONTEXT, HOSTS, SECRETS, desired_manifest
 
 ALERTS = AlertSettings({"slack": {"url": "https://x.example/${secret:HOOK}"}}, {"disk": 85})
-TOKENS = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, alerts=True)}
+ALERTS_CLUSTER = replace(CLUSTER, alerts=ALERTS)
+TOKENS = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, ALERTS_CLUSTER)}
 STORED = ServiceSecrets("key", 1, {"HOOK": ServiceSecret("s3cr3t", 1, 1)})
-ALERTS_CONTEXT = replace(
-    CONTEXT, cluster=replace(CLUSTER, alerts=ALERTS), secrets=replace(SECRETS, tokens=TOKENS, services=STORED)
-)
+ALERTS_CONTEXT = replace(CONTEXT, cluster=ALERTS_CLUSTER, secrets=replace(SECRETS, tokens=TOKENS, services=STORED))
 
 
 @pytest.mark.parametrize("host", [host.name for host in HOSTS])

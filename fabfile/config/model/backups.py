@@ -1,0 +1,92 @@
+"""Combine the backup settings of hosts.yml and services.yml into the policies that a deploy publishes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
+
+from ...common.formatting import format_bytes, format_interval
+from .cluster import Cluster
+from .service import Services
+
+
+def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPolicy]:
+    """Return the policy of each volume that opts in to backups, by volume name."""
+    policies = {}
+    for service in services:
+        for volume, settings in service.volume_backups.items():
+            if settings is None:
+                continue
+            owner = services.dump_service(volume)
+            policies[volume] = BackupPolicy(
+                service=(owner or service).name,
+                every=settings.every,
+                keep=settings.keep,
+                destinations=settings.to or tuple(cluster.backups),
+                dump=owner.backup if owner else (),
+                load=owner.restore if owner else (),
+                live=settings.live,
+                drill_every=settings.drill,
+                limit_kib=settings.limit and settings.limit >> 10,
+            )
+    return policies
+
+
+def policies_to_publish(
+    cluster: Cluster, services: Services, published: BackupPolicies | None, now: float
+) -> BackupPolicies | None:
+    """Return what replaces `published`, or None if backups are disabled. `now` is in Unix seconds.
+
+    Without a services.yml, the volumes keep their policies. One that loses all its destinations gets the remaining ones.
+    """
+    if not cluster.backups:
+        return None
+    before, names = published or BackupPolicies(), tuple(cluster.backups)
+    volumes = backup_policies(cluster, services)
+    if services.source is None:
+        volumes = {
+            volume: replace(policy, destinations=tuple(name for name in policy.destinations if name in names) or names)
+            for volume, policy in before.volumes.items()
+        }
+    return BackupPolicies(
+        destinations=names,
+        volumes={v: replace(p, since=before.volumes[v].since if v in before.volumes else now) for v, p in volumes.items()},
+        since=before.since or now,
+    )
+
+
+def diff_policies(before: BackupPolicies | None, after: BackupPolicies | None) -> tuple[str, ...]:
+    """Return one line per change, such as `+ volume data: every 10m to offsite, …`."""
+    if before == after and not (before and before.rejected):
+        return ()
+    return tuple(_changes(before or BackupPolicies(), after or BackupPolicies())) or ("~ settings",)
+
+
+def _changes(before: BackupPolicies, after: BackupPolicies) -> Iterator[str]:
+    yield from (f"+ repository {name}" for name in after.destinations if name not in before.destinations)
+    yield from (
+        f"- repository {name}: its backups are not deleted" for name in before.destinations if name not in after.destinations
+    )
+    for volume, policy in after.volumes.items():
+        if (old := before.volumes.get(volume)) is None:
+            yield f"+ volume {volume}: {_describe(policy)}"
+        elif old != policy:
+            commands = "; new backup or restore command" * ((old.dump, old.load) != (policy.dump, policy.load))
+            loss = f"; deletes the backups older than {format_interval(policy.keep)}" * (policy.keep < old.keep)
+            yield f"~ volume {volume}: {_describe(policy)}{commands}{loss}"
+    for volume in before.volumes:
+        if volume not in after.volumes:
+            yield f"- volume {volume}: no longer backed up; its backups are not deleted"
+
+
+def _describe(policy: BackupPolicy) -> str:
+    method = f"a dump of {policy.service}" if policy.dump else "a live copy" if policy.live else "a short stop"
+    parts = (
+        f"{method} every {format_interval(policy.every)} to {' and '.join(policy.destinations)}",
+        f"retained for {format_interval(policy.keep)}",
+        f"a drill every {format_interval(policy.drill_every)}" if policy.drill_every else "",
+        f"at most {format_bytes(policy.limit_kib << 10)}/s" if policy.limit_kib else "",
+    )
+    return ", ".join(filter(None, parts))
