@@ -18,7 +18,19 @@ import json
 import sys
 
 MIN_PYTHON = (3, 10)
-AGENTS = ("worker", "orchestrator", "release", "balancer", "router", "metrics", "alerts", "records", "drill")
+AGENTS = (
+    "worker",
+    "orchestrator",
+    "release",
+    "balancer",
+    "router",
+    "metrics",
+    "alerts",
+    "records",
+    "backup-manager",
+    "backup-server",
+    "drill",
+)
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
 
 
@@ -114,6 +126,14 @@ def main(argv: list[str]) -> int:
         from .alerts import agent as alerts_agent
 
         return alerts_agent.main(settings, token)
+    if argv[0] == "backup-manager":
+        from .backups.manager import agent as backup_manager
+
+        return backup_manager.main(settings, token)
+    if argv[0] == "backup-server":
+        from .backups import server
+
+        return server.main(settings, token)
     if argv[0] == "records":
         from .records import agent as records_agent
 

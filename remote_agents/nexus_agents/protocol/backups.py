@@ -79,12 +79,22 @@ def repository_password(master_key: str, volume: str) -> str:
     return _derive(master_key, "repository", repository_name(volume))
 
 
+def server_key(master_key: str, address: str) -> str:
+    """Return the key with which the repository host at a mesh `address` checks logins. It decrypts nothing."""
+    return _derive(master_key, "login", address)
+
+
+def login_password(key: str, user: str) -> str:
+    """Return the password that the repository host with this `server_key` expects from `user`."""
+    return _derive(key, user)
+
+
 def server_password(master_key: str, address: str, user: str) -> str:
     """Return the rest-server password of ADMIN_USER or a `repository_name`.
 
     A repository host sees the passwords that clients send, so they are valid only at its own mesh `address`.
     """
-    return _derive(master_key, "login", address, user)
+    return login_password(server_key(master_key, address), user)
 
 
 def key_service_token(consul_token: str) -> str:
@@ -132,7 +142,7 @@ class ManagerSecrets:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManagerSettings:
-    """The settings of the `backup-manager` agent, in addition to those with which every agent reaches Consul."""
+    """The settings of the `backup-manager` agent, in addition to the path of its `token`."""
 
     host: str
     address: str  # in the mesh
@@ -140,7 +150,22 @@ class ManagerSettings:
     snapshot_token: str  # the path of the token that may take Consul snapshots
     restic: str = "/usr/local/lib/nexus/restic"
     cache: str = "/var/cache/nexus-backup-manager"
+    consul: str = field(default="/run/consul/http.sock", metadata=OPTIONAL)
     port: int = KEY_SERVICE_PORT
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerSettings:
+    """The settings of a repository host's `backup-server` agent. Its `token` file contains the `server_key`."""
+
+    address: str  # in the mesh
+    managers: tuple[str, ...]  # their mesh addresses
+    path: str
+    max_size: int | None = None
+    rest_server: str = "/usr/local/lib/nexus/rest-server"
+    runtime: str = "/run/nexus-backup-server"
+    append_port: int = APPEND_PORT
+    admin_port: int = ADMIN_PORT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,156 @@
+"""Run the key service and, while this host is the primary, maintain the repositories and assign drills.
+
+Each destination has its own thread, so that an unreachable one delays neither the others nor the key service.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ...common.consul import Consul, ConsulError
+from ...common.notify import log, notify, ping_watchdog
+from ...common.runtime import Event, Thread, sleep, wall_time
+from ...common.watch import watch_ticks
+from ...protocol import keys
+from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets, ManagerSettings
+from ...protocol.codec import decode, from_data
+from . import consul_snapshots
+from .drills import plan_drills
+from .key_service import KeyServer
+from .repository import STALE_LOCK_AGE, RepositoryCheck
+from .store import WATCHED_PATHS, State, Store
+
+# All in seconds.
+CONSUL_TIMEOUT = 10.0
+TICK = 5.0
+CHECK_INTERVAL = 3300.0  # of a repository for which nothing is reported
+MIN_CHECK_INTERVAL = 4.0  # however often a worker reports; each check costs 0.5 s of CPU time
+MAX_RETRY_INTERVAL = 120.0
+
+
+def repositories(state: State) -> list[tuple[str, str]]:
+    """Return the volume and the destination of each repository. Volumes come first, because workers wait for them."""
+    volumes = [(name, target) for name, policy in state.policies.volumes.items() for target in policy.destinations]
+    return [*volumes, *((CONSUL, target) for target in state.policies.destinations)]
+
+
+def obsolete_keys(state: State) -> list[str]:
+    """Return the keys of repositories that no policy names anymore. The repositories themselves are never deleted."""
+    if state.policies.rejected:
+        return []
+    known = {name.partition("/")[::2] for name in state.values.names(keys.REPOSITORY_STATUS)}
+    unused = sorted(known - set(repositories(state)))
+    return [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
+
+
+@dataclass(frozen=True, slots=True)
+class _LastCheck:
+    at: float = 0  # Unix seconds
+    trigger: object = None  # the input that it acted on
+    retry_after: float = 0  # seconds; 0 after a success
+
+
+class DestinationLoop:
+    """Checks the repositories of one destination, one at a time."""
+
+    def __init__(
+        self,
+        consul: Consul,
+        name: str,
+        *,
+        keyring: Keyring,
+        settings: ManagerSettings,
+        clock: Callable[[], float] = wall_time,
+    ) -> None:
+        self.wake = Event()
+        self._store, self._name = Store(consul, settings.host), name
+        self._keyring, self._settings, self._clock = keyring, settings, clock
+        self._checks: dict[str, _LastCheck] = {}
+
+    def run(self) -> None:
+        while self.wake.wait():
+            self.wake.clear()
+            with contextlib.suppress(ConsulError):  # the connection status reports it if it persists
+                while self.step():
+                    pass
+
+    def next_due(self, state: State) -> str | None:
+        """Return the volume that has waited longest for a check that is due."""
+        due = [volume for volume, name in repositories(state) if name == self._name and self._is_due(state, volume)]
+        return min(due, key=lambda volume: self._last(volume).at, default=None)
+
+    def step(self) -> bool:
+        """Check one repository, or return False if none is due or this host is not the primary. Raises ConsulError."""
+        state = self._store.fetch()
+        if state is None or (volume := self.next_due(state)) is None:
+            return False
+        credentials = self._keyring.credentials(self._name, volume, admin=True)
+        check = RepositoryCheck(
+            self._store, state, volume, credentials=credentials, settings=self._settings, clock=self._clock
+        )
+        retry_after = min(2 * self._last(volume).retry_after or MIN_CHECK_INTERVAL, MAX_RETRY_INTERVAL)
+        try:
+            if check.run():
+                retry_after = 0
+        finally:
+            self._checks[volume] = _LastCheck(self._clock(), self._trigger(state, volume), retry_after)
+        return True
+
+    def _last(self, volume: str) -> _LastCheck:
+        return self._checks.get(volume, _LastCheck())
+
+    def _is_due(self, state: State, volume: str) -> bool:
+        last = self._last(volume)
+        is_current = last.trigger == self._trigger(state, volume) and state.status(volume, self._name).checked_at
+        return abs(self._clock() - last.at) >= ((last.retry_after or CHECK_INTERVAL) if is_current else MIN_CHECK_INTERVAL)
+
+    def _trigger(self, state: State, volume: str) -> object:
+        """Return a value whose change calls for a check."""
+        if volume == CONSUL:
+            return state.values.primary(), consul_snapshots.fingerprint(state)
+        return state.values.primary(), state.report(volume).results.get(self._name)
+
+
+def reconcile(store: Store, now: float) -> State | None:
+    """Assign drills and delete obsolete keys. Returns None if this host is not the primary. Raises ConsulError."""
+    if (state := store.fetch()) is None:
+        return None
+    changes: dict[str, object] = dict.fromkeys(obsolete_keys(state)[:60])
+    for key, message in plan_drills(state, store.alive_hosts(), now).items():
+        ledger = store.ledger(key.rpartition("/")[2], message.destination) if isinstance(message, DrillAssignment) else None
+        # A drill reads without a lock, so a prune in progress could make it fail.
+        if not (ledger and ledger.locked_by and now - ledger.locked_at < STALE_LOCK_AGE):
+            changes[key] = message
+    if changes:
+        store.write(changes)
+        log(f"Updated {', '.join(changes)}")
+    return state
+
+
+def main(data: Mapping[str, Any], token: str | None) -> int:
+    """Run the agent forever. `data` has the fields of `ManagerSettings`."""
+    settings = from_data(ManagerSettings, data)
+    secrets = decode(ManagerSecrets, Path(settings.secrets).read_bytes())
+    consul = Consul(token, settings.consul, CONSUL_TIMEOUT)
+    server = KeyServer(settings.address, settings.port, consul, secrets)
+    Thread(target=server.serve_forever, args=(None,), daemon=True).start()
+    loops = [
+        DestinationLoop(consul, name, keyring=secrets.keyring, settings=settings) for name in secrets.keyring.destinations
+    ]
+    for loop in loops:
+        Thread(target=loop.run, daemon=True).start()
+    notify("READY=1")
+    store, ticks = Store(consul, settings.host), watch_ticks(consul, WATCHED_PATHS, TICK)
+    while True:
+        with contextlib.suppress(ConsulError):
+            state = reconcile(store, wall_time())
+            for loop in loops:
+                if state and loop.next_due(state):
+                    loop.wake.set()
+        ping_watchdog(consul.connection_status.status())
+        sleep(0.2)  # bounds the work that a worker can cause by reporting
+        next(ticks)

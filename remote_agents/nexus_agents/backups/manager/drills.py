@@ -1,0 +1,135 @@
+"""Assign the restore drills that are due, and record their results. This module is pure.
+
+One drill runs at a time in the cluster, because its copy of the service uses memory that placement does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from ...protocol import keys
+from ...protocol.assignments import Assignment
+from ...protocol.backups import CLOCK_TOLERANCE, BackupPolicy, DrillAssignment, DrillResult, Failure, FailureReason
+from ...protocol.capacity import can_run_on, request_mb
+from ...protocol.hosts import Pause, is_active
+from ...protocol.spec import ServiceSpec
+from .store import State
+
+RETRY_INTERVAL = 3600.0  # seconds after a failed drill, unless the schedule is shorter
+BASE_TIMEOUT = 3600.0  # seconds
+MIN_RATE = 1_000_000  # bytes per second; extends the timeout for a large backup
+
+
+def plan_drills(state: State, alive: Collection[str], now: float) -> Mapping[str, object]:
+    """Return the messages to write next, by key. None deletes a key."""
+    if state.drills:
+        (host, volume), assignment = next(iter(state.drills.items()))
+        return _finish(state, host, volume, assignment, alive=host in alive, now=now)
+    due = [(_due_at(state, name, p.drill_every, now), name) for name, p in state.policies.volumes.items() if p.drill_every]
+    for at, volume in sorted(due):
+        if at <= now and (changes := _assign(state, volume, alive, now)):
+            return changes
+    return {}
+
+
+def _due_at(state: State, volume: str, every: float, now: float) -> float:
+    last = state.drill_record(volume).last
+    if last is None or last.at > now + CLOCK_TOLERANCE:
+        return 0
+    return last.at + (min(every, RETRY_INTERVAL) if last.failure else every)
+
+
+def _finish(
+    state: State, host: str, volume: str, assignment: DrillAssignment, *, alive: bool, now: float
+) -> Mapping[str, object]:
+    """End a drill that has a result or has timed out. One that is cancelled leaves no record, and is assigned again."""
+    ended: dict[str, object] = {keys.drill_assignment_key(host, volume): None}
+    result = state.values.get(DrillResult, keys.drill_report_key(host, volume))
+    if result is None or result.id != assignment.id:
+        if not alive or volume not in state.policies.volumes:
+            return ended
+        if assignment.at - CLOCK_TOLERANCE < now < assignment.deadline:
+            return {}
+        failure = Failure(reason=FailureReason.INTERRUPTED, detail=f"{host} reported no result before the deadline")
+        result = DrillResult(id=assignment.id, host=host, at=assignment.at, failure=failure)
+    # The worker decides only the outcome. A date of its choice could postpone all further drills.
+    result = replace(
+        result,
+        host=host,
+        at=assignment.at,
+        destination=assignment.destination,
+        snapshot=assignment.snapshot,
+        own_host=assignment.own_host,
+    )
+    return {**ended, keys.drill_record_key(volume): state.drill_record(volume).with_result(result)}
+
+
+def _assign(state: State, volume: str, alive: Collection[str], now: float) -> Mapping[str, object]:
+    policy, placement = state.policies.volumes[volume], state.placement(volume)
+    spec = state.services.get(policy.service)
+    destination = _next_destination(state, volume, policy)
+    snapshot = state.status(volume, destination).newest
+    if spec is None or snapshot is None or placement.hold:
+        return {}
+    host = _choose_host(state, spec, volume, [name for name in alive if _is_available(state, name, now)])
+    if host is None:
+        return {}
+    assignment = DrillAssignment(
+        id=f"{now * 1000:.0f}",
+        at=now,
+        deadline=now + BASE_TIMEOUT + min(max(snapshot.size, 0) / MIN_RATE, 86400),
+        spec=spec,
+        destination=destination,
+        snapshot=snapshot,
+        own_host=host == placement.host,
+    )
+    return {keys.drill_assignment_key(host, volume): assignment}
+
+
+def _next_destination(state: State, volume: str, policy: BackupPolicy) -> str:
+    """Take the destinations in turn, but repeat one that failed: a pass elsewhere would clear its alert."""
+    filled = [name for name in policy.destinations if state.status(volume, name).newest]
+    names = [name for name in filled if not state.status(volume, name).failure] or filled
+    last = state.drill_record(volume).last
+    if last and last.destination in names:
+        return last.destination if last.failure else names[(names.index(last.destination) + 1) % len(names)]
+    return names[0] if names else ""
+
+
+def _is_available(state: State, name: str, now: float) -> bool:
+    pauses = (state.values.get(Pause, keys.pause_key(target)) for target in (name, keys.ALL_HOSTS))
+    return (
+        name in state.hosts
+        and "worker" in state.hosts[name].roles
+        and keys.drain_key(name) not in state.values
+        and name not in state.values.mapping(float, keys.STALE_REPORTS)
+        and not any(pause and is_active(pause.until, now) for pause in pauses)
+    )
+
+
+def _choose_host(state: State, spec: ServiceSpec, volume: str, available: Collection[str]) -> str | None:
+    """Prefer enough memory, then a host other than the volume's, then the same architecture.
+
+    Among equals, stay with the host of the last drill if it passed, so that few hosts ever see the volume's key and data.
+    """
+    holder, last = state.placement(volume).host, state.drill_record(volume).last
+    architecture = state.hosts[holder].architecture if holder in state.hosts else None
+
+    def may_run(name: str) -> bool:
+        host = state.hosts[name]
+        return name == holder or (
+            spec.labels.items() <= host.labels.items() and can_run_on(spec.architectures, host.architecture)
+        )
+
+    def rank(name: str) -> tuple[bool, bool, bool, int, str]:
+        history = (1 if last.failure else -1) if last and last.host == name else 0
+        return not _fits(state, name, spec), name == holder, state.hosts[name].architecture != architecture, history, name
+
+    return min(filter(may_run, available), key=rank, default=None)
+
+
+def _fits(state: State, host: str, spec: ServiceSpec) -> bool:
+    assignment, allocatable = state.values.get(Assignment, keys.assignment_key(host)), state.hosts[host].allocatable_mb
+    assigned = assignment.services.values() if assignment else ()
+    return allocatable is None or sum(map(request_mb, (spec, *assigned))) <= allocatable

@@ -1,0 +1,130 @@
+"""Decide which backups to delete, and detect those that have disappeared. This module is pure.
+
+A worker chooses the time of its snapshots. With `restic forget --keep-daily`, a compromised worker could therefore
+displace every good backup with forged ones. Here, the primary records the snapshots in a ledger as they appear:
+
+- A snapshot is *in sequence* if it is dated after all earlier ones, and not in the future. Only these are thinned, and the
+  first of each period is retained, so a snapshot never displaces one that was recorded before it.
+- Any other snapshot has an unreliable date or comes from an earlier cluster. It displaces nothing, and is retained for the
+  whole retention period from the moment when it was found.
+
+Ages are measured from the newest snapshot in sequence, so nothing expires while backups fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from ...protocol.backups import CLOCK_TOLERANCE, Failure, SnapshotInfo
+
+HOUR, DAY = 3600, 86400
+KEEP_ALL = DAY
+KEEP_HOURLY = 7 * DAY  # after that, one backup per day is retained
+MAX_ENTRIES = 4000  # of each kind, which keeps a ledger below Consul's 512 KiB; further snapshots wait unrecorded
+_ID_LENGTH = 20  # hex digits; too many to forge a collision
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ledger:
+    """What the primary remembers about a repository, under `keys.repository_ledger_key`. Times are Unix seconds."""
+
+    url: str
+    latest: float  # a new snapshot is in sequence if it is dated after this
+    in_sequence: Mapping[str, float] = field(default_factory=dict)  # short ID -> its date
+    found: Mapping[str, float] = field(default_factory=dict)  # the others: short ID -> when it was first listed
+    lost: int = 0  # how many backups disappeared at `lost_at`
+    lost_at: float = 0
+    pruned_at: float = 0  # the last success
+    prune_after: float = 0
+    prune_failure: Failure | None = None
+    locked_by: str = ""  # the manager whose prune may have left a lock
+    locked_at: float = 0
+
+
+def new_ledger(url: str, snapshots: Sequence[SnapshotInfo], now: float) -> Ledger:
+    """Return the ledger of a repository that this cluster sees for the first time."""
+    found = {_short_id(snapshot): now for snapshot in snapshots[:MAX_ENTRIES]}
+    return Ledger(url=url, latest=now - CLOCK_TOLERANCE, found=found, pruned_at=now)
+
+
+def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: float) -> Ledger:
+    """Return the ledger after a complete listing of the repository's backups. `keep` is the retention in seconds."""
+    in_sequence, found, latest = dict(ledger.in_sequence), dict(ledger.found), ledger.latest
+    for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.at):
+        name = _short_id(snapshot)
+        if name in in_sequence or name in found:
+            continue
+        if latest < snapshot.at <= now + CLOCK_TOLERANCE:
+            latest = snapshot.at
+            if len(in_sequence) < MAX_ENTRIES:
+                in_sequence[name] = snapshot.at
+        elif len(found) < MAX_ENTRIES:
+            found[name] = now
+    ledger = replace(ledger, in_sequence=in_sequence, found=found, latest=latest)
+    present = set(map(_short_id, snapshots))
+    # An expired backup is no loss: the ledger can be older than a prune, for example after `snapshot.restore`.
+    if lost := _retained(ledger, keep, now) - present:
+        ledger = replace(ledger, lost=len(lost), lost_at=now)
+    return _restricted(ledger, present)
+
+
+def without(ledger: Ledger, deleted: Iterable[SnapshotInfo]) -> Ledger:
+    """Return the ledger after a prune."""
+    return _restricted(ledger, {*ledger.in_sequence, *ledger.found} - set(map(_short_id, deleted)))
+
+
+def newest(snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:
+    """Return the newest snapshot that is not dated in the future."""
+    return max((s for s in snapshots if s.at <= now + CLOCK_TOLERANCE), key=lambda s: s.at, default=None)
+
+
+def recently_postdated(ledger: Ledger, snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:
+    """Return a snapshot that is dated in the future and appeared within the last day."""
+    future = (snapshot for snapshot in snapshots if snapshot.at > now + CLOCK_TOLERANCE)
+    return next((snapshot for snapshot in future if now - ledger.found.get(_short_id(snapshot), now) < DAY), None)
+
+
+def expired(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: float) -> list[SnapshotInfo]:
+    """Return the recorded backups that can be deleted. The newest is never among them."""
+    deletable = {*ledger.in_sequence, *ledger.found} - _retained(ledger, keep, now)
+    last = newest(snapshots, now)
+    return [snapshot for snapshot in snapshots if _short_id(snapshot) in deletable and snapshot != last]
+
+
+def abandoned(pending: Iterable[SnapshotInfo], last: SnapshotInfo | None, now: float) -> list[SnapshotInfo]:
+    """Return the unconfirmed snapshots that no run will use again. `last` is the newest backup."""
+    return [snapshot for snapshot in pending if abs(now - snapshot.at) > DAY or (last and snapshot.at < last.at)]
+
+
+def _retained(ledger: Ledger, keep: float, now: float) -> set[str]:
+    reference = min(now, ledger.latest)
+    thinned = _thin(ledger.in_sequence, reference)
+    older = [name for name in thinned if ledger.in_sequence[name] < reference - keep]
+    # The last of the older ones has the data as of the start of the period. After a long outage, it is all that remains.
+    return (set(thinned) - set(older[:-1])) | {name for name, at in ledger.found.items() if at >= reference - keep}
+
+
+def _thin(dates: Mapping[str, float], reference: float) -> list[str]:
+    """Return, oldest first, the recent backups, the first of each period, and the last before a period without any."""
+    names = sorted(dates, key=dates.__getitem__)
+    retained = names[:1]
+    for before, name, after in zip(names, names[1:], [*names[2:], None], strict=False):
+        age = reference - dates[name]
+        length = HOUR if age <= KEEP_HOURLY else DAY
+        period = dates[name] // length
+        if age <= KEEP_ALL or dates[before] // length < period or after is None or dates[after] // length > period + 1:
+            retained.append(name)
+    return retained
+
+
+def _restricted(ledger: Ledger, names: Collection[str]) -> Ledger:
+    return replace(
+        ledger,
+        in_sequence={name: at for name, at in ledger.in_sequence.items() if name in names},
+        found={name: at for name, at in ledger.found.items() if name in names},
+    )
+
+
+def _short_id(snapshot: SnapshotInfo) -> str:
+    return snapshot.id[:_ID_LENGTH]
