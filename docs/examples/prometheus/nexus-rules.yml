@@ -22,3 +22,10 @@ groups:
         expr: abs(nexus_host_clock_offset_seconds) > 1
         for: 5m
         annotations: {summary: "The clock of {{ $labels.host }} is off by more than 1 s."}
+      - alert: NexusBackupFailing
+        expr: min by (volume, destination) (nexus_backup_healthy) == 0
+        for: 1m
+        annotations: {summary: "The backup of {{ $labels.volume }} to {{ $labels.destination }} failed or is overdue."}
+      - alert: NexusRestoreDrillFailing
+        expr: min by (volume) (nexus_backup_drill_healthy) == 0
+        annotations: {summary: "The restore drill of {{ $labels.volume }} failed or is overdue."}

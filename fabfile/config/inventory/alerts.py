@@ -41,6 +41,8 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "drift": 0,
     "drill": 0,
     "job": 0,
+    "backup": 10,
+    "restore_drill": 0,
 }
 
 _validate_server_syntax = validators.pattern_validator(
@@ -263,6 +265,8 @@ _RULE_KEYS = (
     _duration_rule("dns", "the records that `dns` maintains could not be checked or updated", "60 s"),
     _boolean_rule("drift", "a host has drifted from its deployed state"),
     _boolean_rule("drill", "a scheduled drill has failed"),
+    _duration_rule("backup", "a backup or its repository has been failing, or a backup has been overdue,", "10 s"),
+    _boolean_rule("restore_drill", "a volume's scheduled restore drill has failed or is overdue"),
 )
 RULE_NAMES = tuple(key.name for key in _RULE_KEYS)
 _ALERT_KEYS = (

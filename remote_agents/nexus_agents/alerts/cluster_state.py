@@ -33,6 +33,8 @@ _KV_PREFIXES = (
     keys.DRILL_RUNS,
     keys.JOBS,
     keys.DNS_STATUS,
+    keys.VOLUMES,
+    *keys.BACKUP_HEALTH_INPUTS,
 )
 
 

@@ -19,6 +19,7 @@ from ..protocol.alerts import AlertState, Condition, Notification, NotificationS
 from ..protocol.codec import to_data
 from ..protocol.leadership import Event, EventKind, PrimaryLock
 from . import outbox
+from .backup_rules import backup_conditions
 from .certificates import ServedCertificates
 from .cluster_state import ClusterState, read_cluster_state
 from .dispatcher import HEARTBEAT
@@ -157,6 +158,7 @@ class Evaluator:
             *service_conditions(cluster, rules, state.once_ready),
             *dns_conditions(cluster, rules),
             *host_conditions(cluster, rules, previous, at),
+            *backup_conditions(cluster, rules, at),
         )
         dead = {host for host, is_alive in cluster.alive.items() if not is_alive}
         relevant = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ..common.runtime import format_utc
 from ..protocol.alerts import Incident, Notification, NotificationState
+from ..protocol.timing import format_duration
 from . import incidents
 
 MAX_TEXT = 3500  # characters; Telegram's limit is 4096
@@ -58,14 +59,6 @@ def _format_resolved(incident: Incident) -> str:
     if incident.notified_at is None and condition.resolved_text:  # the incident itself was never reported
         return f"{text} (previously, since {format_utc(incident.since)}: {condition.text})"
     return text
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration, for example as `40 s`, `12 min`, `5 h` or `3 days`."""
-    for size, unit in ((172800, "days"), (7200, "h"), (120, "min")):
-        if seconds >= size:
-            return f"{seconds / {'days': 86400, 'h': 3600, 'min': 60}[unit]:.0f} {unit}"
-    return f"{max(seconds, 0):.0f} s"
 
 
 def single_line(text: str, max_length: int = 300) -> str:

@@ -22,10 +22,11 @@ from ..protocol.network import DesiredHosts
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
 from ..protocol.rollouts import Rollout, RolloutState, running_spec
 from ..protocol.spec import ServiceSpec
+from ..protocol.timing import format_duration
 from .certificates import Certificate
 from .cluster_state import ClusterState, assigned_instances, current_reports
 from .incidents import Incidents
-from .messages import format_duration, single_line
+from .messages import single_line
 
 NEW_SERVICE_GRACE = 600.0  # seconds that a new service has to get all its instances ready for the first time
 FREQUENT_RESTARTS = 5  # unplanned restarts in 15 minutes that raise an alert, whatever their cause

@@ -36,7 +36,7 @@ class MetricsCollector:
 
     Args:
         settings: "host", "version", "agents" (the other agents on the host) and "told" (the
-            directory of their exported statistics).
+            directory of their exported statistics). "backups" is true on the managers of a cluster with backups.
     """
 
     def __init__(self, settings: Mapping[str, Any], consul: Consul) -> None:
@@ -48,10 +48,18 @@ class MetricsCollector:
         balancer = stats.get("balancer")
         parts: tuple[Callable[[], str], ...] = (
             lambda: render([*self._info_samples(), *host_samples(), *agent_samples(stats)]),
+            self._render_backups,
             lambda: convert_consul_metrics(self._consul.clone().get("/v1/agent/metrics")[1] or {}),
             lambda: convert_caddy_metrics(balancer.caddy if isinstance(balancer, BalancerStats) else ""),
         )
         return "".join(map(_render_or_empty, parts)) + EOF_MARKER
+
+    def _render_backups(self) -> str:
+        if not self._settings.get("backups"):
+            return ""
+        from .backups import read_backup_samples  # other hosts do not need the backup protocol in memory
+
+        return render(read_backup_samples(self._consul.clone()))
 
     def _info_samples(self) -> Iterator[Sample]:
         yield Sample("nexus_host", 1, {"host": self._settings["host"], "version": self._settings["version"]})

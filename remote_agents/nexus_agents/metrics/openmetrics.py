@@ -37,6 +37,7 @@ class Family(NamedTuple):
 
 _DEVICE, _MOUNT, _SERVICE = ("device",), ("mountpoint",), ("service",)
 _INSTANCE = ("service", "slot")
+_VOLUME, _REPOSITORY = ("volume",), ("volume", "destination")
 
 FAMILIES: Mapping[str, Family] = {
     "nexus_host": Family("info", "Host name from hosts.yml and agent version.", "", ("host", "version")),
@@ -74,6 +75,16 @@ FAMILIES: Mapping[str, Family] = {
     "nexus_orchestrator_placements": Family("gauge", "Services that the primary has placed on the worker.", "", ("worker",)),
     "nexus_balancer_requests": Family("counter", "Requests by service and status class.", "", ("service", "code")),
     "nexus_balancer_request_duration_seconds": Family("histogram", "Request duration by service.", "seconds", _SERVICE),
+    "nexus_backup_healthy": Family("gauge", "0 if the backup has failed or is overdue.", "", _REPOSITORY),
+    "nexus_backup_last_success_timestamp_seconds": Family(
+        "gauge", "Unix time of the last good backup, or 0.", "seconds", _REPOSITORY
+    ),
+    "nexus_backup_size_bytes": Family("gauge", "Uncompressed size of the last good backup.", "bytes", _REPOSITORY),
+    "nexus_backup_drill_healthy": Family("gauge", "0 if a scheduled restore drill has failed or is overdue.", "", _VOLUME),
+    "nexus_backup_drill_last_success_timestamp_seconds": Family(
+        "gauge", "Unix time of the last proven restore, or 0.", "seconds", _VOLUME
+    ),
+    "nexus_backup_drill_duration_seconds": Family("gauge", "Duration of the last proven restore.", "seconds", _VOLUME),
 }
 SUFFIXES: Mapping[Kind, tuple[str, ...]] = {
     "gauge": ("",),

@@ -58,6 +58,7 @@ REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
 DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
 DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
 REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
+BACKUP_HEALTH_INPUTS = (BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
 
 DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 

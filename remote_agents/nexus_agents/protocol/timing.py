@@ -1,4 +1,4 @@
-"""Define the timing profiles: every timer that depends on the distance between the hosts.
+"""Define the timing profiles, which hold every timer that depends on the distance between the hosts, and format durations.
 
 A deploy chooses one profile for the cluster, and writes its name into the settings of each host. Hosts have different
 profiles while it rolls out. That is safe, because a lease depends only on the lock-delay of its holder's own session.
@@ -74,3 +74,11 @@ PROFILES: Mapping[str, TimingProfile] = {profile.name: profile for profile in (L
 def configured_profile(settings: Mapping[str, object]) -> TimingProfile:
     """Return the profile that an agent's settings name as `timing`, or LAN if they name none."""
     return PROFILES[str(settings.get("timing", LAN.name))]
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration, for example as `40 s`, `12 min`, `5 h` or `3 days`."""
+    for size, unit in ((172800, "days"), (7200, "h"), (120, "min")):
+        if seconds >= size:
+            return f"{seconds / {'days': 86400, 'h': 3600, 'min': 60}[unit]:.0f} {unit}"
+    return f"{max(seconds, 0):.0f} s"

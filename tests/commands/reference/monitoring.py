@@ -31,6 +31,8 @@ _ALERT_RESPONSES = {
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "drift": ("no", "see [Drift](../runbook/drift.md)"),
     "drill": ("no", "read `nexus chaos.report`"),
+    "backup": ("once it is overdue", "see [Backup errors](../runbook/backup-errors.md)"),
+    "restore_drill": ("no", "see [Backup errors](../runbook/backup-errors.md)"),
 }
 
 

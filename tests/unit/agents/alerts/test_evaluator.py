@@ -12,6 +12,7 @@ from nexus_agents.alerts import evaluator, incidents, outbox, sender
 from nexus_agents.alerts.dispatcher import Dispatcher
 from nexus_agents.alerts.evaluator import Evaluator
 from nexus_agents.common.consul import Consul, KvSnapshot, decode_entry
+from nexus_agents.common.runtime import wall_time
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import AlertState, HostFacts, Notification, NotificationState, Silence
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
@@ -27,6 +28,7 @@ from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_
 from tests.support.consul.real_api import real_consul
 from tests.support.local_servers import TIMEOUT
 from tests.support.messages import make_instance_report, make_spec
+from tests.support.samples.backup_health import backup_values, failing_values
 
 from .conftest import Clock, make_notification
 from .test_channels import PROGRAM
@@ -47,6 +49,8 @@ RULES = {
     "drift": 0,
     "drill": 0,
     "job": 0,
+    "backup": 0,
+    "restore_drill": 0,
 }
 
 
@@ -142,6 +146,17 @@ def test_dead_host_fires_once_and_resolves_on_return(cluster: Cluster) -> None:
     cluster.node("m2", "passing")
     cluster.clock.until(lambda: len(cluster.messages()) == 2, lambda: cluster.tick("m1"))
     assert cluster.messages()[1].state is NotificationState.RESOLVED
+
+
+def test_failed_backups_fire_and_resolve(cluster: Cluster) -> None:
+    for key, value in failing_values(wall_time() - 300).items():
+        cluster.put(key, value)
+    cluster.clock.until(cluster.messages, lambda: cluster.tick("m1"))
+    assert set(cluster.messages()[0].condition_ids) == {"backup:data:nearby", "backup:_consul:nearby", "restore_drill:data"}
+    for key, value in backup_values(wall_time()).items():
+        cluster.put(key, value)
+    cluster.clock.until(lambda: not cluster.state().incidents, lambda: cluster.tick("m1"))
+    assert {message.state for message in cluster.messages()} == {NotificationState.FIRING, NotificationState.RESOLVED}
 
 
 def test_deregistered_host_is_reported_as_down(cluster: Cluster) -> None:

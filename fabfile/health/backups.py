@@ -1,0 +1,115 @@
+"""Turn the health of backups into problems, table rows and `--json` records.
+
+Other health modules import this one late, so that a deploy does not load the backup protocol.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from nexus_agents.protocol.backup_health import (
+    BackupHealth,
+    DrillHealth,
+    RepositoryHealth,
+    VolumeBackups,
+    evaluate_backups,
+    format_age,
+)
+from nexus_agents.protocol.backups import Failure
+from nexus_agents.protocol.codec import try_from_data
+
+from ..common.formatting import sanitize_line
+from .problems import Problem, ProblemKind
+from .services import decode_value
+
+T = TypeVar("T")
+BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")
+
+
+def parse_backup_health(entries: Iterable[Mapping[str, Any]], now: float) -> BackupHealth | None:
+    """Call `evaluate_backups` on KV entries from Consul's HTTP API."""
+    by_key = {entry["Key"]: entry for entry in entries}
+
+    def read(message_type: type[T], key: str) -> T | None:
+        return try_from_data(message_type, decode_value(by_key[key])) if key in by_key else None
+
+    return evaluate_backups(read, now)
+
+
+def backup_problems(health: BackupHealth) -> Iterator[Problem]:
+    """Yield a problem for each failed or overdue backup and scheduled drill."""
+    for volume in health.volumes.values():
+        yield from (_problem(ProblemKind.BACKUP, r, health.at) for r in volume.repositories if r.state.is_problem)
+        if volume.drill.is_problem:
+            yield _problem(ProblemKind.RESTORE_DRILL, volume.drill, health.at)
+    yield from (_problem(ProblemKind.SNAPSHOT_UPLOAD, r, health.at) for r in health.cluster_state if r.state.is_problem)
+
+
+def backup_notes(health: BackupHealth) -> Iterator[Problem]:
+    """Yield a note for each volume without scheduled drills whose last manual drill failed."""
+    for volume in health.volumes.values():
+        if volume.drill.failure and not volume.drill.is_problem:
+            yield _problem(ProblemKind.RESTORE_DRILL, volume.drill, health.at)
+
+
+def _problem(kind: ProblemKind, source: RepositoryHealth | DrillHealth, now: float) -> Problem:
+    text = sanitize_line(source.describe_problem(now))
+    return Problem(kind, text, {"name": source.volume, "what": text})
+
+
+def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[str]]:
+    """Return a row of BACKUP_COLUMNS for each repository, and for each of `volumes` that has no schedule."""
+
+    def cells(r: RepositoryHealth) -> list[str]:
+        return [r.destination, r.state.value, format_age(r.newest.at if r.newest else None, health.at)]
+
+    rows = [
+        [name, *cells(repository), "" if n else _describe_drill(volume.drill, health.at)]
+        for name, volume in health.volumes.items()
+        for n, repository in enumerate(volume.repositories)
+    ]
+    rows += [[name, "-", "unscheduled", "-", "-"] for name in sorted(set(volumes) - health.volumes.keys())]
+    return rows + [["cluster state", *cells(repository), "-"] for repository in health.cluster_state]
+
+
+def _describe_drill(drill: DrillHealth, now: float) -> str:
+    age = format_age(drill.passed.at if drill.passed else None, now)
+    return f"{age}; drill {drill.state}" if drill.state.is_problem else age
+
+
+def backups_json(health: BackupHealth) -> dict[str, Any]:
+    """Return the stable `--json` representation of all backups."""
+    return {
+        "volumes": {name: volume_backups_json(volume) for name, volume in health.volumes.items()},
+        "cluster_state": _destinations_json(health.cluster_state),
+    }
+
+
+def volume_backups_json(volume: VolumeBackups) -> dict[str, Any]:
+    """Return the stable `--json` representation of one volume's backups. Times are Unix seconds, or None for never."""
+    drill = volume.drill
+    return {
+        "state": volume.state.value,
+        "last_backup": volume.last_backup,
+        "last_proven_restore": drill.passed.at if drill.passed else None,
+        "restore_seconds": drill.passed.duration if drill.passed else None,
+        "destinations": _destinations_json(volume.repositories),
+        "drill": {"state": drill.state.value, "scheduled": drill.is_scheduled, **_failure_json(drill.failure)},
+    }
+
+
+def _destinations_json(repositories: Iterable[RepositoryHealth]) -> dict[str, Any]:
+    return {
+        r.destination: {
+            "state": r.state.value,
+            "last_backup": r.newest.at if r.newest else None,
+            "snapshot": r.newest.id if r.newest else None,
+            **_failure_json(r.failure),
+        }
+        for r in repositories
+    }
+
+
+def _failure_json(failure: Failure | None) -> dict[str, str | None]:
+    return {"reason": failure.reason.value if failure else None, "error": failure.detail if failure else None}

@@ -1,0 +1,48 @@
+"""The alert rules for backups and restore drills."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ..protocol.alerts import Condition
+from ..protocol.backup_health import evaluate_backups
+from .cluster_state import ClusterState
+from .messages import single_line
+from .rules import Rules
+
+_NEXT_COMMAND = "nexus volume.list; docs/runbook/backup-errors.md"
+_MAX_TEXT = 400  # characters
+
+
+def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterator[Condition]:
+    """Yield a condition for each failed or overdue backup and scheduled drill.
+
+    They name no host: the data is also at risk while its host is drained, dead or removed.
+    """
+    health = evaluate_backups(cluster.values.get, now)
+    if health is None:
+        return
+    for repository in health.repositories:
+        if repository.state.is_problem and "backup" in rules:
+            yield Condition(
+                id=f"backup:{repository.volume}:{repository.destination}",
+                rule="backup",
+                text=single_line(repository.describe_problem(now), _MAX_TEXT),
+                resolved_text=f"{repository.subject} is no longer failing or overdue",
+                action=f"changes since the last good backup cannot be restored from {repository.destination}",
+                next_command=_NEXT_COMMAND,
+                min_duration=rules["backup"],
+                level=int(repository.is_overdue),
+                urgent=repository.is_overdue,
+            )
+    for name, volume in health.volumes.items():
+        if volume.drill.is_problem and "restore_drill" in rules:
+            yield Condition(
+                id=f"restore_drill:{name}",
+                rule="restore_drill",
+                text=single_line(volume.drill.describe_problem(now), _MAX_TEXT),
+                resolved_text=f"{volume.drill.subject} is no longer failing or overdue",
+                action="the running service is not affected, but its backups may not be restorable",
+                next_command=_NEXT_COMMAND,
+                level=int(volume.drill.failure is not None),
+            )

@@ -1,0 +1,250 @@
+"""Evaluate the health of backups. The commands, the dashboard, the alerts and the metrics all show this one result.
+
+A backup is good once the primary has seen it in the repository. A worker's report can only add a failure, and only for a
+volume that it holds. Deadlines depend on the reader's clock alone, so they also expire if every backup agent is dead.
+Times are Unix seconds. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Protocol, TypeVar
+
+from . import keys
+from .backups import (
+    CONSUL,
+    BackupPolicies,
+    BackupPolicy,
+    BackupReport,
+    DrillRecord,
+    DrillResult,
+    Failure,
+    FailureReason,
+    RepositoryStatus,
+    SnapshotInfo,
+)
+from .codec import StrEnum
+from .timing import format_duration
+from .volumes import VolumePlacement
+
+T = TypeVar("T")
+
+_MIN_BACKUP_GRACE = 120.0  # seconds for a run and its confirmation, including a failover of the primary
+_MIN_DRILL_GRACE = 1800.0  # seconds; a drill may wait for other drills, and pull an image
+_CONSUL_INTERVAL = 3600.0  # seconds; see `RepositoryStatus.checked_at`
+_REASONS = {
+    FailureReason.UNREACHABLE: "the repository is unreachable",
+    FailureReason.FULL: "no space is left",
+    FailureReason.DENIED: "the storage denied access",
+    FailureReason.WRONG_KEY: "the repository has a different key",
+    FailureReason.MISSING: "the repository does not exist",
+    FailureReason.LOCKED: "the repository is locked",
+    FailureReason.DAMAGED: "the repository is damaged",
+    FailureReason.LOST: "backups have disappeared",
+    FailureReason.DUMP_FAILED: "error in the dump command",
+    FailureReason.INCOMPLETE: "some files are unreadable",
+}
+
+
+class MessageReader(Protocol):
+    """Return the message at a KV key, or None if it is missing or invalid."""
+
+    def __call__(self, message_type: type[T], key: str, /) -> T | None: ...
+
+
+class BackupState(StrEnum):
+    """The state of backups or of restore drills, from best to worst."""
+
+    OK = "ok"
+    PENDING = "pending"  # none has finished, and none is overdue
+    OVERDUE = "overdue"
+    FAILED = "failed"
+
+    @property
+    def is_problem(self) -> bool:
+        return self in (BackupState.OVERDUE, BackupState.FAILED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryHealth:
+    """The backups of a volume, or of CONSUL, in one destination."""
+
+    volume: str
+    destination: str
+    newest: SnapshotInfo | None = None  # the last good backup
+    failure: Failure | None = None
+    is_overdue: bool = False  # also set after a failure, once the deadline has passed
+
+    @property
+    def state(self) -> BackupState:
+        return _state(self.failure, self.is_overdue, has_succeeded=self.newest is not None)
+
+    @property
+    def subject(self) -> str:
+        source = "the cluster state" if self.volume == CONSUL else f"volume {self.volume}"
+        return f"the backup of {source} to {self.destination}"
+
+    def describe_problem(self, now: float) -> str:
+        """Describe a failed or overdue backup. The text may quote a host, and is not sanitized."""
+        last = f"last good backup: {format_age(self.newest.at if self.newest else None, now)}"
+        return _describe_problem(self.subject, last, self.failure)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillHealth:
+    """The restore drills of a volume."""
+
+    volume: str
+    is_scheduled: bool = False
+    passed: DrillResult | None = None  # the last proven restore
+    failure: Failure | None = None  # of the last drill
+    is_overdue: bool = False
+
+    @property
+    def state(self) -> BackupState:
+        return _state(self.failure, self.is_overdue, has_succeeded=self.passed is not None)
+
+    @property
+    def is_problem(self) -> bool:
+        """A failed drill without a schedule is only a note: no later run would clear it."""
+        return self.is_scheduled and self.state.is_problem
+
+    @property
+    def subject(self) -> str:
+        return f"the restore drill of volume {self.volume}"
+
+    def describe_problem(self, now: float) -> str:
+        """Describe a failed or overdue drill. The text may quote a host, and is not sanitized."""
+        last = f"last proven restore: {format_age(self.passed.at if self.passed else None, now)}"
+        return _describe_problem(self.subject, last, self.failure)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeBackups:
+    """The backups and drills of one volume."""
+
+    repositories: tuple[RepositoryHealth, ...]
+    drill: DrillHealth
+
+    @property
+    def state(self) -> BackupState:
+        """The worst state among the destinations."""
+        return max((r.state for r in self.repositories), key=list(BackupState).index, default=BackupState.PENDING)
+
+    @property
+    def last_backup(self) -> float | None:
+        """The time of the newest good backup in any destination."""
+        return max((r.newest.at for r in self.repositories if r.newest), default=None)
+
+    @property
+    def has_problem(self) -> bool:
+        return self.state.is_problem or self.drill.is_problem
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupHealth:
+    """The health of all scheduled backups at the time `at`."""
+
+    at: float = field(compare=False)
+    volumes: Mapping[str, VolumeBackups]  # sorted by name
+    cluster_state: tuple[RepositoryHealth, ...]  # the uploads of Consul's snapshots
+
+    @property
+    def repositories(self) -> tuple[RepositoryHealth, ...]:
+        return (*(r for volume in self.volumes.values() for r in volume.repositories), *self.cluster_state)
+
+
+def evaluate_backups(read: MessageReader, now: float) -> BackupHealth | None:
+    """Evaluate the values below `keys.BACKUP_HEALTH_INPUTS` and `keys.VOLUMES`. Return None if backups are not enabled."""
+    policies = read(BackupPolicies, keys.BACKUP_POLICIES)
+    if policies is None:
+        return None
+    volumes = {name: _volume_backups(read, name, policy, now) for name, policy in policies.volumes.items()}
+    volumes |= {entry.key: _without_policy(read, entry.key, policies) for entry in policies.rejected}
+    uploads = tuple(_consul_uploads(read, destination, policies.since, now) for destination in policies.destinations)
+    return BackupHealth(at=now, volumes=dict(sorted(volumes.items())), cluster_state=uploads)
+
+
+def format_age(at: float | None, now: float) -> str:
+    """Format a time as `12 min ago`, or None as `never`."""
+    return "never" if at is None else f"{format_duration(now - at)} ago"
+
+
+def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now: float) -> VolumeBackups:
+    placement = read(VolumePlacement, keys.volume_key(volume))
+    report = read(BackupReport, keys.backup_report_key(placement.host, volume)) if placement and placement.host else None
+    repositories = []
+    for destination in policy.destinations:
+        status = _status(read, volume, destination)
+        result, newest = report.results.get(destination) if report else None, status.newest
+        if result and newest and result.at < newest.at:  # for example, from before the volume moved away and back
+            result = None
+        has_data = placement is not None or newest is not None
+        age = now - (newest.at if newest else policy.since)
+        repositories.append(
+            RepositoryHealth(
+                volume=volume,
+                destination=destination,
+                newest=newest,
+                failure=(result.failure if result else None) or status.failure,
+                is_overdue=has_data and age > _max_age(policy.every, _MIN_BACKUP_GRACE),
+            )
+        )
+    record = read(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()
+    has_backup = any(repository.newest for repository in repositories)
+    age = now - (record.passed.at if record.passed else policy.since)
+    drill = DrillHealth(
+        volume=volume,
+        is_scheduled=policy.drill_every is not None,
+        passed=record.passed,
+        failure=record.last.failure if record.last else None,
+        is_overdue=has_backup and policy.drill_every is not None and age > _max_age(policy.drill_every, _MIN_DRILL_GRACE),
+    )
+    return VolumeBackups(repositories=tuple(repositories), drill=drill)
+
+
+def _without_policy(read: MessageReader, volume: str, policies: BackupPolicies) -> VolumeBackups:
+    """Report an unreadable policy as a failure, because the volume's host cannot follow it either."""
+    failure = Failure(detail="its schedule in Consul is invalid; deploy the services again")
+    repositories = tuple(
+        RepositoryHealth(volume=volume, destination=name, newest=_status(read, volume, name).newest, failure=failure)
+        for name in policies.destinations
+    )
+    return VolumeBackups(repositories=repositories, drill=DrillHealth(volume=volume))
+
+
+def _consul_uploads(read: MessageReader, destination: str, since: float, now: float) -> RepositoryHealth:
+    status = _status(read, CONSUL, destination)
+    # A cluster without services uploads nothing, so an attempt without a failure counts as a success.
+    succeeded_at = (status.newest.at if status.newest else 0) if status.failure else status.checked_at
+    return RepositoryHealth(
+        volume=CONSUL,
+        destination=destination,
+        newest=status.newest,
+        failure=status.failure,
+        is_overdue=now - (succeeded_at or since) > _max_age(_CONSUL_INTERVAL, _MIN_BACKUP_GRACE),
+    )
+
+
+def _status(read: MessageReader, volume: str, destination: str) -> RepositoryStatus:
+    return read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+
+
+def _max_age(interval: float, min_grace: float) -> float:
+    return interval + max(interval / 2, min_grace)
+
+
+def _state(failure: Failure | None, is_overdue: bool, has_succeeded: bool) -> BackupState:
+    if failure:
+        return BackupState.FAILED
+    if is_overdue:
+        return BackupState.OVERDUE
+    return BackupState.OK if has_succeeded else BackupState.PENDING
+
+
+def _describe_problem(subject: str, last_success: str, failure: Failure | None) -> str:
+    if failure is None:
+        return f"{subject} is overdue ({last_success})"
+    cause = ": ".join(filter(None, (_REASONS.get(failure.reason), failure.detail))) or failure.reason.value
+    return f"{subject} failed ({last_success}): {cause}"

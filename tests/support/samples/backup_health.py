@@ -1,0 +1,76 @@
+"""The KV values of a cluster with backups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from fabfile.health.backups import parse_backup_health
+from nexus_agents.common.consul import encode_value
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backup_health import BackupHealth
+from nexus_agents.protocol.backups import (
+    CONSUL,
+    BackupPolicies,
+    BackupPolicy,
+    BackupReport,
+    BackupResult,
+    DrillRecord,
+    DrillResult,
+    Failure,
+    FailureReason,
+    RepositoryStatus,
+    SnapshotInfo,
+    SnapshotKind,
+)
+from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.volumes import VolumePlacement
+
+DAY = 86_400.0
+DESTINATIONS = ("nearby", "offsite")
+FULL = Failure(reason=FailureReason.FULL, detail="507 Insufficient Storage")
+LOAD_FAILED = Failure(reason=FailureReason.LOAD_FAILED, detail="psql exited with code 3")
+
+
+def policies(since: float, drill_every: float | None = DAY) -> BackupPolicies:
+    policy = BackupPolicy(service="db", every=600, keep=DAY, destinations=DESTINATIONS, drill_every=drill_every, since=since)
+    return BackupPolicies(destinations=DESTINATIONS, volumes={"data": policy}, since=since)
+
+
+def repository_status(at: float, failure: Failure | None = None) -> RepositoryStatus:
+    newest = SnapshotInfo(id="ab" * 32, at=at, kind=SnapshotKind.DUMP, size=1000)
+    return RepositoryStatus(checked_at=at, newest=newest, failure=failure)
+
+
+def failed_report(at: float, failure: Failure = FULL) -> BackupReport:
+    return BackupReport(results={"nearby": BackupResult(at=at, failure=failure)})
+
+
+def backup_values(now: float) -> dict[str, Any]:
+    """The volume `data` on w1 was backed up 4 minutes ago, and drilled 5 hours ago."""
+    return {
+        keys.BACKUP_POLICIES: policies(now - 9 * DAY),
+        keys.volume_key("data"): VolumePlacement(host="w1"),
+        keys.drill_record_key("data"): DrillRecord().with_result(DrillResult(host="w2", at=now - 5 * 3600, duration=41)),
+        **{keys.repository_status_key(v, d): repository_status(now - 240) for v in ("data", CONSUL) for d in DESTINATIONS},
+    }
+
+
+def failing_values(now: float) -> dict[str, Any]:
+    """Like `backup_values`, but `nearby` is now full and the last drill has failed."""
+    values, record = backup_values(now), keys.drill_record_key("data")
+    return values | {
+        keys.backup_report_key("w1", "data"): failed_report(now),
+        keys.repository_status_key(CONSUL, "nearby"): repository_status(now - 240, FULL),
+        record: values[record].with_result(DrillResult(host="w2", at=now, failure=LOAD_FAILED)),
+    }
+
+
+def kv_entries(values: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [{"Key": key, "Value": encode_value(to_data(value))} for key, value in values.items()]
+
+
+def backup_health(values: Mapping[str, Any], now: float) -> BackupHealth:
+    health = parse_backup_health(kv_entries(values), now)
+    assert health is not None
+    return health
