@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from nexus_agents.protocol import drift, keys
 
-from ..config.model.cluster import Host, Role
+from ..config.model.cluster import Cluster, Host, Role
 
 # General
 SYSTEMD_DIRECTORY = "/etc/systemd/system/"
@@ -130,6 +130,37 @@ SNAPSHOT_PATHS = (
     SYSTEMD_DIRECTORY + SNAPSHOT_TIMER,
 )
 
+# Backups
+RESTIC_BINARY = "/usr/local/lib/nexus/restic"
+REST_SERVER_BINARY = "/usr/local/lib/nexus/rest-server"
+BACKUP_SERVER_UNIT = "nexus-backup-server.service"
+BACKUP_MANAGER_UNIT = "nexus-backup-manager.service"
+BACKUP_SCHEDULER_UNIT = "nexus-backup-scheduler.service"
+BACKUP_UNITS = (BACKUP_SERVER_UNIT, BACKUP_MANAGER_UNIT, BACKUP_SCHEDULER_UNIT)
+BACKUP_DIRECTORY_SCRIPT = "/usr/local/lib/nexus/backup-directory.sh"
+BACKUP_SERVER_SETTINGS_FILE = "/etc/nexus/backup-server.json"
+BACKUP_SERVER_KEY_FILE = "/etc/nexus/secret-backup-server-key"
+BACKUP_MANAGER_SETTINGS_FILE = "/etc/nexus/backup-manager.json"
+BACKUP_MANAGER_SECRETS_FILE = "/etc/nexus/secret-backup-manager.json"
+BACKUP_MANAGER_TOKEN_FILE = "/etc/nexus/secret-backup-manager-token"
+BACKUP_SNAPSHOT_TOKEN_FILE = "/etc/nexus/secret-backup-snapshot-token"
+BACKUP_SETTINGS_FILE = "/etc/nexus/backup.json"
+BACKUP_TOKEN_FILE = "/etc/nexus/secret-backup-token"
+BACKUP_PATHS = (
+    RESTIC_BINARY,
+    REST_SERVER_BINARY,
+    BACKUP_DIRECTORY_SCRIPT,
+    BACKUP_SERVER_SETTINGS_FILE,
+    BACKUP_SERVER_KEY_FILE,
+    BACKUP_MANAGER_SETTINGS_FILE,
+    BACKUP_MANAGER_SECRETS_FILE,
+    BACKUP_MANAGER_TOKEN_FILE,
+    BACKUP_SNAPSHOT_TOKEN_FILE,
+    BACKUP_SETTINGS_FILE,
+    BACKUP_TOKEN_FILE,
+    *(SYSTEMD_DIRECTORY + unit for unit in BACKUP_UNITS),
+)
+
 # Scheduled drills
 DRILL_TIMER = "nexus-drill.timer"
 DRILL_SETTINGS_FILE = "/etc/nexus/drills.json"
@@ -160,6 +191,7 @@ MANAGED_SERVICE_UNITS = (
     METRICS_UNIT,
     "nexus-recover.service",
     RECORDS_UNIT,
+    *BACKUP_UNITS,
     ALERTS_UNIT,
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
@@ -172,6 +204,7 @@ _COMPONENT_PATHS = (
     *CHECK_PATHS,
     *ALERTS_PATHS,
     *RECORDS_PATHS,
+    *BACKUP_PATHS,
     *METRICS_PATHS,
     *NETWORK_PATHS,
     *ROUTER_PATHS,
@@ -208,6 +241,16 @@ def router_units(host: Host) -> tuple[str, ...]:
 def records_units(host: Host, dns: bool) -> tuple[str, ...]:
     """Return the unit that maintains the public DNS records. Only managers have it, and only with `dns` in hosts.yml."""
     return (RECORDS_UNIT,) if dns and host.has_role("manager") else ()
+
+
+def backup_units(cluster: Cluster, host: Host) -> tuple[str, ...]:
+    """Return the units that store, manage and schedule backups. There are none without `backups` in hosts.yml."""
+    needed = {
+        BACKUP_SERVER_UNIT: any(destination.host == host.name for destination in cluster.backups.values()),
+        BACKUP_MANAGER_UNIT: host.has_role("manager"),
+        BACKUP_SCHEDULER_UNIT: host.has_role("worker"),
+    }
+    return tuple(unit for unit in BACKUP_UNITS if cluster.backups and needed[unit])
 
 
 def expected_units(

@@ -78,7 +78,8 @@ _ANY_MOUNT_RULES = (
         "the cluster's credentials and data",
         "/etc/nexus /etc/consul.d /etc/caddy /run/nexus* /run/consul* /run/caddy /run/credentials /var/lib/consul "
         "/var/lib/caddy /var/lib/nexus /var/lib/nexus-alerts /var/lib/nexus-balancer /var/lib/nexus-displaced "
-        "/var/lib/nexus-orchestrator /var/lib/nexus-router /var/lib/nexus-snapshots /var/lib/nexus-worker",
+        "/var/lib/nexus-orchestrator /var/lib/nexus-router /var/lib/nexus-snapshots /var/lib/nexus-worker "
+        "/var/lib/nexus-backups /var/cache/nexus-*",
     ),
     _MountRule(
         "a socket of a system service or an administrator's session",

@@ -44,6 +44,7 @@ from ...facts.paths import (
     RECORDS_UNIT,
     RECORDS_UNIT_FILE,
     STOP_INSTANCE_SCRIPT,
+    backup_units,
     network_units,
     records_units,
     router_units,
@@ -170,6 +171,8 @@ def metrics_manifest(
         "socket": METRICS_SOCKET,
         "agents": [AGENT_BY_ROLE[role] for role in host.roles],
     }
+    if cluster.backups and "manager" in host.roles:
+        settings["backups"] = True
     files: tuple[File, ...] = ()
     if cluster.metrics_from:
         pair = secrets.certs[SCRAPE_CERT]
@@ -263,7 +266,11 @@ def alerts_manifest(
         "hosts": {other.name: other.roles for other in cluster.hosts},
         "order": _sender_order(cluster),
         "balancers": {b.name: addresses[b.name].mesh for b in cluster.hosts_with_role("loadbalancer")},
-        "units": [*_monitored_units(host, cluster.has_mesh), *records_units(host, cluster.dns is not None)],
+        "units": [
+            *_monitored_units(host, cluster.has_mesh),
+            *records_units(host, cluster.dns is not None),
+            *backup_units(cluster, host),
+        ],
         "snapshots": host.has_role("manager"),
         "certificate": secrets.certs[host.name].cert,
         "channels": _alert_channels(alerts, values),

@@ -69,6 +69,7 @@ class FirewallView:
         ufw_chains: ufw has no syntax for a mark, so that rule is inserted into these chains.
         mesh_only: Whether only the mesh interface is filtered (`firewall: false`).
         metrics_from: Non-overlapping networks that may scrape the metrics.
+        backup_ports: The TCP ports of the key service and the backup server, open on the mesh.
     """
 
     cluster: str
@@ -88,6 +89,7 @@ class FirewallView:
     mesh_only: bool = False
     old_ports_open: bool = False
     old_ports: OldPorts | None = None
+    backup_ports: tuple[int, ...] = ()
     mark: str = ROUTER_MARK
 
     @property
@@ -169,7 +171,16 @@ def firewall_view(
         ufw=ufw,
         others=tuple(c for c in unmanaged_chains if public or not c.ipv6_only),
         metrics_from=tuple(network.removesuffix("/32") for network in _collapse_networks(cluster.metrics_from, 4)),
+        backup_ports=_backup_ports(cluster, host),
     )
+
+
+def _backup_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
+    if not cluster.backups:
+        return ()
+    from .backups import backup_ports  # slow to import
+
+    return backup_ports(cluster, host)
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:

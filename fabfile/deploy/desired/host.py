@@ -124,6 +124,11 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     )
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     parts.append(drift_check_manifest(context.cluster, host, context.secrets))
+    if context.cluster.backups:
+        from .backups import BackupContext, backup_manifests
+
+        backups = BackupContext(context.cluster, host, address.mesh, context.managers, context.secrets, context.agents)
+        parts += backup_manifests(backups, binaries)
     if alerts := context.cluster.alerts:
         parts.append(alerts_manifest(context.cluster, alerts, host, context.addresses, context.secrets, context.agents))
     if host.has_role("manager"):

@@ -1,9 +1,10 @@
-"""Choose the versions of Consul and Caddy, and fetch their binaries."""
+"""Choose the versions of Consul and Caddy, and fetch the binaries of all programs."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Collection, Mapping
+from pathlib import Path
 
 from ...artifacts import binaries
 from ...artifacts.model import Artifact, Program
@@ -11,7 +12,7 @@ from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...common.formatting import Reporter
 from ...config.model.cluster import Arch, BinarySource, Cluster, Host
 from ...facts.model import Facts
-from ...facts.paths import CADDY_BINARY, CONSUL_BINARY
+from ...facts.paths import BACKUP_SERVER_UNIT, CADDY_BINARY, CONSUL_BINARY, backup_units
 from ...workspace.state import StateDirectory
 
 Binaries = Mapping[Program, Mapping[Arch, Artifact]]
@@ -53,6 +54,19 @@ def resolve_binaries(
         },
     )
     record_caddy_version(state, cluster, builds, facts)
+    return {**builds, **_resolve_backup_binaries(cluster, selected, facts, cache, report)}
+
+
+def _resolve_backup_binaries(
+    cluster: Cluster, selected: Collection[Host], facts: Mapping[str, Facts], cache: Path, report: Reporter
+) -> Binaries:
+    """Return restic and rest-server where they are needed. Their versions follow the toolkit's, so none is recorded."""
+    builds: dict[Program, dict[Arch, Artifact]] = {}
+    for host in selected:
+        for unit in backup_units(cluster, host):
+            program: Program = "rest-server" if unit == BACKUP_SERVER_UNIT else "restic"
+            if (arch := facts[host.name].arch) and arch not in builds.setdefault(program, {}):
+                builds[program][arch] = binaries.resolve_pinned(program, arch, cache, report)
     return builds
 
 

@@ -18,7 +18,8 @@ from ..protocol.spec import PortMapping, PortProtocol
 # dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
 DNS_PORT, INTERNAL_DNS_PORT = 8304, 8305
 # Consul's RPC and gossip, the mesh, metrics, and dnsmasq. Consul's HTTP API is a Unix socket, and its DNS is on loopback.
-CLUSTER_PORTS = (8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
+# 870 to 872 are the ports of protocol/backups.py.
+CLUSTER_PORTS = (870, 871, 872, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 
 

@@ -270,7 +270,8 @@ exec 2>/dev/null
 systemctl stop nexus-firewall-undo.timer nexus-orchestrator-undo.timer
 systemctl disable --now nexus-snapshot.timer nexus-drill.timer nexus-check.timer
 systemctl disable --now nexus-alerts nexus-records nexus-worker nexus-orchestrator nexus-balancer nexus-metrics
-systemctl stop 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
+for agent in scheduler manager server; do systemctl disable --now nexus-backup-$agent; userdel nexus-backup-$agent; done
+systemctl stop 'nexus-backup-*' 'nexus-staging-*' 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
 systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-firewall
@@ -283,7 +284,7 @@ for family in inet bridge; do nft delete table $family nexus-router; done
 umount /var/lib/nexus
 rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.d /etc/nexus /etc/caddy /usr/local/lib/nexus
 rm -f /usr/local/bin/consul /usr/local/bin/caddy
-rm -rf /var/lib/nexus-* /var/lib/private/nexus-svc-*
+rm -rf /var/lib/nexus-* /var/cache/nexus-* /var/lib/private/nexus-svc-*
 rm -rf /run/nexus-* /run/systemd/system/nexus-svc-* /run/systemd/system/nexus-pull-* /run/systemd/system/nexus-release-*
 cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nexus.slice nftables.service.d
 rm -rf netfilter-persistent.service.d iptables.service.d

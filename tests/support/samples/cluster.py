@@ -83,6 +83,7 @@ def desired_manifest(
     name: str, version: str = "1.22.7", arch: Arch = "amd64", context: ClusterContext = CONTEXT, caddy: str = "2.11.2"
 ) -> Manifest:
     binaries = {"consul": artifact("consul", version, arch), "caddy": artifact("caddy", caddy, arch)}
+    binaries |= {"restic": artifact("restic", "0.18.0", arch), "rest-server": artifact("rest-server", "0.14.0", arch)}
     return host_desired_manifest(context, context.cluster.host(name), binaries)  # type: ignore[arg-type]
 
 

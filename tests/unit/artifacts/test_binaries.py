@@ -5,6 +5,7 @@ Releases come from a real HTTP server on loopback. Only one test uses the networ
 
 from __future__ import annotations
 
+import bz2
 import errno
 import gzip
 import hashlib
@@ -175,7 +176,7 @@ def test_unpinned_version_error_lists_nearest_versions() -> None:
     assert "`consul: {binary: FILE}`" in caught.value.hint
 
 
-@pytest.mark.parametrize(("program", "digits"), [("consul", 64), ("caddy", 128)])
+@pytest.mark.parametrize(("program", "digits"), [("consul", 64), ("caddy", 128), ("restic", 64), ("rest-server", 64)])
 def test_shipped_pins_cover_every_architecture(program: Program, digits: int) -> None:
     """Every pin is a full checksum, and the oldest Debian package has the same version on all architectures."""
     pins = binaries.load_pins(program)
@@ -206,6 +207,28 @@ def test_elf_check_accepts_only_executables_for_target_architecture(header: byte
 
 
 # Downloading a release
+
+
+@pytest.mark.parametrize("program", ["restic", "rest-server"])
+def test_backup_programs_are_unpacked_from_their_release_formats(server: Server, tmp_path: Path, program: Program) -> None:
+    tarball, entry = io.BytesIO(), tarfile.TarInfo("rest-server_0.14.0_linux_amd64/rest-server")
+    entry.size = len(PROGRAM)
+    with tarfile.open(fileobj=tarball, mode="w:gz") as tar:
+        tar.addfile(entry, io.BytesIO(PROGRAM))
+    archive = bz2.compress(PROGRAM) if program == "restic" else tarball.getvalue()
+    path = "/release" + Path(binaries.load_pins(program).url).suffix
+    pins = replace(server.pins(amd64=archive), url=f"http://127.0.0.1:{server.server_port}{path}")
+    server.files[path] = archive
+    artifact = binaries.resolve_pinned(program, "amd64", tmp_path, discard_output, pins)
+    assert gzip.decompress(artifact.packed.read_bytes()) == PROGRAM
+
+
+@pytest.mark.usefixtures("deb")
+def test_cached_fallback_of_a_backup_program_needs_no_further_request(server: Server, tmp_path: Path) -> None:
+    pins = server.pins(amd64=ZIP)
+    server.files.clear()
+    origins = {binaries.resolve_pinned("restic", "amd64", tmp_path, discard_output, pins).origin for _ in range(2)}
+    assert (origins, len(server.requests)) == ({"Debian package 1.8.7"}, 1)
 
 
 def test_release_is_downloaded_once_and_compressed_reproducibly(server: Server, tmp_path: Path) -> None:
