@@ -64,6 +64,7 @@ class Refusal(Enum):
     HOST_ALIVE = auto()  # not dead according to Consul
     HOST_HAS_SERVICES = auto()
     HOST_HAS_VOLUMES = auto()
+    HOST_HAS_BACKUPS = auto()
 
     # Secrets and snapshots
     SECRETS_MISSING = auto()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from ..common.errors import ApplyError
 from ..common.scripts import load_shell_script
 from ..deploy.desired.agents import RECORDS_ACCOUNT
+from ..deploy.desired.backups import MANAGER_ACCOUNT, SERVER_ACCOUNT
 from ..deploy.desired.consul import API_ACCOUNT
 from ..facts.manifest import Account, Directory, File, Manifest, Unit
 from ..facts.paths import MANAGED_PATHS, MANAGED_UNITS
@@ -34,6 +35,7 @@ class Footprint:
         volumes: The path and size in bytes of each named volume.
         restored_files: Files that existed before the first deploy, which cleaning restores.
         installed_docker: Whether a deploy installed Docker.
+        backups: The path and size in bytes of each directory of backup repositories. Cleaning never deletes them.
     """
 
     is_present: bool = False
@@ -41,11 +43,12 @@ class Footprint:
     volumes: tuple[tuple[str, int], ...] = ()
     restored_files: tuple[str, ...] = ()
     installed_docker: bool = False
+    backups: tuple[tuple[str, int], ...] = ()
 
 
 def parse_footprint(lines: Iterable[str]) -> Footprint:
     """Parse the output of `clean.sh look`, ignoring unknown lines."""
-    sizes: dict[str, list[tuple[str, int]]] = {"data": [], "volume": []}
+    sizes: dict[str, list[tuple[str, int]]] = {"data": [], "volume": [], "backups": []}
     restored, flags = [], set()
     for line in lines:
         kind, _, rest = line.partition(" ")
@@ -56,7 +59,14 @@ def parse_footprint(lines: Iterable[str]) -> Footprint:
             restored.append(rest)
         else:
             flags.add(line)
-    return Footprint("here" in flags, tuple(sizes["data"]), tuple(sizes["volume"]), tuple(restored), "engine" in flags)
+    return Footprint(
+        is_present="here" in flags,
+        data=tuple(sizes["data"]),
+        volumes=tuple(sizes["volume"]),
+        restored_files=tuple(restored),
+        installed_docker="engine" in flags,
+        backups=tuple(sizes["backups"]),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +161,7 @@ def fallback_manifest() -> str:
     paths, units = [p for p in MANAGED_PATHS if "caddy" in p], [u for u in MANAGED_UNITS if "caddy" in u]
     balancers = _build_manifest({"caddy": "/var/lib/caddy"}, paths, units)
     homes = {"consul": "/var/lib/consul", **{u: f"/var/lib/{u}" for u in ("nexus-orchestrator", "nexus-alerts")}}
-    homes |= {account.name: account.home for account in (API_ACCOUNT, RECORDS_ACCOUNT)}
+    homes |= {account.name: account.home for account in (API_ACCOUNT, RECORDS_ACCOUNT, MANAGER_ACCOUNT, SERVER_ACCOUNT)}
     everywhere = _build_manifest(
         homes, [p for p in MANAGED_PATHS if p not in paths], [u for u in MANAGED_UNITS if u not in units]
     )

@@ -64,6 +64,8 @@ def destroy_notes(plan: DestroyPlan, *, volumes: bool) -> Iterator[str]:
     elif count:
         yield f"{pluralize(count, 'volume')} ({total}) will stay in /var/lib/nexus-volumes; --volumes deletes them too"
     for name, footprint in plan.footprints.items():
+        for path, size in footprint.backups:
+            yield f"{name}: the backups in {path} ({format_bytes(size)}) will stay; keep the cluster's secrets to read them"
         if footprint.restored_files:
             yield f"{name}: original files will be restored: {', '.join(footprint.restored_files)}"
         if footprint.installed_docker:
@@ -88,6 +90,7 @@ def destroy_plan_json(host: Host, plan: DestroyPlan) -> dict[str, Any]:
         "state": "there" if footprint.is_present else "nothing",
         "data": dict(footprint.data),
         "volumes": dict(footprint.volumes),
+        "backups": dict(footprint.backups),
         "put_back": list(footprint.restored_files),
         "docker": footprint.installed_docker,
     }

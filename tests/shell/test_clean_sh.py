@@ -219,6 +219,18 @@ def test_volumes_are_deleted_only_on_request(shell: str, verb: str, root: Path) 
 
 
 @pytest.mark.usefixtures("deployed")
+def test_backups_are_reported_and_never_deleted(shell: str, root: Path) -> None:
+    directories = ["/srv/backups", "/var/lib/nexus-backups"]
+    for directory in directories:
+        Path(f"{root}{directory}/consul").mkdir(parents=True)
+    (state_dir(root) / "backup-directories").write_text("/srv/backups\n/srv/deleted\n")
+    assert [path for path, _ in parse_footprint(run(shell, root, "look").lines).backups] == directories
+    left = run(shell, root, "clean", "delete").lines_with_prefix("left")
+    assert [line.partition(":")[0] for line in left] == [f"the backups in {directory}" for directory in directories]
+    assert all(Path(f"{root}{directory}/consul").is_dir() for directory in directories)
+
+
+@pytest.mark.usefixtures("deployed")
 def test_unmanaged_files_in_managed_directory_remain(shell: str, root: Path) -> None:
     (root / "etc/consul.d/mine.hcl").write_text("mine\n")
     result = run(shell, root, "clean", "keep")

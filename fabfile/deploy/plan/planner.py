@@ -242,6 +242,7 @@ def plan_deploy(
         for line in (
             *(mesh_migration.find_warnings(services, published, host_addresses) if moves_to_mesh else ()),
             *vulnerability_warnings(builds),
+            *checks.abandoned_backup_warnings(cluster, facts),
             *rollback_warnings(services),
             *find_volume_owner_warnings(services, published),
         ):

@@ -9,7 +9,8 @@
 # `whole` means that the entire cluster is being destroyed, so data published in Consul need not be restored.
 #
 # look prints `here` if anything managed exists, `data BYTES PATH` for data that clean would delete permanently,
-# `volume BYTES PATH` for each named volume, `back PATH` for each file to restore, and `engine` if a deploy installed Docker.
+# `volume BYTES PATH` for each named volume, `backups BYTES PATH` for each directory of repositories,
+# `back PATH` for each file to restore, and `engine` if a deploy installed Docker.
 # clean and undo print `step TEXT` for each change, `left TEXT` for each item that remains, and then `done`.
 # On error, all verbs print `failed REASON` and exit with code 3.
 #

@@ -64,6 +64,7 @@ clean() {
   reload_units
   remove_directories
   report_other_directories
+  retain_backups
   remove_accounts
   reset_kernel
   volumes "$1"

@@ -15,6 +15,10 @@ disable_units() {
 stop_units() {
   live systemctl stop nexus-orchestrator-undo.timer 2>/dev/null || :   # left by an interrupted restore: see orchestrator.sh
   disable_units nexus-alerts.service   # first, so that the intended shutdown triggers no alerts
+  disable_units nexus-backup-scheduler.service nexus-backup-manager.service nexus-backup-server.service
+  if is_managed_unit nexus-worker.service; then   # running backups, restores and their isolated copies
+    live systemctl stop 'nexus-backup-*' 'nexus-staging-*' 2>/dev/null || :
+  fi
   disable_units nexus-drill.timer nexus-drill.service nexus-check.timer nexus-check.service
   disable_units nexus-snapshot.timer nexus-snapshot.service nexus-worker.service nexus-orchestrator.service nexus-balancer.service \
     nexus-metrics.service nexus-records.service

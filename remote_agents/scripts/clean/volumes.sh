@@ -5,7 +5,9 @@ volumes() {
   directory=/var/lib/nexus-volumes
   [ -d "$root$directory" ] || return 0
   rm -f "$root$directory/.said" "$root$directory/.lock" "$root$directory/.journal"
-  for path in "$root$directory"/.incoming-* "$root$directory"/.removing-*; do remove "${path#"$root"}"; done
+  for path in "$root$directory"/.incoming-* "$root$directory"/.removing-* "$root$directory"/.staging-*; do
+    remove "${path#"$root"}"
+  done
   for path in "$root$directory"/.ready-*; do  # the complete copy from an interrupted move: see volume.sh
     name=${path##*/.ready-}
     if [ -d "$path" ] && ! exists "$directory/$name"; then mv -T "$path" "$root$directory/$name"; fi
@@ -25,11 +27,26 @@ volumes() {
   rmdir "$root$directory" 2>/dev/null || :
 }
 
+# Print the directories in which this host has stored backups: see backup-directory.sh.
+backup_directories() {
+  { cat "$state/backup-directories" 2>/dev/null || :; echo /var/lib/nexus-backups; } | sort -u
+}
+
+# Backups are never deleted. Root takes them over, because another account may get the server's user ID.
+retain_backups() {
+  backup_directories | while IFS= read -r path; do
+    if [ ! -d "$root$path" ] || { [ "$path" = /var/lib/nexus-backups ] && rmdir "$root$path" 2>/dev/null; }; then continue; fi
+    chown 0:0 "$root$path" 2>/dev/null || :
+    say "left the backups in $path: only this cluster's secrets can decrypt them"
+  done
+}
+
 look() {
   if [ -n "$active_items" ] || [ -d "$state" ] || [ -d "$state.removing" ]; then say here; fi
   rows user | while IFS=$tab read -r _ home; do print_sizes data "$root$home"; done
   print_sizes data "$root"/var/lib/nexus-svc-* "$root"/var/lib/private/nexus-svc-*
   print_sizes volume "$root"/var/lib/nexus-volumes/*
+  backup_directories | while IFS= read -r path; do print_sizes backups "$root$path"; done
   rows file | while IFS= read -r path; do
     find_backup "$path"
     if [ -n "$backup" ]; then say "back $path"; fi
