@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 TEMPLATE_DIRECTORY = Path(__file__).parent
-PARTS = ("headline", "figures", "findings", "hosts", "services", "history", "drills")
+PARTS = ("headline", "figures", "findings", "hosts", "services", "backups", "history", "drills")
 LEVEL_SYMBOLS = {"ok": "✓", "warn": "!", "bad": "✕", "off": "–"}  # so that status does not depend on color alone
 
 

@@ -109,6 +109,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
         failovers=failover_shortages(health.consul.services_health.workload),
+        disposable_volumes={name for s in files.services for name, policy in s.volume_backups.items() if policy is None},
     )
 
 

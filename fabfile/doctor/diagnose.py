@@ -27,7 +27,10 @@ def diagnose(diagnostics: Diagnostics) -> Diagnosis:
     if undeployed and len(undeployed) == len(diagnostics.health.hosts):
         results = (pair for pair in results if pair[0].name in _CHECKS_OF_UNDEPLOYED_HOSTS)
     findings = group_findings(pair for pair in results if _is_relevant(pair, undeployed))
-    return Diagnosis(diagnostics.health.cluster.name, findings, diagnostics.links, failovers=diagnostics.failovers)
+    health = diagnostics.health
+    return Diagnosis(
+        health.cluster.name, findings, diagnostics.links, failovers=diagnostics.failovers, backups=health.consul.backups
+    )
 
 
 def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], Issue]]:

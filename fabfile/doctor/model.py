@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Generic, Literal, TypeVar
 
+from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -19,6 +20,7 @@ from ..common.formatting import sanitize_line
 from ..consul_client.unknown_credentials import UnknownCredential
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
+from ..health.backups import backups_json
 from ..health.capacity import Shortages
 from ..health.model import ClusterHealth
 from ..health.problems import Problem, ProblemKind
@@ -85,6 +87,7 @@ class Diagnostics:
         links: The tested links of the mesh.
         link_errors: Why a reachable host could not test its links, by host name.
         failovers: What would not fit if a worker failed, by worker. Empty if that was not evaluated.
+        disposable_volumes: The volumes with `backup: false` in services.yml.
     """
 
     health: ClusterHealth
@@ -110,6 +113,7 @@ class Diagnostics:
     links: tuple[Link, ...] = ()
     link_errors: Mapping[str, str] = field(default_factory=dict)
     failovers: Mapping[str, Shortages] = field(default_factory=dict)
+    disposable_volumes: Collection[str] = ()
 
 
 class Severity(IntEnum):
@@ -274,6 +278,7 @@ class Diagnosis:
     findings: tuple[Finding, ...]
     links: tuple[Link, ...] = ()
     failovers: Mapping[str, Shortages] = field(default_factory=dict)  # see `Diagnostics`
+    backups: BackupHealth | None = None
 
     @property
     def problems(self) -> tuple[Finding, ...]:
@@ -306,6 +311,7 @@ class Diagnosis:
             "findings": [finding.json() for finding in self.findings],
             "links": [_link_json(link) for link in self.links],
             **({"failovers": to_data(self.failovers)} if self.failovers else {}),
+            **({"backups": backups_json(self.backups)} if self.backups else {}),
         }
 
 

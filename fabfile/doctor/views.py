@@ -7,8 +7,9 @@ import textwrap
 from collections.abc import Sequence
 
 from ..common.formatting import format_local_time
-from ..console.output import print_message, substitute_program_name
+from ..console.output import print_message, print_table, substitute_program_name
 from ..console.terminal import create_console
+from ..health.backups import BACKUP_COLUMNS, backup_rows
 from ..network.links import Link, LinkState
 from .model import Diagnosis, Finding, Severity
 
@@ -28,6 +29,9 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
         _show_finding(finding, width)
     if diagnosis.failovers and not any(diagnosis.failovers.values()):
         print("\ncapacity: if any one worker fails, the instances that can move still fit")
+    if diagnosis.backups:
+        print()
+        print_table(BACKUP_COLUMNS, backup_rows(diagnosis.backups))
     if diagnosis.links:
         print("", *render_link_matrix(diagnosis.links, width), sep="\n")
     fixable = len(diagnosis.fixable)

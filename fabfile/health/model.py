@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
+from typing import TYPE_CHECKING
 
 from nexus_agents.protocol import legacy
 from nexus_agents.protocol.codec import to_data
@@ -14,12 +15,15 @@ from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, expected_units
+from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, backup_units, expected_units
 from ..network.timing import deployed_profile
 from .dns import dns_problems
 from .drift import detect_drift, drift_report_lines
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
+
+if TYPE_CHECKING:
+    from nexus_agents.protocol.backup_health import BackupHealth
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,7 @@ class ConsulStatus:
         unmanaged_services: (passing, total) instances of each service that Nexus Ops does not manage.
         acl_drift: One line for each missing or modified ACL policy or token.
         node_id_conflicts: (the agent's node ID, the ID in the catalog) by node name, if the two differ.
+        backups: None if backups are not enabled.
     """
 
     server: str | None = None
@@ -44,6 +49,7 @@ class ConsulStatus:
     services_health: ServicesHealth = field(default_factory=ServicesHealth)
     acl_drift: tuple[str, ...] = ()
     node_id_conflicts: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    backups: BackupHealth | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +97,8 @@ class ClusterHealth:
     @property
     def typed_problems(self) -> tuple[Problem, ...]:
         """The problems with their kinds and fields; empty when the cluster is healthy."""
+        from .backups import backup_problems
+
         consul = self.consul
         return (
             *_quorum_problems(consul, self.cluster),
@@ -114,6 +122,7 @@ class ClusterHealth:
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
                 if passing < instances
             ),
+            *(backup_problems(consul.backups) if consul.backups else ()),
         )
 
     @property
@@ -128,6 +137,8 @@ class ClusterHealth:
     @property
     def typed_notes(self) -> tuple[Problem, ...]:
         """The notes with their kinds and fields."""
+        from .backups import backup_notes
+
         services = self.consul.services_health
         reports = {
             host.host.name: services.drift_reports[host.host.name]
@@ -141,10 +152,13 @@ class ClusterHealth:
             *(Problem.plain(ProblemKind.OTHER, line) for line in drift_report_lines(reports)),
             *(note for host in self.hosts for note in _drill_notes(host)),
             *(note for host in self.hosts for note in _firewall_notes(host)),
+            *(backup_notes(self.consul.backups) if self.consul.backups else ()),
         )
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
+        from .backups import backups_json
+
         consul, reports = self.consul, self.consul.services_health.drift_reports
         return {
             "cluster": self.cluster.name,
@@ -180,6 +194,7 @@ class ClusterHealth:
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
             ],
             **({"dns": to_data(consul.services_health.dns)} if self.cluster.dns else {}),
+            **({"backups": backups_json(consul.backups)} if consul.backups else {}),
             "problems": list(self.problems),
         }
 
@@ -198,7 +213,7 @@ def evaluate_health(
     units = {
         host.name: expected_units(
             host, cluster.firewall, cluster.alerts is not None, cluster.has_mesh, cluster.dns is not None
-        )
+        ) + backup_units(cluster, host)
         for host in cluster.hosts
     }
     hosts = (

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.keys import CATALOG_NODE, INSTANCE_PREFIX, ROUTES
+from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CATALOG_NODE, INSTANCE_PREFIX, ROUTES, VOLUMES
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
@@ -20,6 +21,9 @@ from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .services import KV_PREFIXES, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
+
+if TYPE_CHECKING:
+    from nexus_agents.protocol.backup_health import BackupHealth
 
 
 def manager_remotes(fleet: Fleet) -> list[Remote]:
@@ -81,15 +85,31 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
+    entries = fetch_kv_entries(consul, prefixes=(*KV_PREFIXES, *BACKUP_HEALTH_INPUTS))
     return ConsulStatus(
         remote.host.name,
         leader,
         tuple(sorted(s["Node"] for s in raft if s["Voter"])),
         parse_member_liveness(members),
         count_unmanaged_services(health),
-        parse_services_health(fetch_kv_entries(consul), health),
+        parse_services_health(entries, health),
         node_id_conflicts=find_node_id_conflicts(members, consul.request("GET", "/v1/catalog/nodes?stale")),
+        backups=_backup_health(entries),
     )
+
+
+def fetch_backup_health(servers: Iterable[Remote]) -> BackupHealth | None:
+    """Fetch the health of all backups, or None if they are not enabled. Raises HostError if no server responds."""
+    prefixes = (VOLUMES, *BACKUP_HEALTH_INPUTS)
+    return _backup_health(query_first_server(servers, lambda consul: fetch_kv_entries(consul, prefixes=prefixes)))
+
+
+def _backup_health(entries: Sequence[Mapping[str, Any]]) -> BackupHealth | None:
+    if not any(entry["Key"] == BACKUP_POLICIES for entry in entries):
+        return None
+    from .backups import parse_backup_health
+
+    return parse_backup_health(entries, time.time())
 
 
 def count_unmanaged_services(checks: Sequence[Mapping[str, Any]]) -> dict[str, tuple[int, int]]:
@@ -123,9 +143,9 @@ def find_node_id_conflicts(
     }
 
 
-def fetch_kv_entries(consul: Consul, stale: bool = False) -> list[dict[str, Any]]:
+def fetch_kv_entries(consul: Consul, stale: bool = False, prefixes: Sequence[str] = KV_PREFIXES) -> list[dict[str, Any]]:
     """Read the agents' KV entries in one transaction. With `stale`, the read does not require a Raft leader."""
-    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in KV_PREFIXES]
+    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]
     response = consul.request("PUT", f"/v1/txn?{'stale' if stale else 'consistent'}", trees)
     return [result["KV"] for result in response["Results"] or ()]
 

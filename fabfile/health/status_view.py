@@ -13,6 +13,7 @@ from ..common.formatting import pluralize, sanitize_line
 from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..network.timing import describe_profile
+from .backups import BACKUP_COLUMNS, backup_rows
 from .dns import describe_records
 from .drift import summarize_drift_reports
 from .model import ClusterHealth
@@ -35,6 +36,9 @@ _NEXT_COMMANDS = {
     ProblemKind.INSTANCE: "inv service.logs {name}",
     ProblemKind.JOB_FAILED: "inv service.logs {name}",
     ProblemKind.NO_CERTIFICATE: "inv host.logs {host} --unit caddy",
+    ProblemKind.BACKUP: "inv volume.backup {name}",
+    ProblemKind.RESTORE_DRILL: "inv chaos.restore-volume {name}",
+    ProblemKind.SNAPSHOT_UPLOAD: "inv host.logs managers --unit nexus-backup-manager",
     ProblemKind.VOLUME_LOCKED: "inv volume.list",
     ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
 }
@@ -64,6 +68,9 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if services.services:
         print()
         _print_services(services.services, urls)
+    if health.consul.backups:
+        print()
+        print_table(BACKUP_COLUMNS, backup_rows(health.consul.backups, services.workload.volume_hosts))
     if health.cluster.dns and (records := list(describe_records(services))):
         print()
         for line in records:
@@ -84,6 +91,8 @@ def next_command(problem: Problem, health: ClusterHealth) -> str:
         if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs
             return _DOCTOR
         hosts = {instance.host for instance in service.instances if instance.host_down}
+    if problem.kind is ProblemKind.BACKUP:
+        hosts = {health.consul.services_health.workload.volume_hosts.get(problem.values["name"], "")}
     unreachable = [host.host.name for host in health.hosts if not host.reachable]
     if hosts.intersection(unreachable):
         selector = "all" if len(unreachable) == len(health.hosts) else ",".join(unreachable)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from nexus_agents.protocol.backup_health import BackupHealth
+
 from ...common.formatting import pluralize
 from ...doctor.diagnose import diagnose
 from ...doctor.model import Finding, Severity
@@ -42,6 +44,7 @@ class Page:
         services_at: The Unix time of the service data if it is out of date, 0 before any data, otherwise None.
         measured: Whether traffic data from the load balancers is available.
         empty: Whether the only problem is that hosts are not deployed yet.
+        backups: None if backups are not enabled, or without a quorum.
     """
 
     cluster: str
@@ -58,6 +61,7 @@ class Page:
     services_at: float | None
     measured: bool
     empty: bool = False
+    backups: BackupHealth | None = None
 
 
 def build_page(state: DashboardState, now: float) -> Page:
@@ -84,6 +88,7 @@ def build_page(state: DashboardState, now: float) -> Page:
         evaluated.services_at,
         state.traffic is not None,
         empty,
+        backups=evaluated.status.backups,
     )
 
 
@@ -120,7 +125,7 @@ def _headline(
 def _headline_problems(
     evaluated: EvaluatedState, hosts: tuple[HostCard, ...], services: tuple[ServiceRow, ...]
 ) -> Iterator[str]:
-    """Yield the problems with quorum, services and reachability, most severe first."""
+    """Yield the problems with quorum, services, reachability and backups, most severe first."""
     status = evaluated.status
     if status.server and not status.leader:
         yield "No quorum: services keep running, but failover is unavailable"
@@ -131,6 +136,8 @@ def _headline_problems(
             yield f"{_join_names(names)} {'is' if len(names) == 1 else 'are'} {adjective}"
     if unreachable := [card.name for card in hosts if card.state is HostState.UNREACHABLE]:
         yield f"{_join_names(unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
+    if status.backups and (names := [name for name, volume in status.backups.volumes.items() if volume.state.is_problem]):
+        yield f"backups of {_join_names(names)} are failing or overdue"
 
 
 def _join_names(names: list[str]) -> str:

@@ -111,15 +111,31 @@ def _check_anonymous_volumes(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_volume_backups(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report volumes for which this state directory records no recent `volume.backup`."""
+    """Report volumes without a schedule for which this state directory records no recent `volume.backup`."""
+    consul = diagnostics.health.consul
+    if diagnostics.health.cluster.backups and not consul.leader:  # the schedules are unknown
+        return
     volumes = {
         name for spec in diagnostics.specs.values() for kind in ("home", "each") for name in named_volumes(spec, kind)
     }
+    volumes -= {*diagnostics.disposable_volumes, *(consul.backups.volumes if consul.backups else ())}
     backed_up_at = diagnostics.maintenance.backed_up_at
     yield from _issue_for_names(sorted(volumes - backed_up_at.keys()), how="never backed up from this machine")
     old = [name for name in sorted(volumes & backed_up_at.keys()) if diagnostics.now - backed_up_at[name] > _MAX_BACKUP_AGE]
     yield from _issue_for_names(
         old, min((backed_up_at[name] for name in old), default=None), how="not backed up for a month"
+    )
+
+
+def _check_proven_restores(diagnostics: Diagnostics) -> Iterator[Issue]:
+    """Report backed-up volumes that have neither scheduled drills nor a recent manual one."""
+    backups = diagnostics.health.consul.backups
+    drills = [volume.drill for volume in backups.volumes.values() if volume.last_backup] if backups else []
+    yield from _issue_for_names(
+        drill.volume
+        for drill in drills
+        if not (drill.is_scheduled or drill.failure)
+        and (drill.passed is None or diagnostics.now - drill.passed.at > _MAX_BACKUP_AGE)
     )
 
 
@@ -158,11 +174,19 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
     ),
     Check(
         "backup",
-        "each volume was backed up in the last month",
+        "each volume has scheduled backups, or was backed up in the last month",
         Severity.RISK,
         "volumes {how}: {names}",
-        "inv volume.backup {name} FILE",
+        "inv volume.backup {name} FILE\nto schedule backups: docs/guides/back-up-volumes.md",
         _check_volume_backups,
+    ),
+    Check(
+        "proven restore",
+        "each volume with scheduled backups has scheduled restore drills, or passed one in the last month",
+        Severity.RISK,
+        "volumes without a proven restore in the last month: {names}",
+        "inv chaos.restore-volume {name}\nor add drill: 1d to the volume's backup in services.yml",
+        _check_proven_restores,
     ),
     Check(
         "data in containers",

@@ -29,7 +29,7 @@ _STARTABLE_UNITS = tuple(
         "nexus-worker",
         "nexus-balancer",
         "nexus-alerts",
-        "nexus-records",
+        "nexus-records", "nexus-backup-server", "nexus-backup-manager", "nexus-backup-scheduler",
         "nexus-metrics",
     )
 )
@@ -130,6 +130,30 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         "volume {name} is being restored, or its restore was interrupted",
         "inv volume.list",
         kind=ProblemKind.RESTORE_INCOMPLETE,
+    ),
+    Check(
+        "scheduled backup",
+        "no volume's backup has failed or is overdue",
+        Severity.BROKEN,
+        "{what}",
+        "inv volume.backup {name}\ndocs/runbook/backup-errors.md",
+        kind=ProblemKind.BACKUP,
+    ),
+    Check(
+        "restore drill",
+        "no volume's restore drill has failed or is overdue",
+        Severity.BROKEN,
+        "{what}",
+        "inv chaos.restore-volume {name}\ndocs/runbook/backup-errors.md",
+        kind=ProblemKind.RESTORE_DRILL,
+    ),
+    Check(
+        "snapshot upload",
+        "with `backups`, snapshots of the cluster state reach each destination",
+        Severity.BROKEN,
+        "{what}",
+        "inv host.logs managers --unit nexus-backup-manager\ndocs/runbook/backup-errors.md",
+        kind=ProblemKind.SNAPSHOT_UPLOAD,
     ),
     Check(
         "member",

@@ -22,8 +22,19 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
     health = evaluate_backups(cluster.values.get, now)
     if health is None:
         return
-    for repository in health.repositories:
-        if repository.state.is_problem and "backup" in rules:
+    for repository in health.repositories if "backup" in rules else ():
+        # A loss is its own incident: it often follows an outage, and must not hide the failures of the next day.
+        if repository.loss:
+            yield Condition(
+                id=f"backup:{repository.volume}:{repository.destination}:lost",
+                rule="backup",
+                text=single_line(f"{repository.subject} has lost data: {repository.loss.detail}", _MAX_TEXT),
+                resolved_text=f"{repository.subject} reports no new loss",
+                action="new backups continue, but the lost ones cannot be restored",
+                next_command=_NEXT_COMMAND,
+                urgent=True,
+            )
+        if repository.is_overdue or repository.failure != repository.loss:
             yield Condition(
                 id=f"backup:{repository.volume}:{repository.destination}",
                 rule="backup",

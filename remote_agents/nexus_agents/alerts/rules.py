@@ -19,7 +19,7 @@ from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import DriftReport
 from ..protocol.network import DesiredHosts
-from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
+from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
 from ..protocol.rollouts import Rollout, RolloutState, running_spec
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import format_duration
@@ -166,7 +166,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
         once_ready: The previous result of `once_ready_services`. Other services are new and may still be pulling images.
     """
     for name, (passing, desired) in _replica_counts(cluster).items():
-        if passing < desired and "service_short" in rules:
+        if passing < desired and "service_short" in rules and not _is_stopped_for_backup(cluster, name):
             down = f"service {name} is down: 0 of {desired} instances are healthy"
             is_new = name not in once_ready
             yield Condition(
@@ -323,6 +323,19 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
 
 def _assigned_hosts(cluster: ClusterState, name: str) -> list[str]:
     return [host for host in sorted(cluster.alive) if name in map(keys.service_of, assigned_instances(cluster.values, host))]
+
+
+def _is_stopped_for_backup(cluster: ClusterState, name: str) -> bool:
+    """A service that had never started, or was crashing, still counts as down."""
+    reports = current_reports(cluster.values, cluster.alive)
+    return any(
+        keys.service_of(instance) == name
+        and report.wait_reason is WaitReason.BACKUP
+        and report.revision
+        and not report.failures
+        for host in reports.keys() & _assigned_hosts(cluster, name)
+        for instance, report in reports[host].services.items()
+    )
 
 
 def _shortage_action(cluster: ClusterState, name: str) -> str:

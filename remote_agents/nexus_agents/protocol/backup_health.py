@@ -41,7 +41,6 @@ _REASONS = {
     FailureReason.MISSING: "the repository does not exist",
     FailureReason.LOCKED: "the repository is locked",
     FailureReason.DAMAGED: "the repository is damaged",
-    FailureReason.LOST: "backups have disappeared",
     FailureReason.DUMP_FAILED: "error in the dump command",
     FailureReason.INCOMPLETE: "some files are unreadable",
 }
@@ -75,6 +74,7 @@ class RepositoryHealth:
     newest: SnapshotInfo | None = None  # the last good backup
     failure: Failure | None = None
     is_overdue: bool = False  # also set after a failure, once the deadline has passed
+    loss: Failure | None = None  # backups have disappeared; it is also the `failure` unless there is another one
 
     @property
     def state(self) -> BackupState:
@@ -188,6 +188,7 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
                 destination=destination,
                 newest=newest,
                 failure=(result.failure if result else None) or status.failure,
+                loss=_loss(status),
                 is_overdue=has_data and age > _max_age(policy.every, _MIN_BACKUP_GRACE),
             )
         )
@@ -223,12 +224,17 @@ def _consul_uploads(read: MessageReader, destination: str, since: float, now: fl
         destination=destination,
         newest=status.newest,
         failure=status.failure,
+        loss=_loss(status),
         is_overdue=now - (succeeded_at or since) > _max_age(_CONSUL_INTERVAL, _MIN_BACKUP_GRACE),
     )
 
 
 def _status(read: MessageReader, volume: str, destination: str) -> RepositoryStatus:
     return read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+
+
+def _loss(status: RepositoryStatus) -> Failure | None:
+    return status.failure if status.failure and status.failure.reason is FailureReason.LOST else None
 
 
 def _max_age(interval: float, min_grace: float) -> float:

@@ -20,6 +20,7 @@ from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
 from tests.support.messages import make_spec
+from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import make_cluster
 from tests.support.samples.diagnostics import FACTS, GB, make_diagnostics, status
 
@@ -206,6 +207,12 @@ def no_primary(now: float) -> DashboardState:
     )
 
 
+def failing_backups(now: float) -> DashboardState:
+    state = six_hosts(now)
+    assert state.status
+    return replace(state, status=replace(state.status, backups=backup_health(failing_values(now), now)))
+
+
 def nothing_deployed(now: float) -> DashboardState:
     bare = replace(FACTS, units={}, current=None)
     consul = status(SIX_HOSTS, server=None, leader=None, voters=(), members={}, services_health=ServicesHealth())
@@ -224,4 +231,5 @@ CASES: Mapping[str, Callable[[float], DashboardState]] = {
     "first-look": lambda _: DashboardState(SIX_HOSTS),
     "many-instances": many_instances,
     "restarting": restarting,
+    "failing-backups": failing_backups,
 }

@@ -28,6 +28,7 @@ from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.golden import GOLDEN_DIR, assert_golden
 from tests.support.messages import make_spec
+from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples import drill_records
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, SECRETS, desired_manifest, facts_for
 from tests.support.samples.dashboard import one_dead, six_hosts
@@ -142,6 +143,10 @@ def record_volume_list(session: Session) -> None:
     for case, survey in (("healthy", healthy), ("w1 is unreachable", degraded)):
         session.stub("volumes.store.survey_volumes", (survey, []))
         session.run("volume.list", case)
+    Path("hosts.yml").write_text(Path("hosts.yml").read_text() + "backups: {nearby: {host: m1}}\n")
+    session.stub("volumes.store.survey_volumes", (replace(healthy, directories=(data,)), []))
+    session.stub("health.queries.fetch_backup_health", backup_health(failing_values(NOW), NOW))
+    session.run("volume.list", "backups fail")
 
 
 def record_plan(session: Session) -> None:

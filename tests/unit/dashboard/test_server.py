@@ -98,6 +98,11 @@ def test_instances_on_one_host_share_a_chip(browser: Any, run_dashboard: Start) 
     assert "web(50)" in text(browser, "#hosts")
 
 
+def test_last_backup_and_proven_restore_are_visible(browser: Any, run_dashboard: Start) -> None:
+    show(browser, run_dashboard(CASES["failing-backups"](time.time())))
+    assert re.search(r"(?s)nearby: \d min ago · now failing.*offsite.*5 h ago", text(browser, "#backups"))
+
+
 def test_restarts_and_their_causes_are_visible(browser: Any, run_dashboard: Start) -> None:
     show(browser, run_dashboard(CASES["restarting"](time.time())))
     rows = {

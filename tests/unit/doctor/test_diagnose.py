@@ -22,12 +22,13 @@ from fabfile.health.services import HeldVolume, InstanceHealth, JobHealth, JobRu
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
 from nexus_agents.protocol.jobs import JobResult
-from nexus_agents.protocol.keys import drift_report_key
+from nexus_agents.protocol.keys import BACKUP_POLICIES, drift_report_key, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from tests.support.messages import make_spec
+from tests.support.samples.backup_health import backup_health, backup_values, failing_values, policies
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.support.samples.diagnostics import (
     CLUSTER,
@@ -67,6 +68,10 @@ def unit_failed(name: str) -> dict[str, Any]:
 
 def disk(*numbers: int, read_only: bool = False) -> dict[str, Any]:
     return {"vitals": {"w1": replace(HOST_DIAGNOSTICS, disks=(Disk("/", *numbers, read_only=read_only),))}}
+
+
+def backups(values: dict[str, Any]) -> dict[str, Any]:
+    return {"consul": status(backups=backup_health(backup_values(NOW) | values, NOW))}
 
 
 def services(*service_healths: ServiceHealth, **fields: Any) -> dict[str, Any]:
@@ -461,6 +466,15 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "backup",
         "risk",
         "volumes not backed up",
+    ),
+    (backups(failing_values(NOW)), "scheduled backup", "broken", "the backup of volume data to nearby failed"),
+    (backups(failing_values(NOW)), "restore drill", "broken", "the restore drill of volume data failed"),
+    (backups(failing_values(NOW)), "snapshot upload", "broken", "the backup of the cluster state to nearby failed"),
+    (
+        backups({BACKUP_POLICIES: policies(NOW, drill_every=None), drill_record_key("data"): None}),
+        "proven restore",
+        "risk",
+        "volumes without a proven restore in the last month: data",
     ),
     (spec(replicas=Replicas()), "one instance", "risk", "services with one instance: web"),
     (

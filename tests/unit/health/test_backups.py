@@ -1,0 +1,122 @@
+"""The health of backups, and its use by `status`, `doctor` and the alert rules."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from fabfile.doctor.diagnose import diagnose
+from fabfile.doctor.model import Diagnostics
+from fabfile.health.backups import backup_rows
+from nexus_agents.alerts.backup_rules import backup_conditions
+from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.common.consul import KvSnapshot
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.alerts import Condition
+from nexus_agents.protocol.backups import CONSUL, BackupReport, BackupResult, Failure, FailureReason, RepositoryStatus
+from nexus_agents.protocol.spec import VolumeMount
+from tests.support.messages import make_spec
+from tests.support.samples.backup_health import (
+    DAY,
+    FULL,
+    backup_health,
+    backup_values,
+    failed_report,
+    failing_values,
+    kv_entries,
+    policies,
+    repository_status,
+)
+from tests.support.samples.diagnostics import NOW, make_diagnostics, status
+
+NEARBY, REPORT = keys.repository_status_key("data", "nearby"), keys.backup_report_key("w1", "data")
+UNCONFIRMED = BackupReport(results={"nearby": BackupResult(at=NOW, snapshot=repository_status(NOW).newest)})
+CASES: dict[str, tuple[dict[str, Any], str]] = {
+    "healthy": ({}, "ok"),
+    "at the deadline": ({NEARBY: repository_status(NOW - 900)}, "ok"),
+    "after the deadline": ({NEARBY: repository_status(NOW - 901)}, "overdue"),
+    "just enabled": ({NEARBY: None, keys.BACKUP_POLICIES: policies(NOW - 60)}, "pending"),
+    "never ran": ({NEARBY: None}, "overdue"),
+    "a changed policy": ({NEARBY: repository_status(NOW - DAY), keys.BACKUP_POLICIES: policies(NOW)}, "overdue"),
+    "no data yet": ({NEARBY: None, keys.volume_key("data"): None}, "pending"),
+    "an unconfirmed success": ({NEARBY: None, REPORT: UNCONFIRMED}, "overdue"),
+    "a run that hangs": ({NEARBY: None, REPORT: BackupReport(running_since=NOW)}, "overdue"),
+    "a failure on its host": ({REPORT: failed_report(NOW)}, "failed"),
+    "a failure on another host": ({keys.backup_report_key("w2", "data"): failed_report(NOW)}, "ok"),
+    "a failure before the last backup": ({REPORT: failed_report(NOW - DAY)}, "ok"),
+    "a failing repository": ({NEARBY: repository_status(NOW, FULL), REPORT: UNCONFIRMED}, "failed"),
+    "a corrupt report": ({REPORT: {"results": {"nearby": {"at": "x"}}}}, "ok"),
+    "a corrupt policy": ({keys.BACKUP_POLICIES: {"destinations": ["nearby"], "volumes": {"data": 1}}}, "failed"),
+}
+
+
+def diagnostics(values: dict[str, Any]) -> Diagnostics:
+    return make_diagnostics(consul=status(backups=backup_health(values, NOW)))
+
+
+def alerts(values: dict[str, Any], now: float = NOW) -> dict[str, Condition]:
+    cluster = ClusterState(values=KvSnapshot(kv_entries(values)))
+    return {c.id: c for c in backup_conditions(cluster, {"backup": 10, "restore_drill": 0}, now)}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_status_doctor_and_alerts_agree(case: str) -> None:
+    changes, state = CASES[case]
+    values, is_problem = backup_values(NOW) | changes, state in ("failed", "overdue")
+    report: Any = diagnostics(values).health.json()
+    assert (report["backups"]["volumes"]["data"]["state"], report["healthy"]) == (state, not is_problem)
+    assert [finding.check for finding in diagnose(diagnostics(values)).problems] == ["scheduled backup"] * is_problem
+    assert list(alerts(values)) == ["backup:data:nearby"] * is_problem
+
+
+def test_everything_becomes_overdue_when_no_agent_writes() -> None:
+    repositories = {f"backup:{volume}:{to}" for volume in ("data", CONSUL) for to in ("nearby", "offsite")}
+    assert alerts(backup_values(NOW), NOW + 2 * DAY).keys() == {*repositories, "restore_drill:data"}
+
+
+def test_lasting_failure_is_sent_again_as_urgent() -> None:
+    first, later = (alerts(failing_values(NOW), at)["backup:data:nearby"] for at in (NOW, NOW + 3600))
+    assert (first.urgent, later.urgent, later.level > first.level) == (False, True, True)
+
+
+def test_lost_backups_and_a_failure_do_not_hide_each_other() -> None:
+    values = backup_values(NOW) | {NEARBY: repository_status(NOW - 60, Failure(reason=FailureReason.LOST))}
+    assert list(alerts(values)) == ["backup:data:nearby:lost"]
+    assert list(alerts(values | {REPORT: failed_report(NOW)})) == ["backup:data:nearby:lost", "backup:data:nearby"]
+
+
+def test_failures_do_not_hide_the_last_successes() -> None:
+    record = diagnose(diagnostics(failing_values(NOW))).json()["backups"]["volumes"]["data"]
+    assert (record["last_backup"], record["last_proven_restore"]) == (NOW - 240, NOW - 5 * 3600)
+    assert {name: d["reason"] for name, d in record["destinations"].items()} == {"nearby": "full", "offsite": None}
+
+
+def test_failed_manual_drill_is_only_a_note() -> None:
+    record = keys.drill_record_key("data")
+    values = backup_values(NOW) | {keys.BACKUP_POLICIES: policies(NOW, None), record: failing_values(NOW)[record]}
+    health = diagnostics(values).health
+    assert (health.problems, len(health.notes), alerts(values)) == ((), 1, {})
+
+
+def test_cluster_without_services_needs_no_snapshot() -> None:
+    assert not alerts(backup_values(NOW) | {keys.repository_status_key(CONSUL, "nearby"): RepositoryStatus(checked_at=NOW)})
+
+
+def test_leftover_reports_are_ignored_once_backups_are_disabled() -> None:
+    assert not alerts(failing_values(NOW) | {keys.BACKUP_POLICIES: None})
+    assert "backups" not in make_diagnostics().health.json()
+
+
+def test_text_from_a_worker_is_sanitized() -> None:
+    values = backup_values(NOW) | {REPORT: failed_report(NOW, Failure(detail="\x1b[2J\n{name}"))}
+    assert [problem.isprintable() for problem in diagnostics(values).health.problems] == [True]
+
+
+def test_only_volumes_without_a_schedule_are_a_risk() -> None:
+    mounts = tuple(VolumeMount(source=name, target=f"/{name}") for name in ("data", "cache", "uploads"))
+    found = replace(diagnostics(backup_values(NOW)), specs={"db": make_spec(volumes=mounts)}, disposable_volumes={"cache"})
+    assert [f.text.partition(": ")[2] for f in diagnose(found).findings if f.check == "backup"] == ["uploads"]
+    rows = backup_rows(backup_health(backup_values(NOW), NOW), ["data", "uploads"])
+    assert [row[0] for row in rows if "unscheduled" in row] == ["uploads"]
