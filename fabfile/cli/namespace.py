@@ -84,6 +84,7 @@ _COMMANDS = {
     "volume.list": "volumes.commands:list_",
     "volume.move": "volumes.commands:move",
     "volume.backup": "volumes.commands:backup",
+    "volume.backups": "volumes.commands:backups",
     "volume.restore": "volumes.commands:restore",
     "volume.remove": "volumes.commands:remove",
 }

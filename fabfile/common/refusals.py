@@ -112,6 +112,7 @@ class Refusal(Enum):
     VOLUME_NOT_PLACED = auto()
     VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
     VOLUME_DATA_MISSING = auto()
+    VOLUME_BACKUP_NOT_FOUND = auto()
     VOLUME_SHARED = auto()
     VOLUME_PER_HOST = auto()
     VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore

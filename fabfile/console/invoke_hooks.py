@@ -43,6 +43,8 @@ OPTIONAL_POSITIONALS = {
     "logs": (0, "--service"),
     "pause": (0, "--host"),
     "resume": (0, "--host"),
+    "volume.backup": (1, "--file"),
+    "volume.restore": (1, "--file"),
 }
 
 # Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
@@ -197,10 +199,11 @@ def _rewrite_optional_positional(program: Program) -> None:
         if command == "logs" and args[0] != command:
             continue  # a common name, as in `volume.backup --yes logs FILE`
         # Another command may follow, but `logs dashboard` must not run the command that shares the service's name.
-        stop_words = ("--",) if command == "logs" else ("--", *contexts)
+        # Nor may a volume or a file be taken for a command, which would restore a different backup.
+        stop_words = ("--",) if command == "logs" or option == "--file" else ("--", *contexts)
         flags, index, positionals = contexts[command].flags, args.index(command) + 1, 0
         while index < len(args) and args[index] not in stop_words:
-            if not args[index].startswith("-"):
+            if args[index] == "-" or not args[index].startswith("-"):
                 positionals += 1
                 if positionals > required:
                     args.insert(index, option)

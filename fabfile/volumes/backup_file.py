@@ -11,49 +11,47 @@ import hashlib
 import os
 import sys
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
+
+from nexus_agents.protocol.backups import SnapshotKind
 
 from ..common.atomic_write import atomic_writer
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
 from ..common.paths import explain_read_error, validate_output_path
 from ..common.refusals import Refusal
-from ..ssh.remote import Remote
-from .transfer import TransferProgress, pack_volume, run_backup_command
+from .transfer import TransferProgress
+
+T = TypeVar("T")
 
 STDIO = "-"
 _CHUNK_SIZE = 1 << 17
 _DECOMPRESS_SIZE = 1 << 20
 _GZIP_HEADER = bytes([0x1F, 0x8B, 8, 16, 0, 0, 0, 0, 0, 255])  # RFC 1952: deflate, with a comment, no time, unknown system
-BACKUP_KINDS = ("volume", "output")  # equal in length, so that the trailer has a fixed size
-_TRAILER_LABEL = b"nexus %s sha256="
+# Equal in length, so that the trailer has a fixed size.
+_LABELS = {SnapshotKind.FILES: b"nexus volume sha256=", SnapshotKind.DUMP: b"nexus output sha256="}
 _EMPTY_GZIP_BODY = bytes([3, 0, 0, 0, 0, 0, 0, 0, 0, 0])  # an empty last block, its CRC-32, its size
-TRAILER_SIZE = len(_GZIP_HEADER) + len(_TRAILER_LABEL % BACKUP_KINDS[0].encode()) + 64 + 1 + len(_EMPTY_GZIP_BODY)
+TRAILER_SIZE = len(_GZIP_HEADER) + len(_LABELS[SnapshotKind.FILES]) + 64 + 1 + len(_EMPTY_GZIP_BODY)
 
 
-def checksum_trailer(digest: str, kind: str = "volume") -> bytes:
-    """Return the trailer for a backup.
-
-    Args:
-        digest: The SHA-256 in hexadecimal.
-        kind: `volume` for a volume's files, or `output` for the output of a service's backup command.
-    """
-    return _GZIP_HEADER + _TRAILER_LABEL % kind.encode() + digest.encode() + b"\0" + _EMPTY_GZIP_BODY
+def checksum_trailer(digest: str, kind: SnapshotKind = SnapshotKind.FILES) -> bytes:
+    """Return the trailer for a backup whose SHA-256 is `digest`, in hexadecimal."""
+    return _GZIP_HEADER + _LABELS[kind] + digest.encode() + b"\0" + _EMPTY_GZIP_BODY
 
 
 class BackupReader:
     """An iterator over the chunks of a backup, without its trailer.
 
     Attributes:
-        kind: One of `BACKUP_KINDS`, set after the last chunk. None if the trailer is missing or wrong.
+        kind: Set after the last chunk. None if the trailer is missing or wrong.
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = chunks
-        self.kind: str | None = None
+        self.kind: SnapshotKind | None = None
 
     def __iter__(self) -> Iterator[bytes]:
         digest, pending = hashlib.sha256(), b""
@@ -63,7 +61,7 @@ class BackupReader:
             if ready:
                 digest.update(ready)
                 yield ready
-        self.kind = next((kind for kind in BACKUP_KINDS if pending == checksum_trailer(digest.hexdigest(), kind)), None)
+        self.kind = next((kind for kind in _LABELS if pending == checksum_trailer(digest.hexdigest(), kind)), None)
 
 
 def check_backup_target(name: str) -> None:
@@ -98,16 +96,16 @@ def open_backup_for_writing(name: str) -> Iterator[Callable[[bytes], object]]:
             yield out.write
 
 
-def verify_backup(name: str) -> tuple[int, str]:
-    """Verify a backup, and return its uncompressed size in bytes and its kind (see `BACKUP_KINDS`).
+def verify_backup(name: str) -> tuple[int, SnapshotKind]:
+    """Verify a backup, and return its uncompressed size in bytes and its kind.
 
-    Stdin is assumed to be a `volume` backup of size 0, and is verified later as it is streamed.
+    Stdin is assumed to be an archive of size 0, and is verified later as it is streamed.
 
     Raises:
         InputError: The file is unreadable, incomplete or corrupt.
     """
     if name == STDIO:
-        return 0, "volume"
+        return 0, SnapshotKind.FILES
     try:
         with open(name, "rb") as file:
             backup, unpacker, size = BackupReader(_read_chunks(file)), zlib.decompressobj(31), 0
@@ -147,28 +145,16 @@ class BackupWriter:
         self._write, self._progress, self._digest = write, progress, hashlib.sha256()
         self._error: OSError | None = None
 
-    def write_volume(self, remote: Remote, name: str) -> bool:
-        """Write the volume's files. Return False if a file changed while it was read."""
-        return self._write_with_trailer("volume", lambda: pack_volume(remote, name, self._write_chunk))
-
-    def write_command_output(self, remote: Remote, service: str, argv: Sequence[str]) -> None:
-        """Write the output of a command that runs in the service's container."""
-
-        def read() -> bool:
-            run_backup_command(remote, service, argv, self._write_chunk)
-            return True
-
-        self._write_with_trailer("output", read)
-
-    def _write_with_trailer(self, kind: str, read: Callable[[], bool]) -> bool:
+    def write(self, kind: SnapshotKind, read: Callable[[Callable[[bytes], None]], T]) -> T:
+        """Write the chunks that `read` passes to its argument, and the trailer if it succeeds. Return its result."""
         try:
-            unchanged = read()
+            result = read(self._write_chunk)
         except HostError:
             if self._error:
                 raise self._error from None
             raise
         self._write(checksum_trailer(self._digest.hexdigest(), kind))
-        return unchanged
+        return result
 
     def _write_chunk(self, chunk: bytes) -> None:
         self._digest.update(chunk)

@@ -1,4 +1,4 @@
-"""Decide whether a volume can be moved, backed up, restored or removed.
+"""Decide whether a volume can be moved, backed up or removed.
 
 Each `plan_*` function returns what to act on, or raises an error with a hint. The layout checks reject changes that
 mounts or symlinks would make unsafe. This module does no I/O.
@@ -7,7 +7,7 @@ mounts or symlinks would make unsafe. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum
 
 from nexus_agents.protocol.volumes import VOLUME_NAME
@@ -16,7 +16,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
-from ..config.model.service import VOLUMES_DIRECTORY, Service, Services
+from ..config.model.service import VOLUMES_DIRECTORY
 from .model import Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, named_volumes
 
 _FREE_SPACE_MARGIN = 64 << 20  # bytes that must remain free after a copy
@@ -65,11 +65,6 @@ def check_volume_name(name: str) -> None:
         raise InputError(["NAME: a volume name may contain only letters, digits, . _ and -"], _LIST_HINT)
 
 
-def service_with_backup_command(services: Services, name: str) -> Service | None:
-    """Return the service whose `backup` command covers the volume. With several volumes, the command would be ambiguous."""
-    return next((s for s in services if s.backup and {v.source for v in s.volumes if v.is_pinned} == {name}), None)
-
-
 def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> list[Placement]:
     """Return the placements of the volume and of those that must move with it.
 
@@ -78,12 +73,13 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
     Raises:
         RefusedError: The volumes cannot move to the host.
     """
-    placement, target = require_placement(survey, name), _require_host(cluster, host)
+    placement, target = require_placement(survey, name), require_host(cluster, host)
     others = [other for volume in colocated_volumes(survey.specs, name)[1:] if (other := survey.placement(volume))]
     adopted = [p for p in (placement, *others) if survey.can_adopt(p, host)]
     to_move = [p for p in (placement, *others) if p.host != host and p not in adopted]
     errors = [error for p in to_move for error in move_errors(survey, p, target)]
     errors += [error for p in adopted for error in target_host_errors(survey, p.name, target)]
+    errors += [p.incomplete_restore_hint for p in (placement, *others) if p.restoring]
     if to_move and not errors:
         on_own_disk = [p for p in to_move if (directory := survey.directory(p.name, host)) and directory.mounted]
         errors = [
@@ -92,7 +88,7 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
         errors += free_space_errors(survey.free[host], host, sum(survey.size(p) for p in to_move if p not in on_own_disk))
     if not errors:
         return [placement, *others]
-    recovery_hint = f"recover {placement.host}, or restore a backup elsewhere: inv volume.restore {name} FILE --host {host}"
+    recovery_hint = f"recover {placement.host}, or restore a backup elsewhere: inv volume.restore {name} --host {host}"
     raise RefusedError(
         Refusal.VOLUME_TRANSFER_BLOCKED,
         "\n".join(dict.fromkeys(errors)),
@@ -133,40 +129,6 @@ def find_only_copy(survey: VolumeSurvey, name: str) -> VolumeDirectory:
     return copies[0]
 
 
-def plan_restore(survey: VolumeSurvey, cluster: Cluster, name: str, host: str, size: int) -> tuple[Placement, Host]:
-    """Return the volume's placement, which may be new, and the host to restore it on.
-
-    Args:
-        host: The target host. Empty means the volume's current host.
-        size: The uncompressed size of the backup in bytes.
-    """
-    _require_single_host(survey, name)
-    placement = survey.placement(name)
-    if not host and not (placement and placement.host):
-        raise RefusedError(
-            Refusal.VOLUME_NOT_PLACED,
-            f"{name} is not placed on a host yet",
-            f"specify one: inv volume.restore {name} FILE --host HOST",
-        )
-    target = _require_host(cluster, host or (placement.host if placement else ""))
-    placement = placement or Placement(name, target.name)
-    placement = placement if placement.host else replace(placement, host=target.name)  # a corrupt entry has no host
-    if (
-        placement.host != target.name and placement.host not in survey.dead
-    ):  # a host that is merely unreachable may still be writing
-        raise RefusedError(
-            Refusal.HOST_ALIVE,
-            f"{name} is placed on {placement.host}, which is alive",
-            f"move it: inv volume.move {name} {host}",
-        )
-    errors = target_host_errors(survey, name, target) + free_space_errors(
-        survey.free_space(name, target.name), target.name, size
-    )
-    if errors:
-        raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(errors), _LIST_HINT)
-    return placement, target
-
-
 def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDirectory, Placement | None]:
     """Return the directory to delete, and the placement if that directory is the active copy.
 
@@ -202,14 +164,15 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
 
 def require_placement(survey: VolumeSurvey, name: str) -> Placement:
     """Return the volume's placement. Raises InputError if it is unknown, or RefusedError if it is shared or per-host."""
-    _require_single_host(survey, name)
+    require_single_host(survey, name)
     placement = survey.placement(name)
     if placement is None:
         raise _unknown_volume_error(survey, name)
     return placement
 
 
-def _require_single_host(survey: VolumeSurvey, name: str) -> None:
+def require_single_host(survey: VolumeSurvey, name: str) -> None:
+    """Raise RefusedError if the volume is shared, or every worker has its own."""
     if users := survey.services(name, "shared"):
         raise RefusedError(
             Refusal.VOLUME_SHARED,
@@ -222,7 +185,8 @@ def _require_single_host(survey: VolumeSurvey, name: str) -> None:
         )
 
 
-def _require_host(cluster: Cluster, name: str) -> Host:
+def require_host(cluster: Cluster, name: str) -> Host:
+    """Return the host with this name, or raise InputError."""
     hosts = {host.name: host for host in cluster.hosts}
     if name not in hosts:
         raise InputError([f"{name}: host not found in {cluster.source.name}"], f"hosts: {', '.join(hosts)}")

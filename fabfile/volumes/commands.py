@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import RefusedError
+from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
-from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.inputs import load_with_services
-from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table
+from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
 
 if TYPE_CHECKING:
-    from ..config.model.service import Service
     from .model import Placement
     from .operations import VolumeContext
+    from .restore import Restore
 
 
 _NAME_HELP = "the volume's name in services.yml"
+_LISTED_BACKUPS = 20
+_FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
 
 @contextmanager
@@ -67,13 +68,18 @@ def _downtime_note(services: Sequence[str]) -> str:
 
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List volumes with their host, size, services and state."""
+    """List volumes with their host, size, services and state, their last good backup and last proven restore."""
+    from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
+    from ..health.queries import fetch_backup_health
     from .model import list_volume_states
 
     with _open_context(inventory_, "volume.list") as context:
         states = list_volume_states(context.survey)
+        health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
+    scheduled = health.volumes if health else {}
     if json:
-        print_json([state.json() for state in states])
+        records = {name: volume_backups_json(volume) for name, volume in scheduled.items()}
+        print_json([{**state.json(), "backup": records.get(state.name)} for state in states])
     else:
         print_table(
             ["volume", "host", "size", "changed", "services", "state"],
@@ -89,9 +95,14 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
                 for s in states
             ],
         )
+        if health:
+            print()
+            print_table(BACKUP_COLUMNS, backup_rows(health, context.survey.placements))
+            for problem in (*backup_problems(health), *backup_notes(health)):
+                print_message(problem.line)
         for host, reason in context.survey.unreachable.items():
             print_message(f"{host} is unreachable: {reason}")
-    if not all(state.ok for state in states):
+    if not all(state.ok for state in states) or any(volume.has_problem for volume in scheduled.values()):
         raise Exit(code=1)
 
 
@@ -157,117 +168,214 @@ def _confirm_move(context: VolumeContext, to_move: Sequence[Placement], host: st
 
 
 @command(
-    positional=["name", "file"],
+    positional=["name"],
     help={
         "name": _NAME_HELP,
-        "file": "the output file (tar.gz); - for stdout",
+        "file": "write to this file instead of the repositories; - for stdout",
+        "to": "use only this entry of `backups` in hosts.yml (default: those of the volume)",
         "live": "do not stop the services during the backup",
-        "files": "archive the files even if the service has a `backup` command",
+        "files": "back up the files even if the service has a `backup` command",
     },
 )
 def backup(
     c: Context,
     name: str,
-    file: str,
     live: bool = False,
     files: bool = False,
+    file: str = "",
+    to: str = "",
     inventory_: str = "",
     yes: bool = False,
+    json: bool = False,
     debug: bool = False,
 ) -> None:
-    """Back up a volume's files to an archive with a checksum. Stops its services during the backup, unless --live."""
-    from ..workspace.maintenance_history import record_backup
-    from . import operations
-    from .backup_file import check_backup_target, open_backup_for_writing
-    from .checks import find_only_copy, plan_backup, service_with_backup_command
+    """Back up a volume to its repositories or a file. Uses the service's `backup` command, or else stops it briefly."""
+    from .backup_file import STDIO, check_backup_target
 
-    check_backup_target(file)
-    with _open_context(inventory_, f"volume.backup {name}", name, read_only=live) as context:
-        if not context.servers:
-            copy = find_only_copy(context.survey, name)
-            print_message(
-                f"warning: no manager can confirm the placement of {name} or that it is complete: "
-                f"saving the copy on {copy.host}, changed {format_local_time(copy.changed)}"
-            )
-        placement = plan_backup(context.survey, name)
-        services = context.survey.services(name)
-        if (service := service_with_backup_command(context.services, name)) and not files:
-            with open_backup_for_writing(file) as write:
-                progress = operations.back_up_with_command(context, placement, service, write)
-            record_backup(context.fleet.cluster.state, name)
-            print_message(f"{name}: {format_bytes(progress.done)} saved by the backup command of {service.name}")
-            return
-        if services and not live:
-            confirm(f"Back up {name} on {placement.host}? {_downtime_note(services)}.", yes)
-        started_at = time.monotonic()
+    if file:
+        _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
+        check_backup_target(file)
+    with _open_context(inventory_, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+        if file:
+            result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
+        else:
+            result = _back_up_to_repositories(context, name, to, live=live, files=files, yes=yes)
+    if json:
+        print_json({"name": name, **result})
+    if result.get("errors"):
+        raise Exit(code=1)
+
+
+def _reject_with_file(options: dict[str, object], file: str) -> None:
+    if errors := [f"{option} cannot be combined with FILE ({file})" for option, value in options.items() if value]:
+        raise InputError(errors, "omit FILE to use the repositories")
+
+
+@contextmanager
+def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, yes: bool) -> Iterator[None]:
+    """If the backup stops services, prompt before it and wait for them afterwards."""
+    services = context.survey.services(placement.name) if stops else ()
+    if services:
+        confirm(f"Back up {placement.name} on {placement.host}? {_downtime_note(services)}.", yes)
+    yield
+    if services:
+        _wait_for_services(context, placement.name, None)
+
+
+def _stop_note(seconds: float) -> str:
+    return f"; its services were stopped for {format_seconds(seconds)}" if seconds else ""
+
+
+def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
+    from nexus_agents.protocol.backup_runs import ExportRequest
+
+    from ..workspace.maintenance_history import record_backup
+    from .backup import back_up_to_file
+    from .backup_file import open_backup_for_writing
+    from .checks import find_only_copy, plan_backup
+
+    if not context.servers:
+        copy = find_only_copy(context.survey, name)
+        print_message(
+            f"warning: no manager can confirm the placement of {name} or that it is complete: "
+            f"saving the copy on {copy.host}, changed {format_local_time(copy.changed)}"
+        )
+    placement = plan_backup(context.survey, name)
+    service = None if files else context.services.dump_service(name)
+    request = ExportRequest(service=service.name, dump=tuple(service.backup)) if service else ExportRequest(live=live)
+    with _confirmed_stop(context, placement, not (service or live), yes):
         with open_backup_for_writing(file) as write:
-            progress = operations.back_up_volume(context, placement, write, live)
+            size, result = back_up_to_file(context, placement, request, write)
         record_backup(context.fleet.cluster.state, name)
-        print_message(f"{name}: {format_bytes(progress.done)} saved")
-        if not live:
-            _wait_for_services(context, name, started_at)
+        note = f" by the backup command of {service.name}" if service else _stop_note(result.stopped_for)
+        print_message(f"{name}: {format_bytes(size)} saved{note}")
+    return {"file": file, "size": size}
+
+
+def _back_up_to_repositories(
+    context: VolumeContext, name: str, destination: str, *, live: bool, files: bool, yes: bool
+) -> dict[str, Any]:
+    from .backup import back_up_to_repositories, prepare_backup
+    from .checks import plan_backup
+    from .host_runs import HostRunError
+    from .restore_plan import Backup
+
+    placement = plan_backup(context.survey, name)
+    request = prepare_backup(context, name, destination=destination, live=live, files=files)
+    records, errors = [], {}
+    with _confirmed_stop(context, placement, not (request.policy.dump or request.policy.live), yes):
+        for target, result in back_up_to_repositories(context, placement, request).items():
+            if result.failure:
+                error = HostRunError(placement.host, result.failure)
+                errors[target] = error.reason
+                print_errors(NexusError(f"the backup of {name} to {target} failed: {error.reason}", error.hint))
+            elif result.snapshot:
+                saved = Backup(target, result.snapshot)
+                records.append({**saved.json(), "uploaded": result.added, "duration": result.duration})
+                print_message(
+                    f"{name}: {format_bytes(saved.snapshot.size)} saved in {target} as {saved.short_id} "
+                    f"({format_bytes(result.added)} uploaded, {format_seconds(result.duration)})"
+                    f"{_stop_note(result.stopped_for)}"
+                )
+    return {"backups": records, "errors": errors}
+
+
+@command(positional=["name"], help={"name": _NAME_HELP, "from_": _FROM_HELP, "all_": "also list the older backups"})
+def backups(
+    c: Context, name: str, from_: str = "", all_: bool = False, inventory_: str = "", json: bool = False, debug: bool = False
+) -> None:
+    """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
+    from .repositories import list_backups, load_keyring
+
+    with _open_context(inventory_, f"volume.backups {name}", name) as context:
+        listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
+    shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
+    if json:
+        print_json({"name": name, "backups": [entry.json() for entry in listing.backups], "errors": listing.errors})
+    elif shown:
+        print_table(["id", "time", "destination", "kind", "size", "host"], [entry.row() for entry in shown])
+        if hidden := len(listing.backups) - len(shown):
+            print_message(f"{hidden} more, back to {format_local_time(listing.backups[0].snapshot.at)}: add --all")
+    else:
+        print_message(f"found no backup of {name}")
+    for destination, error in listing.errors.items():
+        print_message(f"error: cannot read {destination}: {error}")
+    if listing.errors:
+        raise Exit(code=1)
 
 
 @command(
-    positional=["name", "file"],
+    positional=["name"],
     help={
         "name": _NAME_HELP,
-        "file": "a file written by volume.backup; - for stdin",
-        "host": "the target host, if the volume has no host or its host is dead",
+        "file": "read this file, written by volume.backup, instead of the repositories; - for stdin",
+        "at": "the last backup up to this local time ('2026-01-31 09:30') or age (2h), or a backup's ID (default: latest)",
+        "host": "the target host (default: the volume's host)",
+        "from_": _FROM_HELP,
     },
 )
 def restore(
-    c: Context, name: str, file: str, host: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    file: str = "",
+    at: str = "",
+    host: str = "",
+    from_: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
 ) -> None:
-    """Restore a volume from a backup, retaining the old files. Stops its services; a dump is loaded while they run."""
-    from . import operations
+    """Restore a volume, retaining the old data. Its services stop only for the final switch. If interrupted, re-run it."""
     from .backup_file import open_backup_for_reading, verify_backup
-    from .checks import plan_restore, service_with_backup_command
+    from .restore import prepare_from_repository, prepare_restore
 
-    size, kind = verify_backup(file)
+    if file:
+        _reject_with_file({"--at": at, "--from": from_}, file)
+        size, kind = verify_backup(file)
     with _open_context(inventory_, f"volume.restore {name}", name) as context:
-        placement, target = plan_restore(context.survey, context.fleet.cluster, name, host, size)
-        service = service_with_backup_command(context.services, name) if kind == "output" else None
-        if service and placement.host != target.name:
-            raise RefusedError(
-                Refusal.VOLUME_TRANSFER_BLOCKED,
-                f"a dump can be restored only on the volume's own host, and {placement.host} is dead",
-                f"replace or remove {placement.host} first: docs/runbook/lost-volume-host.md",
-            )
-        if kind == "output" and (service is None or not placement.index):
-            raise RefusedError(
-                Refusal.NOT_CONFIGURED,
-                f"this backup was made by a service's backup command, but no such service uses {name} on {target.name}",
-                "deploy the service first, with its `backup` and `restore` commands: inv deploy --hosts all",
-            )
-        if placement.host != target.name:
-            print_message(f"{placement.host} is dead: changes to {name} since the backup will be missing on {target.name}")
-        if service:
-            print_message(
-                f"{service.name} restarts empty, and its clients can reach it while the backup loads: stop them first"
-            )
-        downtime = "" if service else f" {_downtime_note(context.survey.services(name))}."
-        confirm(f"Replace {name} on {target.name} with the backup?{downtime}", yes)
-        started_at = time.monotonic()
-        with open_backup_for_reading(file) as content:
-            if service:
-                _restore_dump(context, placement, service, content)
-            else:
-                operations.restore_volume(context, placement, target.name, content)
-        print_message(f"{name}: restored on {target.name}")
-        _wait_for_services(context, name, started_at)
+        if file:
+            with open_backup_for_reading(file) as content:
+                result = _run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
+        else:
+            result = _run_restore(context, prepare_from_repository(context, name, at=at, host=host, destination=from_), yes)
+    if json:
+        print_json(result)
 
 
-def _restore_dump(context: VolumeContext, placement: Placement, service: Service, content: Iterator[bytes]) -> None:
-    from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
-    from . import operations
+def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
+    """Run `volume.restore NAME` as a step of another command, which must not hold the cluster lock."""
+    from .restore import prepare_from_repository
 
-    def wait() -> bool:
-        timeout = SERVICE_READY_TIMEOUT + context.survey.start_period(placement.name)
-        # The restore command runs inside the instance, so another host's router must not make it revert.
-        return wait_until_converged(context.fleet, {service.name}, timeout, print_message, lambda _: True, routed=False)
+    with _open_context(inventory, f"volume.restore {name}", name) as context:
+        _run_restore(context, prepare_from_repository(context, name, host=host), yes)
 
-    operations.restore_with_command(context, placement, service, content, wait)
+
+def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
+    """Prompt, restore and wait for the services. Return the record for `--json`."""
+    from .restore import finish_restore, restore_volume
+    from .restore_plan import describe_loss, has_current_data, missing_companions
+
+    name, survey, stopped_at = plan.placement.name, context.survey, None
+    if plan.backup:
+        print_message(f"{name}: {plan.backup.describe(time.time())}")
+    if not plan.is_in_place:
+        print_message(describe_loss(survey, plan.placement, plan.backup))
+        for warning in plan.warnings:
+            print_message(f"warning: {warning}")
+        is_serving = has_current_data(survey, name) and plan.placement.hold is None
+        downtime = f" {_downtime_note(survey.services(name))}." if is_serving else ""
+        confirm(f"Restore {name} on {plan.host}?{downtime}", yes)
+        held_at = restore_volume(context, plan, content)
+        stopped_at = held_at if is_serving else None
+    print_message(f"{name}: {'already ' * plan.is_in_place}restored on {plan.host}")
+    missing = missing_companions(survey, name, plan.host)
+    for other in missing:
+        print_message(f"its services also need {other}: inv volume.restore {other} --host {plan.host}")
+    if not missing:
+        _wait_for_services(context, name, stopped_at)
+    finish_restore(context, name)
+    return {"name": name, "host": plan.host, "backup": plan.backup and plan.backup.json(), "waiting_for": missing}
 
 
 @command(

@@ -32,8 +32,8 @@ class Placement:
         hold: Why the volume's services must not run now. None if they may.
         since: The Unix time at which the hold was set.
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
-        restoring: Set while a service's restore command is running, or after it was interrupted. The previous data is
-            in the copy NAME.RESTORING.
+        restoring: Set if an older release was interrupted while it loaded a dump into the volume itself. The previous data
+            is in the copy NAME.RESTORING.
         command: The command that set the hold.
         fenced: The hosts that may still run its services on a stale copy; see `fence`.
     """
@@ -56,8 +56,8 @@ class Placement:
     def incomplete_restore_hint(self) -> str:
         """How to finish or undo an incomplete restore. Empty otherwise."""
         return self.restoring and (
-            f"a restore is running or was interrupted: run it again, or revert to {self.name}.{self.restoring}: "
-            f"inv volume.move {self.name} {self.host}"
+            f"a restore was interrupted: run it again, or revert it: inv volume.backup {self.name}.{self.restoring} FILE, "
+            f"then inv volume.restore {self.name} FILE"
         )
 
 

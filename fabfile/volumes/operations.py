@@ -1,31 +1,28 @@
-"""Move, back up, restore and remove volumes.
+"""Hold, move and remove volumes.
 
 An operation first quiesces the volume: it takes the cluster lock, sets a hold, and waits until nothing on the host uses
 the data. If it is interrupted at any point, the recorded host still has a complete copy.
 See docs/development/operations.md.
-
-A service can define `backup` and `restore` commands in services.yml, so that a database is dumped instead of copied.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
-from ..common.errors import HostError, InputError, NexusError, RefusedError, parsing_host_data
+from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
-from ..config.model.service import Service, Services
+from ..config.model.service import Services
 from ..consul_client import lock
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
-from .backup_file import BackupReader, BackupWriter
-from .checks import LayoutFeature, LayoutFinding, VolumeChange, check_layout, parse_layout
+from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
 from .model import Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
 from .store import PlacementStore
-from .transfer import TransferProgress, copy_volume, run_restore_command, run_volume_script, unpack_volume
+from .transfer import TransferProgress, copy_volume, run_volume_script
 
 STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
 _POLL_INTERVAL = 0.5
@@ -67,22 +64,28 @@ class VolumeContext:
 
         A host that is dead or no longer in hosts.yml is not contacted.
         """
-        remote = self.fleet[placement.host] if placement.host in self.survey.free else None
-        users = VolumeUsers(self.survey.services(placement.name), self.survey.stop_timeout(placement.name))
-        with lock.renewing_cluster_lock(self.servers, self.command) as holder:
-            reason = f"{self.command} ({holder.owner})"
-            with hold_volume(
-                self.placements, replace(placement, command=self.command), remote, reason, users, self.report
-            ) as held:
-                yield held, holder.id
+        with (
+            lock.renewing_cluster_lock(self.servers, self.command) as holder,
+            self.hold(placement, holder, wait=placement.host in self.survey.free) as held,
+        ):
+            yield held, holder.id
+
+    def hold(self, placement: Placement, holder: lock.LockHolder, *, wait: bool) -> AbstractContextManager[Placement]:
+        """Hold the volume under the cluster lock of `holder`. With `wait`, its host must confirm that it is unused."""
+        remote, users = self.fleet[placement.host] if wait else None, self.users(placement.name)
+        reason = f"{self.command} ({holder.owner})"
+        return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
+
+    def users(self, name: str) -> VolumeUsers:
+        return VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
 
 
 def require_safe_layout(context: VolumeContext, name: str, host: str, change: VolumeChange) -> None:
     """Raise RefusedError if a mount or a symlink on the host makes the change unsafe."""
-    check_layout(name, host, _fetch_layout(context, name, host), change)
+    check_layout(name, host, fetch_layout(context, name, host), change)
 
 
-def _fetch_layout(context: VolumeContext, name: str, host: str) -> list[LayoutFinding]:
+def fetch_layout(context: VolumeContext, name: str, host: str) -> list[LayoutFinding]:
     with parsing_host_data(host, f"the layout of {name}"):
         return parse_layout(run_volume_script(context.fleet[host], "layout", name, repeat=True))
 
@@ -114,16 +117,18 @@ def move_volume(context: VolumeContext, placement: Placement, host: str) -> None
     """Copy the volume to the host, verify the copy, and update the placement. The old copy is renamed and retained."""
     source, target, name = context.fleet[placement.host], context.fleet[host], placement.name
     with context.quiesce(placement) as (held, copy_id):
-        with _staging_area(target, name):
+        with staging_area(target, name):
             copy_volume(source, target, name, copy_id, TransferProgress(context.survey.size(placement), context.report))
             context.report(f"{name}: copied; verifying checksums")
             _verify_copy(source, target, name, copy_id)
             if usage := find_volume_users(source, name, context.survey.services(name)):
                 raise HostError(source.host.name, f"{name} came into use during the copy: {usage}", "inv events")
+            if host in placement.fenced:
+                wait_until_unused(target, name, context.users(name), context.report)
             run_volume_script(target, "commit", name, copy_id, old_copy_suffix("moved"))
         context.placements.write(held, host, None)
         context.report(f"{name}: now placed on {host}")
-        _rename_old_copies(context, name, [source])
+        rename_old_copies(context, name, [source])
 
 
 def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Placement:
@@ -143,81 +148,18 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
 def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
     """Clean up after an interrupted command, leaving the volume on its recorded host. Return whether that was needed."""
     stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host != placement.host]
-    rolled_back = roll_back_restore(context, placement.name)
     with lock.renewing_cluster_lock(context.servers, context.command):
         held = (
             context.placements.write(placement, placement.host, None)
             if not placement.index
             else release_hold(context.placements, placement.name)
         )
-        _rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
+        rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
         for_each_host(
             (r for r in context.fleet if r.host.name in context.survey.free),
             lambda r: run_volume_script(r, "clean", placement.name),
         )
-    return bool(held or stale_hosts or rolled_back)
-
-
-def roll_back_restore(context: VolumeContext, name: str) -> bool:
-    """Undo an incomplete restore by a service's restore command. Return whether there was one."""
-    placement = context.placements.get(name)
-    if placement is None or not placement.restoring:
-        return False
-    with context.quiesce(placement) as (held, _):
-        run_volume_script(context.fleet[placement.host], "back", name, placement.restoring, old_copy_suffix("failed"))
-        context.placements.write(replace(held, restoring=""), placement.host, None)
-    context.report(f"{name}: reverted to the previous data")
-    return True
-
-
-def back_up_volume(
-    context: VolumeContext, placement: Placement, write: Callable[[bytes], object], live: bool
-) -> TransferProgress:
-    """Write the volume's files as tar.gz with a checksum trailer. With `live`, the services keep running."""
-    progress = TransferProgress(context.survey.size(placement), context.report)
-    writer = BackupWriter(write, progress)
-    for finding in _fetch_layout(context, placement.name, placement.host):
-        if finding.feature is LayoutFeature.MOUNT:
-            context.report(
-                f"warning: the backup includes the mount {finding.path}; a restore writes its files into the volume"
-            )
-    if live:
-        if not writer.write_volume(context.fleet[placement.host], placement.name):
-            context.report("files changed during the backup, so a database may not start from it; try without --live")
-    else:
-        with context.quiesce(placement):
-            if not writer.write_volume(context.fleet[placement.host], placement.name):
-                raise HostError(
-                    placement.host, f"{placement.name} was modified during the backup", "find the writer: inv volume.list"
-                )
-    return progress
-
-
-def restore_volume(context: VolumeContext, placement: Placement, host: str, content: Iterable[bytes]) -> None:
-    """Restore a backup on the host and place the volume there. Existing data is renamed and retained.
-
-    Raises:
-        InputError: The backup is incomplete or corrupt. Nothing was changed.
-    """
-    target, name, backup = context.fleet[host], placement.name, BackupReader(content)
-    require_safe_layout(context, name, host, VolumeChange.REPLACE)
-    with context.quiesce(placement) as (held, copy_id):
-        with _staging_area(target, name):
-            try:
-                unpack_volume(target, name, copy_id, backup)
-            except HostError as error:
-                if target.is_disconnected or "No space" in error.message:
-                    raise
-                raise InputError([f"the backup cannot be unpacked: {error.message}"], "nothing was changed") from error
-            if backup.kind != "volume":
-                raise InputError(
-                    ["the backup is incomplete or corrupt, or was not written by volume.backup"],
-                    "nothing was changed",
-                )
-            for line in run_volume_script(target, "commit", name, copy_id, old_copy_suffix("replaced")):
-                if line.startswith("kept "):
-                    context.report(f"the previous data is saved as {line[5:]}; inv volume.remove {line[5:]} deletes it")
-        context.placements.write(replace(held, restoring=""), host, None)
+    return bool(held or stale_hosts)
 
 
 def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement: Placement | None) -> None:
@@ -245,7 +187,7 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
 
 
 @contextmanager
-def _staging_area(target: Remote, name: str) -> Iterator[None]:
+def staging_area(target: Remote, name: str) -> Iterator[None]:
     """Delete staged copies of the volume before the block, and again if the block fails."""
     run_volume_script(target, "clean", name)
     try:
@@ -273,7 +215,7 @@ def _verify_copy(source: Remote, target: Remote, name: str, copy_id: str) -> Non
         )
 
 
-def _rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remote]) -> None:
+def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remote]) -> None:
     """Rename copies that are no longer active. If that fails, the next `volume.move` to the same host retries it."""
     for remote in remotes:
         try:
@@ -289,52 +231,6 @@ def _rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remo
 def old_copy_suffix(reason: str) -> str:
     """Return the timestamped suffix for a directory that is being renamed to an old copy."""
     return f"{reason}-{format_file_timestamp(time.time())}"
-
-
-def back_up_with_command(
-    context: VolumeContext, placement: Placement, service: Service, write: Callable[[bytes], object]
-) -> TransferProgress:
-    """Write the output of the service's `backup` command with a checksum trailer. The service keeps running."""
-    progress = TransferProgress(0, context.report)
-    BackupWriter(write, progress).write_command_output(context.fleet[placement.host], service.name, service.backup)
-    return progress
-
-
-def restore_with_command(
-    context: VolumeContext, placement: Placement, service: Service, content: Iterable[bytes], wait: Callable[[], bool]
-) -> None:
-    """Start the service with an empty volume, and pipe the backup into its `restore` command.
-
-    The previous data is retained, and is put back on failure. The placement records the name of that copy from before the
-    first rename until the end, so that a later command can finish or undo the restore.
-
-    Args:
-        wait: Waits until the service is running again, and returns False on timeout.
-
-    Raises:
-        HostError: The service did not start, or the command failed.
-    """
-    remote, name = context.fleet[placement.host], placement.name
-    require_safe_layout(context, name, placement.host, VolumeChange.REPLACE)
-    placement = placement if placement.restoring else replace(placement, restoring=old_copy_suffix("replaced"))
-    try:
-        with context.quiesce(placement):
-            run_volume_script(remote, "empty", name, placement.restoring, old_copy_suffix("failed"))
-        if not wait():
-            message = f"{service.name} did not start with an empty volume"
-            raise HostError(placement.host, message, f"inv service.logs {service.name}")
-        run_restore_command(remote, service.name, service.restore, BackupReader(content))
-    except BaseException:
-        try:
-            roll_back_restore(context, name)
-        except NexusError as error:
-            context.report(f"{name} is incomplete, and reverting to the previous data failed: {error.first_line}")
-            context.report(f"hint: run the same command again, or inv volume.move {name} {placement.host}")
-        raise
-    if current := context.placements.get(name):
-        context.placements.write(replace(current, restoring=""), current.host, current.hold)
-    copy = f"{name}.{placement.restoring}"
-    context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
 
 
 @contextmanager

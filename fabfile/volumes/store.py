@@ -1,6 +1,6 @@
 """Store volume placements in Consul, and discover the volumes on the hosts.
 
-Every write is a check-and-set, so concurrent changes are detected. Discovery also finds data that has no placement yet,
+A placement is written with check-and-set, to detect concurrent changes. Discovery also finds data that has no placement yet,
 because `destroy` left it behind or an operator copied it to a worker.
 """
 
@@ -9,9 +9,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.codec import to_data, try_decode
 
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import sanitize_line
@@ -31,6 +32,8 @@ from .model import (
     parse_volume_listing,
 )
 from .transfer import run_volume_script
+
+T = TypeVar("T")
 
 
 class PlacementStore:
@@ -87,6 +90,18 @@ class PlacementStore:
 def _fetch_placements(consul: Consul) -> dict[str, Placement]:
     entries = consul.kv.get(keys.VOLUMES, recurse=True)[1] or ()
     return {(placement := parse_placement(e["Key"], e["Value"], int(e["ModifyIndex"]))).name: placement for e in entries}
+
+
+def read_message(servers: Sequence[Remote], key: str, message_type: type[T]) -> T | None:
+    """Return the value of a KV key, or None if it is missing or corrupt."""
+    (entry,) = query_first_server(servers, lambda consul: [consul.kv.get(key)[1]])
+    return try_decode(message_type, entry["Value"]) if entry else None
+
+
+def write_message(servers: Sequence[Remote], key: str, message: object) -> None:
+    """Set a KV key, or delete it if `message` is None."""
+    method = "DELETE" if message is None else "PUT"
+    query_first_server(servers, lambda consul: [consul.request(method, f"/v1/kv/{key}", to_data(message))])
 
 
 def survey_volumes(

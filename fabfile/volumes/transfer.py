@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from queue import Full, Queue
 from threading import Event, Thread
@@ -21,7 +21,7 @@ from ..common.scripts import load_shell_script
 from ..config.inventory.registries import docker_auth_key, image_registry
 from ..config.model.image import LOCAL_IMAGE_REGISTRY
 from ..ssh.errors import command_error
-from ..ssh.execute import INTERACTIVE_LIMITS, CommandLimits
+from ..ssh.execute import CommandLimits
 from ..ssh.remote import Remote
 from .model import VolumeSurvey
 
@@ -54,22 +54,6 @@ def pack_volume(remote: Remote, name: str, on_chunk: Callable[[bytes], None]) ->
     if result.code not in (0, EXIT_FILE_CHANGED):
         raise _connection_lost_error(remote, result.connection_lost) or command_error(remote.host, result)
     return result.code == 0
-
-
-def run_backup_command(remote: Remote, service: str, argv: Sequence[str], on_chunk: Callable[[bytes], None]) -> None:
-    """Run a command in the service's container and stream its gzipped output to `on_chunk`. Raises HostError on failure."""
-    result = remote.run(
-        _script_argv("dump", service, *argv), [load_shell_script("volume").encode()], on_chunk=on_chunk, limit=_PACK_LIMIT
-    )
-    if result.code:
-        raise _connection_lost_error(remote, result.connection_lost) or command_error(remote.host, result)
-
-
-def run_restore_command(remote: Remote, service: str, argv: Sequence[str], content: Iterable[bytes]) -> None:
-    """Run a command in the service's container with the gunzipped `content` as input. Raises HostError on failure."""
-    result = remote.run(_script_argv("load", service, *argv), _prepend_script(content), limit=INTERACTIVE_LIMITS)
-    if result.code:
-        raise _connection_lost_error(remote, result.connection_lost) or command_error(remote.host, result)
 
 
 def unpack_volume(remote: Remote, name: str, copy_id: str, content: Iterable[bytes]) -> None:

@@ -14,12 +14,7 @@
 #        volume.sh ROOT aside NAME OLD   rename the volume to NAME.OLD; like commit, print `kept NAME.OLD` unless it was empty
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
-#        volume.sh ROOT empty NAME OLD FAILED   replace the volume with an empty directory and save it as NAME.OLD, or as
-#                                        NAME.FAILED if an interrupted restore has already created NAME.OLD
-#        volume.sh ROOT back NAME OLD FAILED    restore NAME.OLD if it exists; save the current content as NAME.FAILED
-#        volume.sh ROOT dump SERVICE PROGRAM [ARGUMENT...]   run PROGRAM in the service's container and gzip its output
-#        volume.sh ROOT load SERVICE PROGRAM [ARGUMENT...]   run PROGRAM there with the gunzipped stdin as its input
-# Names that start with a dot are temporary. Only `commit`, `aside`, `empty`, `back` and `drop` change a volume, by renaming it
+# Names that start with a dot are temporary. Only `commit`, `aside` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #
 # A volume that is a mount point cannot be renamed, so its entries are exchanged instead (see `exchange`). Incoming copies, and old
@@ -319,6 +314,7 @@ exchange() {
   refuse_mounts "$volumes/$1"
   resume_error="cannot resume the restore of $1: check $volumes/$1/$STORE, then delete $volumes/.exchange-$1"
   enter_store "$1" || fail "$resume_error"
+  # Only older releases record the phase `from:OLD`.
   case "$phase" in from:*) exists ".ready-$1" || mv -T "$1.${phase#from:}" ".ready-$1" ;; esac
   exists "$1.$suffix" || mkdir "$1.$suffix"
   { is_directory "$1.$suffix" && is_directory ".ready-$1"; } || fail "$resume_error"
@@ -349,32 +345,6 @@ aside() {
   fi
 }
 
-empty() {
-  require_replaceable "$1"
-  trap '' HUP INT TERM PIPE
-  if [ -n "$disk" ]; then
-    empty_disk "$@"
-    return
-  fi
-  if [ -e "$1.$2" ]; then
-    aside "$1" "$3"
-  else
-    [ -e "$1" ] || mkdir "$1"
-    mv -T "$1" "$1.$2"
-  fi
-  mkdir "$1"
-}
-
-empty_disk() {
-  open_store "$1"
-  delete ".ready-$1"
-  mkdir ".ready-$1"
-  chown --reference="$disk" ".ready-$1"
-  chmod --reference="$disk" ".ready-$1"
-  if exists "$1.$2" || exists "$volumes/$1.$2"; then new=$3; else new=$2; fi
-  activate "$1" "$new"
-}
-
 # `evict NAME COPY`: move an old copy off the disk if it fills at most half of the free space beside the volumes. Some
 # programs reject a data directory that has entries they do not know.
 evict() {
@@ -392,71 +362,12 @@ evict() {
   discard "$2" "$1"
 }
 
-back() {
-  if [ -n "$disk" ] && is_directory "$1.$2"; then
-    back_to_disk "$@"
-    return
-  fi
-  ! is_disk_missing "$1" || require_replaceable "$1" # the old copy may be on the missing disk
-  open_store "$1"
-  exists "$1.$2" || return 0 # it was never moved, or is already restored
-  require_replaceable "$1"
-  require_plain "$1.$2"
-  delete ".ready-$1"
-  trap '' HUP INT TERM PIPE
-  if [ -n "$disk" ]; then
-    # `clean` deletes .ready-NAME, so record the exchange before the only copy gets that name
-    ! exists "$1.$3" || fail "$1.$3 already exists"
-    journal "$1" "from:$2" "$3"
-    finish "$1"
-    printf 'kept %s\n' "$1.$3"
-  else
-    mv -T "$1.$2" ".ready-$1"
-    activate "$1" "$3"
-  fi
-}
-
-# Restore an old copy that `evict` moved off the disk.
-back_to_disk() {
-  require_replaceable "$1"
-  require_plain "$1.$2"
-  open_store "$1"
-  delete ".ready-$1" "$1.$2"
-  cp -aT "$volumes/$1.$2" ".ready-$1"
-  trap '' HUP INT TERM PIPE
-  activate "$1" "$3"
-  cd "$volumes"
-  discard "$1.$2" "$1"
-}
-
 # `discard PATH NAME`: rename before deleting, so that a partly deleted directory is never taken for a copy.
 discard() {
   require_plain "$1"
   delete ".removing-$2"
   [ ! -e "$1" ] || mv -T "$1" ".removing-$2"
   delete ".removing-$2"
-}
-
-dump() {
-  container=$(container_of "$1")
-  shift
-  exec 3>&1
-  # Exit with the program's exit code, not gzip's.
-  code=$({ { docker exec "$container" "$@" 4>&- && echo 0 >&4 || echo $? >&4; } | gzip -1 >&3 4>&-; } 4>&1)
-  exit "$code"
-}
-
-# Print the container of a service's only instance. It is not in slot 1 if the service once had several on this host.
-container_of() {
-  systemctl list-units --state=active --plain --no-legend --full "nexus-svc-$1.[0-9]*.service" |
-    awk -v name="nexus-svc-$1" 'NR == 1 { name = $1; sub(/\.service$/, "", name) } END { print name }'
-}
-
-load() {
-  container=$(container_of "$1")
-  shift
-  gzip -dc | docker exec -i "$container" "$@" >/dev/null
-  printf 'loaded\n'
 }
 
 drop() {
@@ -476,13 +387,13 @@ without_volumes() {
   verb=$1
   shift
   case "$verb" in
-    unpack | empty) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
+    unpack) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
     aside | drop | clean | layout) exit 0 ;;
     list)
       free_space "$root/var/lib"
       exit 0
       ;;
-    users | dump | load)
+    users)
       "$verb" "$@"
       exit 0
       ;;
@@ -508,11 +419,11 @@ main() {
     [ "$verb" != list ] || for each in "$@"; do finish "$each"; done
   fi
   case "$verb" in
-    commit | aside | empty | back | drop | clean)
+    commit | aside | drop | clean)
       "$verb" "$@"
       close_store "$name"
       ;;
-    list | layout | users | pack | unpack | sum | dump | load)
+    list | layout | users | pack | unpack | sum)
       exec 9>&-
       "$verb" "$@"
       ;;

@@ -139,8 +139,17 @@ _HOSTS = (
 
 _VOLUMES = (
     Entry("volume.list", "List volumes and their state", [""], {1: "a volume has a problem"}),
-    Entry("volume.backup", "Back up a volume to a file", ["pgdata pgdata.tar.gz", "uploads uploads.tar.gz --live"]),
-    Entry("volume.restore", "Restore a volume from a backup", ["pgdata pgdata.tar.gz"]),
+    Entry(
+        "volume.backup",
+        "Back up a volume now, to its repositories or a file",
+        ["pgdata", "pgdata pgdata.gz", "uploads uploads.tar.gz --live"],
+    ),
+    Entry("volume.backups", "List a volume's backups", ["pgdata"], {1: "a repository cannot be read"}),
+    Entry(
+        "volume.restore",
+        "Restore a volume from a backup",
+        ["pgdata --at '2026-01-31 09:30'", "pgdata --host w2", "pgdata pgdata.gz"],
+    ),
     Entry("volume.move", "Move a volume and its services to another host", ["pgdata w2"]),
     Entry("volume.remove", "Permanently delete a volume or an old copy", ["old-cache --host w1"]),
 )

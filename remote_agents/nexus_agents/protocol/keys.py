@@ -57,6 +57,7 @@ BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResul
 REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
 DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
 DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
+PENDING_RESTORES = "nexus/restores/"  # restores.PendingRestore
 REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
 BACKUP_HEALTH_INPUTS = (BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
 
@@ -229,6 +230,11 @@ def drill_assignment_key(host: str, volume: str) -> str:
 def drill_record_key(volume: str) -> str:
     """Return the key of a volume's `DrillRecord`."""
     return DRILL_RECORDS + volume
+
+
+def pending_restore_key(volume: str) -> str:
+    """Return the key of a volume's `PendingRestore`."""
+    return PENDING_RESTORES + volume
 
 
 def repository_status_key(volume: str, destination: str) -> str:

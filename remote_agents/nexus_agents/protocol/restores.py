@@ -46,3 +46,16 @@ class DrillRequest:
     spec: ServiceSpec
     load: tuple[str, ...] = ()  # the service's `restore` command
     own_host: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingRestore:
+    """An unfinished `volume.restore`, under `keys.pending_restore_key`. Only operators use it, and it has no secrets."""
+
+    options: tuple[str, ...]  # --at, --host and --from, as they were typed
+    at: float  # Unix seconds; when it was last written
+    host: str  # the target
+    destination: str
+    snapshot: SnapshotInfo
+    had_data: bool  # the volume's data was available when the restore began
+    committed: bool = False  # the target's directory has been replaced

@@ -46,7 +46,7 @@ class VolumePlacement:
 
     host: str = field(default="", metadata=wire(clean=_safe_name))  # empty if unknown
     hold: VolumeHold | None = field(default=None, metadata=wire(clean=_hold))
-    # Set during a restore and after an interrupted one: the suffix of the copy that has the previous data.
+    # Only older releases set it: the data is partly restored, and the copy with this suffix has the previous data.
     restoring: str = field(default="", metadata=wire(omit=True, clean=_safe_name))
     # The hosts that were unavailable when a restore replaced their copy. They may still run the volume's services.
     fenced: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True, skip_invalid=True))

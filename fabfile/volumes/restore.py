@@ -1,0 +1,207 @@
+"""Restore a volume: stage a complete copy while its services keep running, then commit it during a short hold.
+
+Nothing changes before the commit, which renames directories. The previous data is always retained.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import FailureReason, SnapshotKind, tag_value
+from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult, StoredBackup
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ..common.errors import InputError, RefusedError
+from ..common.formatting import sanitize_line
+from ..common.refusals import Refusal
+from ..consul_client import lock
+from ..health.capacity import Workload
+from ..health.queries import fetch_services_health
+from . import operations
+from .backup_file import BackupReader
+from .checks import VolumeChange, require_single_host
+from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
+from .host_runs import HostRunError, run_on_host
+from .model import Placement, named_volumes
+from .operations import VolumeContext
+from .repositories import list_backups, load_keyring
+from .restore_plan import Backup, can_resume, has_current_data, is_in_place, plan_restore, select_backup
+from .store import read_message, write_message
+from .transfer import check_matching_uids, pull_missing_images, run_volume_script
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restore:
+    """A restore that has passed its checks.
+
+    Attributes:
+        host: The target.
+        request: What the target stages. Its `copy_id` is set later.
+        pending: The record with which the same command resumes. None for a file.
+        is_in_place: An interrupted command has already committed it.
+    """
+
+    placement: Placement
+    host: str
+    request: StageRequest
+    pending: PendingRestore | None = None
+    is_in_place: bool = False
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def backup(self) -> Backup | None:
+        return Backup(self.pending.destination, self.pending.snapshot) if self.pending else None
+
+
+def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, host: str = "", size: int = 0) -> Restore:
+    """Check that a backup of `size` bytes can be restored. Changes nothing. Raises RefusedError or InputError."""
+    survey, workload = context.survey, fetch_services_health(context.servers).workload
+    placement, host = plan_restore(survey, context.fleet.cluster, workload, name, host=host, size=size)
+    spec, load = _dump_loader(context, workload, name) if kind is SnapshotKind.DUMP else (None, ())
+    operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
+    if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
+        check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
+    request, warning = StageRequest(copy_id="", kind=kind, spec=spec, load=load), fence_warning(survey, placement)
+    return Restore(placement=placement, host=host, request=request, warnings=(warning,) if warning else ())
+
+
+def _dump_loader(context: VolumeContext, workload: Workload, name: str) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Return the deployed service that loads a dump, and its `restore` command from services.yml."""
+    service = context.services.dump_service(name)
+    spec = workload.specs.get(service.name) if service else None
+    if service is None or spec is None or name not in named_volumes(spec):
+        raise RefusedError(
+            Refusal.NOT_CONFIGURED,
+            f"this backup is a dump, but no deployed service with a `restore` command uses {name}",
+            "deploy the service first, with its `backup` and `restore` commands: inv deploy",
+        )
+    return spec, tuple(service.restore)
+
+
+def prepare_from_repository(
+    context: VolumeContext, name: str, *, at: str = "", host: str = "", destination: str = ""
+) -> Restore:
+    """Select a backup, and check it like `prepare_restore`. The arguments are the options of `volume.restore`.
+
+    After an interruption, the same options select the same backup. A newer one would contain the data to be replaced.
+    """
+    require_single_host(context.survey, name)
+    keyring, options, now = load_keyring(context.fleet.cluster), (at, host, destination), time.time()
+    listing = list_backups(context, keyring, name, destination)
+    warnings = [f"cannot read {other}, which may have a newer backup: {error}" for other, error in listing.errors.items()]
+    pending = read_message(context.servers, keys.pending_restore_key(name), PendingRestore)
+    if pending and can_resume(pending, options, context.survey, name, now):
+        other = "now" if at == "latest" else "latest"
+        context.report(f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID")
+        if is_in_place(pending, context.survey, name):
+            placement, request = context.survey.placements[name], StageRequest(copy_id="", kind=SnapshotKind.FILES)
+            return Restore(placement=placement, host=pending.host, request=request, pending=pending, is_in_place=True)
+        at = pending.snapshot.id
+    backup = select_backup(name, listing, at, now)
+    snapshot = backup.snapshot
+    restore = prepare_restore(context, name, snapshot.kind or SnapshotKind.FILES, host=host, size=snapshot.size)
+    source = StoredBackup(credentials=keyring.credentials(backup.destination, name), snapshot=snapshot)
+    return replace(
+        restore,
+        request=replace(restore.request, source=source),
+        warnings=(*warnings, *_architecture_warnings(context, backup, restore.host), *restore.warnings),
+        pending=PendingRestore(
+            options=options,
+            at=now,
+            host=restore.host,
+            destination=backup.destination,
+            snapshot=snapshot,
+            had_data=has_current_data(context.survey, name),
+        ),
+    )
+
+
+def _architecture_warnings(context: VolumeContext, backup: Backup, host: str) -> list[str]:
+    written_on = tag_value(backup.snapshot.tags, "arch")
+    if backup.snapshot.kind is not SnapshotKind.FILES or not written_on:
+        return []
+    machine = context.fleet[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
+    warning = f"the files were written on {written_on}, but {host} is {machine}; a database's files may not be portable"
+    return [] if machine == written_on else [sanitize_line(warning)]
+
+
+def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[bytes] = ()) -> float:
+    """Stage and commit the backup. Return the monotonic time at which the services began to stop.
+
+    Args:
+        content: The chunks of a backup file, unless the backup is in a repository.
+
+    Raises:
+        InputError: The file is incomplete or corrupt. Nothing was changed.
+        HostError: A step failed. The volume has either all of its previous data or all of the backup.
+    """
+    name, target = restore.placement.name, context.fleet[restore.host]
+    with lock.renewing_cluster_lock(context.servers, context.command) as holder:
+        # The operator confirmed without the lock, and staging can take hours.
+        if (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
+            message = f"{name}: another process has changed its placement"
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, message, "run the same command again")
+        write_message(context.servers, keys.pending_restore_key(name), restore.pending)
+        if restore.host != restore.placement.host:
+            pull_missing_images(context.survey, name, target, context.report)
+        with operations.staging_area(target, name):
+            _stage(context, restore, holder.id, content)
+            stopped_at = time.monotonic()
+            _commit(context, restore, holder)
+        _retire_old_copy(context, restore)
+    return stopped_at
+
+
+def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iterable[bytes]) -> None:
+    name, request, file = restore.placement.name, replace(restore.request, copy_id=copy_id), BackupReader(content)
+    try:
+        result = run_on_host(context.fleet[restore.host], "stage", name, request, StageResult, context.report, file)
+    except HostRunError as error:
+        if request.source is None and error.failure.reason is FailureReason.DAMAGED:
+            hint = "nothing was changed; a dump must be restored from a file, not from stdin"
+            raise InputError([f"the backup cannot be unpacked: {error.message}"], hint) from error
+        if error.failure.reason is FailureReason.DAMAGED:  # resuming with this backup cannot succeed
+            finish_restore(context, name)
+        others = f"; inv volume.backups {name} lists other backups for --at" if request.source else ""
+        error.hint = f"{name} is unchanged; {error.hint}{others}"
+        raise
+    if request.source is None and file.kind is not request.kind:
+        problem = "the backup is incomplete or corrupt, or was not written by volume.backup"
+        raise InputError([problem], "nothing was changed")
+    for warning in result.warnings:
+        context.report(f"warning: {sanitize_line(warning)}")
+
+
+def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -> None:
+    placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
+    is_lost = needs_fence(context.survey, placement)
+    with context.hold(placement, holder, wait=not is_lost) as held:
+        is_fenced = is_lost and context.survey.services(name)
+        current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
+        if restore.host != placement.host:  # it may still run the services on a copy from before it was fenced
+            operations.wait_until_unused(target, name, context.users(name), context.report)
+        for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
+            copy = line.removeprefix("kept ")
+            context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
+        if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
+            committed = replace(restore.pending, committed=True, at=time.time())
+            write_message(context.servers, keys.pending_restore_key(name), committed)
+        context.placements.write(replace(current, restoring=""), restore.host, None)
+
+
+def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
+    name, old_host = restore.placement.name, restore.placement.host
+    if old_host == restore.host or old_host not in context.survey.free:
+        return
+    if needs_fence(context.survey, restore.placement):
+        stop_stale_copy(context.fleet[old_host], context.survey, name, operations.old_copy_suffix("moved"), context.report)
+    else:
+        operations.rename_old_copies(context, name, [context.fleet[old_host]])
+
+
+def finish_restore(context: VolumeContext, name: str) -> None:
+    """Record that the command has ended, so that the next one starts a new restore."""
+    write_message(context.servers, keys.pending_restore_key(name), None)

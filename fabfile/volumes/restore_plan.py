@@ -1,0 +1,212 @@
+"""Decide which backup to restore and where, and describe what that loses. This module does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Any
+
+from nexus_agents.protocol.backups import CLOCK_TOLERANCE, SnapshotInfo
+from nexus_agents.protocol.restores import PendingRestore
+from nexus_agents.protocol.timing import format_duration
+
+from ..common.errors import InputError, RefusedError
+from ..common.formatting import format_bytes, format_local_time, quote_value, sanitize_line
+from ..common.refusals import Refusal
+from ..config.model.cluster import Cluster
+from ..health.capacity import Workload, check_change_fits
+from .checks import free_space_errors, require_host, require_single_host, target_host_errors
+from .model import Placement, VolumeSurvey, colocated_volumes
+
+_SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
+_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+# After these many seconds, the same command starts a new restore.
+_RESUME_WINDOW = 86400.0
+_RESUME_WINDOW_COMMITTED = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A snapshot of a volume in one destination."""
+
+    destination: str
+    snapshot: SnapshotInfo
+
+    @property
+    def short_id(self) -> str:
+        return self.snapshot.id[:8]
+
+    def describe(self, now: float) -> str:
+        """Return a text such as `backup 1a2b3c4d in offsite, from 2026-01-31 09:30:00 (4 min ago, 1.2 GB)`."""
+        age, size = format_duration(max(0.0, now - self.snapshot.at)), format_bytes(self.snapshot.size)
+        taken = format_local_time(self.snapshot.at)
+        return f"backup {self.short_id} in {self.destination}, from {taken} ({age} ago, {size})"
+
+    def row(self) -> list[str]:
+        """Return the cells for `volume.backups`."""
+        taken, size = format_local_time(self.snapshot.at), format_bytes(self.snapshot.size)
+        return [self.short_id, taken, self.destination, str(self.snapshot.kind), size, sanitize_line(self.snapshot.host)]
+
+    def json(self) -> dict[str, Any]:
+        """Return the record for `--json`. Scripts rely on these keys."""
+        return {
+            "id": self.snapshot.id,
+            "at": self.snapshot.at,
+            "destination": self.destination,
+            "kind": self.snapshot.kind,
+            "size": self.snapshot.size,
+            "host": self.snapshot.host,
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class BackupListing:
+    """A volume's backups, oldest first, and the error of each destination that could not be read."""
+
+    backups: tuple[Backup, ...] = ()
+    errors: Mapping[str, str] = field(default_factory=dict)
+
+
+def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Backup:
+    """Return the backup with the ID `at`, or the newest one at or before the time `at`. Empty means now.
+
+    A backup that is dated in the future must be requested explicitly, or a wrong clock would hide all later ones.
+
+    Raises:
+        InputError: `at` is invalid.
+        RefusedError: There is no such backup.
+    """
+    if _SNAPSHOT_ID.fullmatch(at):
+        matches, which = [backup for backup in listing.backups if backup.snapshot.id.startswith(at)], f"with the ID {at}"
+    else:
+        limit = _parse_time(at, now)
+        # Whole seconds, so that a time that is copied from the list selects that backup.
+        matches = [backup for backup in listing.backups if int(backup.snapshot.at) <= limit]
+        which = f"at or before {format_local_time(min(limit, now))}"
+    if matches:
+        return matches[-1]
+    problem = f"found no backup of {name}"
+    if listing.backups:
+        problem += f" {which}; the oldest is from {format_local_time(listing.backups[0].snapshot.at)}"
+    unreadable = [f"cannot read {destination}: {error}" for destination, error in listing.errors.items()]
+    hint = f"inv volume.backups {name}" if listing.backups else "inv volume.list shows the volumes and their last backups"
+    raise RefusedError(
+        Refusal.VOLUME_BACKUP_NOT_FOUND,
+        "\n".join([problem, *unreadable]),
+        "see docs/runbook/backup-errors.md" if unreadable else hint,
+    )
+
+
+def _parse_time(text: str, now: float) -> float:
+    if text in ("", "now", "latest"):
+        return now + CLOCK_TOLERANCE
+    if re.fullmatch(r"([0-9]{1,6}[smhd])+", text):
+        return now - sum(int(count) * _SECONDS_PER_UNIT[unit] for count, unit in re.findall(r"([0-9]+)(.)", text))
+    try:
+        return datetime.fromisoformat(re.sub(r"(Z| UTC)$", "+00:00", text)).timestamp()
+    except (ValueError, OverflowError, OSError):
+        raise InputError(
+            [f"--at {quote_value(text)}: must be a time, an age or the ID of a backup"],
+            "for example --at '2026-01-31 09:30', --at 2h or --at 1a2b3c4d",
+        ) from None
+
+
+def has_current_data(survey: VolumeSurvey, name: str) -> bool:
+    """Return whether the volume's recorded host is reachable and has its directory."""
+    placement = survey.placements.get(name)
+    return placement is not None and survey.directory(name, placement.host) is not None
+
+
+def is_in_place(pending: PendingRestore, survey: VolumeSurvey, name: str) -> bool:
+    """Return whether services may already be writing to the restored data, which must then not be replaced again."""
+    if not (pending.committed and has_current_data(survey, name)):
+        return False
+    placement = survey.placements[name]
+    return placement.host == pending.host and placement.hold is None and not placement.restoring
+
+
+def can_resume(pending: PendingRestore, options: tuple[str, ...], survey: VolumeSurvey, name: str, now: float) -> bool:
+    """Return whether a command with these options continues the interrupted restore."""
+    if pending.options != options or pending.host not in survey.free:
+        return False
+    if is_in_place(pending, survey, name):
+        return now - pending.at < _RESUME_WINDOW_COMMITTED
+    # If the data was lost after a restore was abandoned, the operator needs the newest backup.
+    was_lost = pending.had_data and not has_current_data(survey, name)
+    return not was_lost and now - pending.at < _RESUME_WINDOW
+
+
+def plan_restore(
+    survey: VolumeSurvey, cluster: Cluster, workload: Workload, name: str, *, host: str = "", size: int = 0
+) -> tuple[Placement, str]:
+    """Return the volume's placement, which may be new, and the host to restore it on.
+
+    Args:
+        host: The target. The default is the volume's host, or a suitable worker if it has none in hosts.yml.
+        size: The uncompressed size of the backup in bytes.
+
+    Raises:
+        RefusedError: The volume's services cannot run on the target, or the operator must choose one.
+    """
+    require_single_host(survey, name)
+    placement = survey.placement(name) or Placement(name, "")
+
+    def check(target: str) -> None:
+        errors = target_host_errors(survey, name, require_host(cluster, target))
+        if target != placement.host:
+            errors += _relocation_errors(survey, workload, name, target)
+        if errors := errors or free_space_errors(survey.free_space(name, target), target, size):
+            raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(errors), "inv volume.list")
+        check_change_fits(workload, workload.with_volumes_on(target, colocated_volumes(survey.specs, name)))
+
+    if not host and placement.host and placement.host not in survey.unavailable:
+        host = placement.host
+    if host:
+        check(host)
+    else:
+        suitable = []
+        for candidate in sorted(survey.free, key=lambda other: (-survey.free[other], other)):
+            with suppress(RefusedError):
+                check(candidate)
+                suitable.append(candidate)
+        host = _choose_host(survey, cluster, placement, suitable)
+    return replace(placement, host=placement.host or host), host
+
+
+def _relocation_errors(survey: VolumeSurvey, workload: Workload, name: str, target: str) -> list[str]:
+    errors = [f"{target} is drained, so no service starts there"] if target in workload.drained else []
+    for other in colocated_volumes(survey.specs, name)[1:]:
+        if has_current_data(survey, other) and (host := survey.placements[other].host) not in (target, *survey.unavailable):
+            errors.append(f"{name} is used together with {other}, which is on {host}: restore it there, then move both")
+    return errors
+
+
+def _choose_host(survey: VolumeSurvey, cluster: Cluster, placement: Placement, suitable: list[str]) -> str:
+    """Choose a host, unless the current data may still exist: a short outage must not make a volume leave it behind."""
+    name = placement.name
+    choices = f"suitable: {', '.join(suitable)}" if suitable else "no worker is suitable now; --host HOST shows why"
+    hint = f"add --host HOST to choose where to restore it ({choices})"
+    if any(host.name == placement.host for host in cluster.hosts):
+        problem = f"{placement.host}, the host of {name}, {survey.unavailable[placement.host]}"
+        raise RefusedError(Refusal.HOST_UNREACHABLE, problem, hint)
+    if not suitable or not (placement.host or survey.services(name)):
+        raise RefusedError(Refusal.VOLUME_NOT_PLACED, f"{name} is not placed on a host yet", hint)
+    repository_hosts = {destination.host for destination in cluster.backups.values()}
+    return min(suitable, key=lambda host: host in repository_hosts)
+
+
+def missing_companions(survey: VolumeSurvey, name: str, host: str) -> list[str]:
+    """Return the other volumes that must be restored on the host before the services can start."""
+    others = (survey.placements.get(other) for other in colocated_volumes(survey.specs, name)[1:])
+    return [p.name for p in others if p and (p.host != host or p.hold is not None or not has_current_data(survey, p.name))]
+
+
+def describe_loss(survey: VolumeSurvey, placement: Placement, backup: Backup | None) -> str:
+    """Describe what happens to the data that is newer than the backup, which is None for a file."""
+    since = format_local_time(backup.snapshot.at) if backup else "the backup"
+    current = survey.directory(placement.name, placement.host)
+    retained = f"; the current data ({format_bytes(current.size)}) is retained on {current.host}" if current else ""
+    return f"changes to {placement.name} since {since} will be missing{retained}"
