@@ -252,7 +252,11 @@ class InstanceHealth:
         if self.restarts and self.restarts.loop and not self.current:
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
-        return blocked and self.wait_reason not in (WaitReason.VOLUME_IN_USE, WaitReason.NETWORK_NOT_READY)
+        return blocked and self.wait_reason not in (
+            WaitReason.VOLUME_IN_USE,
+            WaitReason.NETWORK_NOT_READY,
+            WaitReason.BACKUP,
+        )
 
 
 def summarize_places(labels: Iterable[str]) -> list[str]:

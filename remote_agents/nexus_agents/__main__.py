@@ -9,6 +9,8 @@
 - `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
 - `check`: the periodic drift check (`drift.check`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
+- `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
+- `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
 - `errand`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
@@ -30,6 +32,7 @@ AGENTS = (
     "backup-manager",
     "backup-server",
     "drill",
+    "backup-scheduler",
 )
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
 
@@ -89,6 +92,22 @@ def main(argv: list[str]) -> int:
         from .chaos import bad_release
 
         return bad_release.main(argv[1:])
+    if argv[:1] == ["backups"] and len(argv) > 2:
+        if argv[1] == "run" and len(argv) == 3:
+            from .backups.settings import restart_with_limits
+
+            restart_with_limits(*argv[1:])
+        from .backups import main as backups_main
+
+        return backups_main.main(argv[1:])
+    if argv[:1] == ["dump"] and len(argv) > 3:
+        from .backups import dump
+
+        return dump.main(argv[1:])
+    if argv[:1] == ["staging"] and len(argv) > 1:
+        from .backups import staging
+
+        return staging.main(argv[1:])
     if argv == ["errand"]:
         from .alerts import sender
 
@@ -96,7 +115,7 @@ def main(argv: list[str]) -> int:
     if len(argv) != 2 or argv[0] not in AGENTS:
         print(USAGE, file=sys.stderr)
         return 2
-    if argv[0] == "worker":
+    if argv[0] in ("worker", "backup-scheduler"):
         _import_http_without_tls()
     from .common.notify import read_token
     from .common.runtime import exit_on_thread_failure
@@ -138,6 +157,10 @@ def main(argv: list[str]) -> int:
         from .records import agent as records_agent
 
         return records_agent.main(settings, token)
+    if argv[0] == "backup-scheduler":
+        from .backups import scheduler
+
+        return scheduler.main(settings, token)
     if argv[0] == "metrics":
         from .metrics import agent as metrics_agent
 

@@ -128,13 +128,13 @@ class Restic:
         """Save a pending snapshot whose only top-level entry is `directory`, without its entry named `exclude`.
 
         Args:
-            parent: The snapshot with which files are compared to skip unchanged ones. The default is the latest.
-            timeout: In seconds. With a timeout, a locked repository is an error instead of a reason to wait.
+            parent: The snapshot with which files are compared to skip unchanged ones. Without it, all are read.
+            timeout: In seconds. It makes the upload urgent: it has no rate limit, and waits only briefly for a lock.
         """
         pattern = re.sub(r"[][*?\\]", r"\\\g<0>", str(directory / exclude))
-        args = [f"--host={PENDING_HOST}", "--group-by=paths", f"--exclude={pattern}"]
-        args += [f"--parent={parent}"] if parent else []
-        args += [_WAIT_FOR_PRUNE] if timeout is None else []
+        args = [f"--host={PENDING_HOST}", f"--exclude={pattern}"]
+        args += [f"--parent={parent}"] if parent else ["--force"]
+        args += [_WAIT_FOR_PRUNE] if timeout is None else ["--retry-lock=10s", "--limit-upload=0"]
         return self._backup([*args, "--", directory.name], tags, on_progress, cwd=directory.parent, timeout=timeout)
 
     def confirm(self, pending_id: str, host: str) -> SnapshotInfo:

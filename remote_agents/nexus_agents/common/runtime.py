@@ -14,7 +14,18 @@ from collections.abc import Callable
 from threading import Event, Lock, Thread
 from time import sleep
 
-__all__ = ["Event", "Lock", "Thread", "exit_on_thread_failure", "format_utc", "now", "on_stop_signal", "sleep", "wall_time"]
+__all__ = [
+    "Event",
+    "Lock",
+    "Thread",
+    "exit_on_thread_failure",
+    "format_utc",
+    "now",
+    "on_stop_signal",
+    "send_stop_signal",
+    "sleep",
+    "wall_time",
+]
 
 
 def now() -> float:
@@ -35,6 +46,11 @@ def format_utc(at: float) -> str:
 def on_stop_signal(stop: Callable[[], None]) -> None:
     """Call `stop` in the main thread when systemd stops the process."""
     signal.signal(signal.SIGTERM, lambda *_: stop())
+
+
+def send_stop_signal() -> None:
+    """Interrupt the main thread with the signal that `on_stop_signal` handles."""
+    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
 
 
 def exit_on_thread_failure() -> None:

@@ -29,7 +29,7 @@ class RunEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupRequest:
-    """`run`: back up to the policy's destinations. The result is a `BackupReport` of only those, and each can have failed."""
+    """`run`: back up to the policy's destinations. The result is a `BackupReport` of only those; each can have failed."""
 
     policy: BackupPolicy
     credentials: tuple[Credentials, ...] = ()  # if empty, the host requests them from the key service

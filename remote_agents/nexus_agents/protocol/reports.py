@@ -41,6 +41,7 @@ class WaitReason(StrEnum):
     """Why an instance is in the state WAITING."""
 
     VOLUME_IN_USE = "volume-in-use"  # resolves itself when the volume's previous user stops
+    BACKUP = "backup"  # it is stopped briefly while one of its volumes is backed up
     MISSING_INPUT = "missing-input"  # a secret, file, source or volume is not on the host
     ASSIGNMENT_UNCONFIRMED = "assignment-unconfirmed"  # a job run known only from the worker's disk
     STATE_NOT_WRITABLE = "state-not-writable"  # the start of a job run cannot be recorded

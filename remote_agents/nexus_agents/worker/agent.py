@@ -46,12 +46,14 @@ from .lifecycle import (
     Wait,
     evaluate,
     leave_unchanged,
+    stop_for_backup,
 )
 from .release_commands import ReleaseRunner
 from .reports import Reporter, service_reports
 from .resource_usage import CpuMeter, CpuUsage, ServiceStats
 from .unit_poll import UnitPoller
 from .units.service import RUNTIME_DIR
+from .volumes.backup_stops import BackupStops
 from .volumes.guards import VolumeHandover, VolumeHistory
 
 POLL_INTERVAL = 1.0  # seconds between reconciliations while nothing changes
@@ -106,6 +108,7 @@ class WorkerAgent:
         self._reporter = Reporter(consul, self._host)
         self._volumes = VolumeHistory(consul, self._host, self._changed)
         self._handover = VolumeHandover()
+        self._backup_stops = BackupStops(self._runtime_dir)
         self._releases = ReleaseRunner(consul, self._host, self._changed, self._start_blocker)
         self._job_runs = JobRunner(Path(settings["state"]) / "jobs.json", self._start_job_run, self._start_blocker)
         self._assignments_confirmed = False  # whether Consul has sent assignments since the agent started
@@ -201,6 +204,7 @@ class WorkerAgent:
             units, cpu_times, read_at = self._unit_poll.read(now())
             units = self._remove_stopped(units)
             self._handover.update(specs, {n: unit for n, unit in units.items() if n not in unreadable}, self._leaving)
+            self._backup_stops.update(specs, units, self._can_resume, self._handover.has_unassigned_user)
             pulls = self._releases.reconcile(systemd.list_pulls())
         except systemd.SystemdError as error:
             log(f"systemd is not responding; nothing was changed: {error}")
@@ -266,6 +270,9 @@ class WorkerAgent:
                 evaluations[name] = leave_unchanged(history, str(unreadable[name]))
             elif spec and spec.is_job_run:
                 evaluations[name] = self._job_runs.reconcile(spec, unit, pulls.get(name), self._assignments_confirmed)
+            elif spec and (note := self._backup_stops.note(spec)):
+                evaluations[name] = stop_for_backup(name, unit, history, now(), drain=self._drain(name, unit), note=note)
+                self._restarts.observe(name, evaluations[name])
             else:
                 evaluation = evaluate(
                     name,
@@ -276,12 +283,7 @@ class WorkerAgent:
                     now=now(),
                     pull=pulls.get(name),
                     blocker=self._start_blocker(spec) if spec and _needs_start(spec, unit) else None,
-                    drain=Drain(
-                        withdrawn_at=self._publisher.withdrawn_at(name),
-                        minimum=self._drain_time,
-                        timeout=self._drains.settings(name).timeout,
-                        open_requests=partial(self._drains.open_requests, name, unit),
-                    ),
+                    drain=self._drain(name, unit),
                     restart=name in restart_requests,
                 )
                 self._restarts.observe(name, evaluation)
@@ -292,6 +294,18 @@ class WorkerAgent:
         self._restarts.save()
         self._drains.update(specs, units, self._histories)
         return evaluations
+
+    def _drain(self, name: str, unit: Unit) -> Drain:
+        return Drain(
+            withdrawn_at=self._publisher.withdrawn_at(name),
+            minimum=self._drain_time,
+            timeout=self._drains.settings(name).timeout,
+            open_requests=partial(self._drains.open_requests, name, unit),
+        )
+
+    def _can_resume(self, spec: ServiceSpec) -> bool:
+        has_started = spec.instance not in self._histories or self._histories[spec.instance].passed
+        return has_started and not staging.start_blocker(spec, RUNTIME_DIR) and network.is_ready(spec)
 
     def _history(self, name: str, unit: Unit) -> InstanceHistory:
         """Return an instance's history. Restarts from before the agent started, and those by drills, are not failures."""
@@ -355,6 +369,7 @@ class WorkerAgent:
         except systemd.SystemdError as error:
             log(f"systemd is not responding: {error}")
             return
+        self._backup_stops.update({}, units, self._can_resume, lambda _: bool(units))
         self._checks.sync({}, units)
         if self._is_health_known():
             self._publish_health(units, {})
@@ -365,6 +380,8 @@ class WorkerAgent:
         index = self._assignments.index if self._assignments else 0
         if note := staging.start_blocker(spec, RUNTIME_DIR) or self._volumes.start_blocker(spec, index):
             return Wait(WaitReason.MISSING_INPUT, note)
+        if note := self._backup_stops.note(spec):
+            return Wait(WaitReason.BACKUP, note)
         if note := self._handover.start_blocker(spec):
             return Wait(WaitReason.VOLUME_IN_USE, note)
         if spec.address and (holder := self._address_holders.setdefault(spec.address, spec.instance)) != spec.instance:

@@ -83,7 +83,7 @@ class Step:
     - restart: restart the unit unchanged.
     - stop: stop the instance and remove its unit.
     - kill: kill a hung process, which systemd then restarts.
-    - pause: stop the instance and keep its unit, for a crash loop back-off or a change of address.
+    - pause: stop the instance and keep its unit, for a crash loop back-off, a backup or a change of address.
     """
 
     verb: Verb
@@ -209,6 +209,18 @@ def evaluate(
         reason = "assigned to this host" if unit.revision is None else f"the unit was {unit.active}"
         return Evaluation(started, Step("start", name, reason), True, *_starting_state(started))
     return _supervise(name, spec, history, passing, now)
+
+
+def stop_for_backup(name: str, unit: Unit, history: InstanceHistory, now: float, *, drain: Drain, note: str) -> Evaluation:
+    """Drain and stop an instance, so that the next `evaluate` starts it without delay. A crash loop keeps its back-off."""
+    step = None
+    if not unit.is_stopped and unit.active != "deactivating":
+        draining = _drain_then(Step("pause", name, note), unit, history, now, drain)
+        if (step := draining.step) is None:
+            return replace(draining, needs_pull=False)
+    paused_until = max(now, history.paused_until or now)
+    paused = replace(history, paused_until=paused_until, draining_since=None, critical_since=None, active_since=None)
+    return Evaluation(paused, step, False, InstanceState.WAITING, note, wait_reason=WaitReason.BACKUP)
 
 
 def leave_unchanged(history: InstanceHistory, error: str) -> Evaluation:

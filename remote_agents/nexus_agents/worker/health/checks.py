@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ...common.runtime import Event, Thread, now
+from ...protocol.codec import try_decode
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
 from ..instance_records import InstanceRecords
 from ..lifecycle import Unit
@@ -40,6 +41,12 @@ class _SavedCheck:
     check: Check
     pid: int
     passed: bool
+
+
+def read_passing(file: Path) -> set[str]:
+    """Return the instances that pass their check according to the file of `HealthChecks`, for another process."""
+    saved = try_decode(dict[str, _SavedCheck], file.read_bytes()) if file.exists() else None
+    return {name for name, check in (saved or {}).items() if check.passed}
 
 
 def build_check(spec: ServiceSpec, host_address: str) -> Check:

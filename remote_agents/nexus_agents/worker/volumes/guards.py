@@ -43,6 +43,10 @@ class VolumeHandover:
         self._volumes = {name: volumes for name, volumes in self._volumes.items() if name in self._leaving}
         self._volumes |= {name: set(specs[name].pinned_volumes) for name in current}
 
+    def has_unassigned_user(self, volume: str) -> bool:
+        """Return whether a stopping service may still write to the volume."""
+        return any(volume in self._volumes.get(name, {volume}) for name in self._leaving)
+
     def start_blocker(self, spec: ServiceSpec) -> str:
         """Return a message if a stopping service may still write to one of the spec's volumes, or an empty string."""
         volumes = set(spec.pinned_volumes)

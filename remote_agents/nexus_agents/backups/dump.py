@@ -1,0 +1,76 @@
+"""The `dump` subcommand: run a service's backup command in its instance, and copy the output to stdout.
+
+Usage, as root: `nexus-agents.pyz dump INSTANCE image|command PROGRAM [ARGUMENT...]`
+
+It exits with 0 only if the dump is complete. Otherwise it prints the cause as one line on stderr.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from typing import IO, Any, cast
+
+from ..common.runtime import Thread
+from ..protocol.backups import FailureReason
+from ..protocol.keys import instance_id
+from ..worker import systemd
+from ..worker.namespaces import instance_environment, make_enter_hook
+from .errors import BackupError
+
+_CHUNK_SIZE = 1 << 20
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run the subcommand and return its exit code."""
+    instance, kind, *command = argv
+    try:
+        if not (pid := _running_pid(instance)):
+            raise BackupError(FailureReason.DUMP_FAILED, f"{instance} is not running")
+        # The command must never inherit this environment, which has the repository's secrets.
+        if kind == "image":
+            copy_output(["/usr/bin/docker", "exec", instance_id(instance), *command], env={})
+        else:
+            copy_output(command, env=instance_environment(instance, pid), preexec_fn=make_enter_hook(pid))
+        # A program that handles SIGTERM can exit with 0, and so can `docker exec` when it loses its connection.
+        if _running_pid(instance) != pid:
+            raise BackupError(FailureReason.DUMP_FAILED, f"{instance} stopped during the dump")
+    except (BackupError, OSError, subprocess.SubprocessError, systemd.SystemdError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0
+
+
+def copy_output(argv: Sequence[str], **options: Any) -> None:
+    """Copy a command's output to stdout. Raises BackupError if it fails or prints nothing. `options` are for Popen."""
+    pipe = subprocess.PIPE
+    with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, text=False, **options) as process:
+        stdout, stderr = cast(IO[bytes], process.stdout), cast(IO[bytes], process.stderr)
+        errors: deque[bytes] = deque(maxlen=2)
+        reader = Thread(target=errors.extend, args=[iter(partial(stderr.readline, 1000), b"")], daemon=True)
+        reader.start()
+        first = b""
+        try:
+            while chunk := os.read(stdout.fileno(), _CHUNK_SIZE):
+                first = first or chunk
+                sys.stdout.buffer.write(chunk)
+            sys.stdout.buffer.flush()
+            code = process.wait()
+        finally:
+            process.kill()
+            stdout.close()
+        reader.join()
+    if code or not first:
+        problem = f"exited with code {code}" if code else "printed nothing"
+        text = first if first.startswith(b"OCI runtime exec failed") else b" ".join(errors)  # Docker prints that to stdout
+        detail = " ".join(text.decode(errors="replace").split())
+        raise BackupError(FailureReason.DUMP_FAILED, f"the backup command {problem}: {detail}".removesuffix(": "))
+
+
+def _running_pid(instance: str) -> int:
+    unit = systemd.list_units([instance])[0].get(instance)
+    return unit.pid if unit and unit.is_running else 0

@@ -1,0 +1,98 @@
+"""The `backups` subcommand: run one backup, restore or drill on this host.
+
+Usage, as root: `nexus-agents.pyz backups VERB VOLUME`. `protocol.backup_runs` describes the input and the output.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from ..common.consul import Consul, ConsulError
+from ..common.runtime import Thread, on_stop_signal, send_stop_signal, sleep
+from ..protocol.backup_runs import HEARTBEAT_INTERVAL, BackupRequest, ExportRequest, ExportResult, SnapshotList
+from ..protocol.backups import BackupReport, Credentials, Failure, FailureReason
+from ..protocol.codec import ProtocolError, decode, short_text
+from ..protocol.volumes import VOLUME_NAME
+from . import capture
+from .errors import BackupError
+from .progress import Progress
+from .restic import Restic
+from .runs import BackupRun, run_lock
+from .settings import load_settings
+from .source import Source
+
+
+def _run(volume: str, request: bytes, progress: Progress) -> BackupReport:
+    (settings, token), source = load_settings(), Source(volume)
+    _lower_priority()
+    with run_lock(source, progress):
+        run = BackupRun(source, settings, consul=Consul(token), token=token)
+        return run.run(decode(BackupRequest, request), progress) if request else run.scheduled(progress)
+
+
+def _export(volume: str, request: bytes, progress: Progress) -> ExportResult:
+    source = Source(volume)
+    with run_lock(source, progress):
+        result = capture.export(source, decode(ExportRequest, request), sys.stdout.buffer.write, progress)
+    sys.stdout.buffer.flush()
+    return result
+
+
+def _snapshots(_volume: str, request: bytes, _progress: Progress) -> SnapshotList:
+    restic = Restic(decode(Credentials, request))
+    restic.probe()
+    return SnapshotList(snapshots=tuple(snapshot for snapshot in restic.snapshots() if snapshot.kind))
+
+
+# Each takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
+_VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
+    "run": _run,
+    "export": _export,
+    "snapshots": _snapshots,
+}
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run a verb. Return 0 if it has a result, which can describe failures, and 1 after an error."""
+    verb, volume, *flags = argv
+    if verb not in _VERBS or not VOLUME_NAME.fullmatch(volume):
+        print(f"usage: nexus-agents.pyz backups {'|'.join(_VERBS)} VOLUME", file=sys.stderr)
+        return 2
+    progress = Progress()
+    on_stop_signal(_cancel)
+    if "--scheduled" not in flags:
+        Thread(target=_send_heartbeats, args=[progress], daemon=True).start()
+    try:
+        with open(0, "rb", buffering=0, closefd=False) as stdin:  # unbuffered, because data may follow the line
+            request = stdin.readline().strip()
+        progress.finish(_VERBS[verb](volume, request, progress))
+        return 0
+    except BackupError as error:
+        progress.finish(error=error.failure)
+    except (OSError, ConsulError, ProtocolError) as error:
+        progress.finish(error=Failure(detail=short_text(str(error))))
+    except SystemExit:
+        progress.finish(error=Failure(reason=FailureReason.INTERRUPTED, detail="it was stopped on the host"))
+    return 1
+
+
+def _cancel() -> None:
+    on_stop_signal(lambda: None)  # a second signal must not interrupt the cleanup
+    raise SystemExit(1)
+
+
+def _send_heartbeats(progress: Progress) -> None:
+    while progress.send():
+        sleep(HEARTBEAT_INTERVAL)
+    send_stop_signal()
+
+
+def _lower_priority() -> None:
+    """Yield to the services. The I/O priority follows the nice value."""
+    os.nice(10)
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")

@@ -1,0 +1,117 @@
+"""Run one backup of a volume to its repositories, and report it in Consul. Manual and scheduled runs both use this."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from ..common.consul import Consul, ConsulError
+from ..common.runtime import now, sleep, wall_time
+from ..protocol import keys
+from ..protocol.backup_runs import BackupRequest
+from ..protocol.backups import BackupPolicies, BackupReport, BackupResult, Failure, FailureReason, WorkerSettings
+from ..protocol.codec import ProtocolError, short_text, to_data, try_from_data
+from ..protocol.volumes import VolumePlacement
+from .capture import Capture
+from .errors import BackupError
+from .key_client import KeyServiceError, fetch_credentials
+from .progress import Progress
+from .restic import CACHE_DIR, Restic
+from .schedule import after_interruption, due_destinations, holds_volume, with_result
+from .source import Source
+
+REPORT_TIMEOUT = 30.0  # seconds; outlasts a Raft election
+
+
+@contextmanager
+def run_lock(source: Source, progress: Progress) -> Iterator[None]:
+    """Wait until no other backup of the volume runs. The kernel releases the lock if this process is killed."""
+    with open(source.lock_file, "ab") as file:
+        if source.is_backup_running():
+            progress.step("waiting for another backup of this volume")
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+class BackupRun:
+    """One run. Create it while holding the `run_lock`, which also protects the report. Raises ConsulError."""
+
+    def __init__(
+        self, source: Source, settings: WorkerSettings, *, consul: Consul, token: str, cache_dir: str = CACHE_DIR
+    ) -> None:
+        self._source, self._settings, self._consul, self._token, self._cache_dir = source, settings, consul, token, cache_dir
+        self._key = keys.backup_report_key(settings.host, source.volume)
+        self._report = try_from_data(BackupReport, consul.read(self._key)[1]) or BackupReport()
+        self._results: dict[str, BackupResult] = {}
+
+    def scheduled(self, progress: Progress) -> BackupReport:
+        """Record a killed run, and back up to the destinations that are due."""
+        policies = try_from_data(BackupPolicies, self._consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
+        if (policy := policies.volumes.get(self._source.volume)) is None:
+            return BackupReport()
+        self._report = after_interruption(policy, self._report)
+        if due := due_destinations(policy, self._report, wall_time()):
+            return self.run(BackupRequest(policy=replace(policy, destinations=due)), progress)
+        self._publish()
+        return BackupReport()
+
+    def run(self, request: BackupRequest, progress: Progress) -> BackupReport:
+        """Return the result for each destination. Raises BackupError if this host does not hold the volume."""
+        volume, host = self._source.volume, self._settings.host
+        placement = try_from_data(VolumePlacement, self._consul.read(keys.volume_key(volume), consistent=True)[1])
+        if not holds_volume(placement, host):
+            raise BackupError(FailureReason.OTHER, f"{volume} is not on {host}, or a move or restore has not finished")
+        started = wall_time()
+        self._report = replace(self._report, running_since=started)
+        self._publish()
+        try:
+            failure = self._capture(request, progress)
+            for name in request.policy.destinations:
+                if name not in self._results:
+                    self._record(name, BackupResult(at=started, failure=failure))
+        except SystemExit:  # a cancelled run is not a failure, but a crash is left for `after_interruption`
+            self._finish(timeout=0)
+            raise
+        self._finish(REPORT_TIMEOUT)
+        return BackupReport(results=self._results)
+
+    def _capture(self, request: BackupRequest, progress: Progress) -> Failure:
+        """Run the backup, and return the failure of any destination that is left without a result."""
+        policy, settings = request.policy, self._settings
+        try:
+            granted = request.credentials or fetch_credentials(settings, self._token, self._source.volume)
+            os.makedirs(self._cache_dir, mode=0o700, exist_ok=True)
+            repositories = [
+                Restic(credentials, binary=settings.restic, cache_dir=self._cache_dir, limit_kib=policy.limit_kib)
+                for name in policy.destinations
+                for credentials in granted
+                if credentials.destination == name
+            ]
+            Capture(self._source, policy, host=settings.host, progress=progress, on_result=self._record).run(repositories)
+        except KeyServiceError as error:
+            return Failure(reason=FailureReason.NO_KEY, detail=short_text(str(error)))
+        except (OSError, ProtocolError) as error:
+            return Failure(detail=short_text(str(error)))
+        return Failure(reason=FailureReason.NO_KEY, detail="the managers do not know this destination; run nexus deploy")
+
+    def _record(self, destination: str, result: BackupResult) -> None:
+        self._results[destination] = result
+        self._report = with_result(self._report, destination, result)
+        self._publish()
+
+    def _finish(self, timeout: float) -> None:
+        self._report = replace(self._report, running_since=None)
+        deadline = now() + timeout
+        while not self._publish() and now() < deadline:
+            sleep(1)
+
+    def _publish(self) -> bool:
+        """Return whether Consul stored the report. A backup is valid without it, so the run continues."""
+        try:
+            self._consul.put(f"/v1/kv/{self._key}", to_data(self._report))
+        except ConsulError:
+            return False
+        return True

@@ -1,0 +1,56 @@
+"""Decide when a volume's backup is due. This module does no I/O. Times are Unix seconds."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ..protocol.backups import CLOCK_TOLERANCE, BackupPolicy, BackupReport, BackupResult, Failure, FailureReason
+from ..protocol.volumes import VolumePlacement
+
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 60.0, 3600.0  # seconds
+MIN_STOP_RETRY_DELAY = 900.0  # after a failed attempt that stopped services
+
+
+def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
+    """Return whether the host has the volume's complete data, and no command is working on it."""
+    return placement is not None and placement.host == host and not placement.hold and not placement.restoring
+
+
+def due_destinations(policy: BackupPolicy, report: BackupReport, now: float) -> tuple[str, ...]:
+    """Return the destinations to back up to now, those that failed last time at the end.
+
+    A regular backup goes to all of them, so that they share one stop. A retry goes only to those that failed.
+    """
+    failed = {name for name, result in report.results.items() if result.failure}
+    due = [name for name in policy.destinations if _is_due(policy, report.results.get(name), now)]
+    return tuple(due if failed.issuperset(due) else sorted(policy.destinations, key=lambda name: name in failed))
+
+
+def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float) -> bool:
+    if last is None or last.at > now + CLOCK_TOLERANCE:  # the clock was set back
+        return True
+    if last.failure is None:
+        return now >= last.at + policy.every
+    # Waiting as long as it has been failing doubles the delay with each attempt.
+    failing_for = last.at - (last.snapshot.at + policy.every if last.snapshot else policy.since)
+    delay = max(failing_for, MIN_STOP_RETRY_DELAY if last.stopped_for else MIN_RETRY_DELAY)
+    return now >= last.at + min(policy.every, last.duration + min(delay, MAX_RETRY_DELAY))
+
+
+def with_result(report: BackupReport, destination: str, result: BackupResult) -> BackupReport:
+    """Add a result. A failure retains the snapshot of the last success."""
+    if result.snapshot is None and (last := report.results.get(destination)):
+        result = replace(result, snapshot=last.snapshot)
+    return replace(report, results={**report.results, destination: result})
+
+
+def after_interruption(policy: BackupPolicy, report: BackupReport) -> BackupReport:
+    """Close the report of a run that was killed: each destination that was due and has no new result has failed."""
+    if (started := report.running_since) is None:
+        return report
+    failure = Failure(reason=FailureReason.INTERRUPTED, detail="the backup was killed, or its host went down")
+    for name in policy.destinations:
+        last = report.results.get(name)
+        if last is None or (last.at < started and _is_due(policy, last, started)):
+            report = with_result(report, name, BackupResult(at=started, failure=failure))
+    return replace(report, running_since=None)

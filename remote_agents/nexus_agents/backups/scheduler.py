@@ -1,0 +1,107 @@
+"""The main loop of nexus-backup-scheduler, which starts this worker's due backups and assigned drills.
+
+Each run is a transient unit, which survives a restart of this agent. The schedule is derived from the reports in Consul, so
+it catches up after downtime and follows a volume to another host.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from ..common.consul import Consul, ConsulError, KvSnapshot
+from ..common.notify import log, notify, ping_watchdog
+from ..common.runtime import now, sleep, wall_time
+from ..protocol import keys
+from ..protocol.backups import BackupPolicies, BackupPolicy, BackupReport, DrillAssignment, DrillResult
+from ..protocol.codec import ProtocolError
+from ..protocol.volumes import VolumePlacement
+from ..worker.health.checks import read_passing
+from ..worker.units.service import AGENTS_COMMAND
+from .schedule import due_destinations, holds_volume
+from .settings import RUN_LIMITS
+from .source import Source
+
+POLL_INTERVAL = 5.0  # seconds
+MAX_BACKUPS = 2  # at a time; each needs about 150 MB, but one slow volume must not delay all others
+START_INTERVAL = 20.0  # seconds between attempts to start the same run
+READY_TIMEOUT = 300.0  # seconds that a due backup waits for its services to become healthy
+
+
+def start_unit(verb: str, volume: str) -> None:
+    """Start a run without waiting. It does nothing while the previous one is active, whose unit has the same name."""
+    settings = [*RUN_LIMITS, "OOMPolicy=continue", "TimeoutStopSec=30", "SyslogIdentifier=nexus-backup"]
+    argv = ["systemd-run", "--quiet", "--collect", "--no-block", f"--unit=nexus-backup-{verb}-{volume}.service"]
+    argv += [f"--description=Backup {verb} of volume {volume}", *(f"--property={setting}" for setting in settings)]
+    argv += [*AGENTS_COMMAND, "backups", verb, volume, "--scheduled"]
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
+    if result.returncode and "already" not in result.stderr:
+        log(f"cannot start the backup {verb} of {volume}: {result.stderr}")
+
+
+class Scheduler:
+    """Decides which runs to start on `host`. `source` locates a volume's files."""
+
+    def __init__(self, host: str, source: Callable[[str], Source] = Source) -> None:
+        self._host, self._source = host, source
+        self._due_since: dict[str, float] = {}
+        self._started_at: dict[tuple[str, str], float] = {}
+
+    def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str]]:
+        """Return the verb and the volume of each run. `now` is monotonic."""
+        self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
+        policies = (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes
+        running = {volume for volume in policies if self._source(volume).is_backup_running()}
+        due = [v for v, policy in policies.items() if v not in running and self._is_due(values, v, policy, unix_now)]
+        # The first poll only notes a due volume, so that the worker can receive its services after a move.
+        ready = [v for v, since in self._due_since.items() if v in due and self._is_ready(v, now - since)]
+        self._due_since = {v: at for v, at in self._due_since.items() if v in due}  # the longest wait comes first
+        self._due_since |= {volume: now for volume in due if volume not in self._due_since}
+        backups = [("run", volume) for volume in ready if ("run", volume) not in self._started_at]
+        drills = [("drill", volume) for volume in self._open_drills(values) if ("drill", volume) not in self._started_at]
+        runs = backups[: max(0, MAX_BACKUPS - len(running))] + drills
+        self._started_at |= dict.fromkeys(runs, now)
+        return runs
+
+    def _is_due(self, values: KvSnapshot, volume: str, policy: BackupPolicy, unix_now: float) -> bool:
+        if not holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
+            return False
+        report = values.get(BackupReport, keys.backup_report_key(self._host, volume)) or BackupReport()
+        return report.running_since is not None or bool(due_destinations(policy, report, unix_now))
+
+    def _is_ready(self, volume: str, waited: float) -> bool:
+        """A backup directly after a deploy, a move or a reboot would fail only because the service is still starting."""
+        if waited >= READY_TIMEOUT:
+            return True
+        source = self._source(volume)
+        try:
+            instances = {spec.instance for spec in source.instances() if not spec.is_job_run}
+        except ProtocolError:
+            return False
+        return source.exists() and instances <= read_passing(source.runtime_dir / "checks.json")
+
+    def _open_drills(self, values: KvSnapshot) -> Iterator[str]:
+        for volume, assignment in values.below(DrillAssignment, keys.drill_assignments_prefix(self._host)).items():
+            result = values.get(DrillResult, keys.drill_report_key(self._host, volume))
+            if result is None or result.id != assignment.id:
+                yield volume
+
+
+def main(settings: Mapping[str, Any], token: str) -> int:
+    """Run the agent until it is stopped."""
+    host, consul, values = settings["host"], Consul(token), KvSnapshot()
+    scheduler = Scheduler(host)
+    prefixes = keys.BACKUP_POLICIES, keys.VOLUMES, keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
+    notify("READY=1")
+    while True:
+        try:
+            values = KvSnapshot([e for prefix in prefixes for e in consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()], values)
+            for verb, volume in scheduler.runs_to_start(values, now(), wall_time()):
+                start_unit(verb, volume)
+        except ConsulError:
+            pass  # the status below reports it
+        except (OSError, subprocess.TimeoutExpired) as error:
+            log(f"cannot start a backup: {error}")
+        ping_watchdog(consul.connection_status.status())
+        sleep(POLL_INTERVAL)

@@ -1,0 +1,87 @@
+"""Keep a volume unchanged while it is read, and verify that it was."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from ..common.runtime import now, sleep, wall_time
+from ..protocol.backups import FailureReason
+from ..worker.volumes.backup_stops import StopRequest, writes_to
+from .errors import BackupError
+from .source import STORE, Source
+
+STOP_MARGIN = 120.0  # seconds, in addition to the services' own timeouts, in which a job or a start can finish
+SCAN_TIMEOUT = 120.0  # seconds to list the files
+# A write to a memory-mapped page updates the file's times only once per writeback, which takes about 30 seconds.
+WRITEBACK_MARGIN = 120.0
+_LEASE = 10.0  # seconds
+_POLL_INTERVAL = 0.05
+
+
+class ShortStop:
+    """One stop of a volume's services. Create it before any pass that reads the files while the services run.
+
+    Attributes:
+        recent_bytes: The size of the files that such a pass may have missed.
+        duration: The seconds for which the backup kept the services stopped, without their own stop and start.
+    """
+
+    def __init__(self, source: Source) -> None:
+        self._source, self._since = source, wall_time() - WRITEBACK_MARGIN
+        self.recent_bytes, self.duration = 0, 0.0
+
+    @contextmanager
+    def hold(self) -> Iterator[None]:
+        """Stop the services for the block, which must call `renew` to get time.
+
+        Raises:
+            BackupError: They did not stop, the time ran out, or another process changed the volume.
+        """
+        self._request = StopRequest(self._source.runtime_dir, self._source.volume, _LEASE)
+        with closing(self._request):
+            self._wait_until_stopped()
+            stopped_at = now()
+            try:
+                # restic skips a file with the same ctime, although its content can have changed after the first pass.
+                self._find_recent("-type", "f", "-execdir", "touch", "-c", "-h", "-a", "{}", "+")
+                before = self._list_recent()
+                self.recent_bytes = sum(int(line.split()[0]) for line in before)
+                yield
+                if self._list_recent() != before:
+                    raise BackupError(
+                        FailureReason.INCOMPLETE, "another process changed the volume while its services were stopped"
+                    )
+            finally:
+                self.duration = now() - stopped_at
+
+    def renew(self, seconds: float) -> None:
+        """Keep the services stopped for `seconds` from now. Raises BackupError if they may have started already."""
+        if self._request.has_expired:
+            raise BackupError(FailureReason.INTERRUPTED, "the backup stalled, so the services were started again")
+        self._request.renew(seconds + _LEASE)
+
+    def _wait_until_stopped(self) -> None:
+        writers = [spec for spec in self._source.instances() if writes_to(spec, self._source.volume)]
+        deadline = now() + STOP_MARGIN + max((spec.drain_timeout + spec.stop_timeout for spec in writers), default=0)
+        while not self._request.is_confirmed:
+            if now() >= deadline:
+                raise BackupError(
+                    FailureReason.OTHER,
+                    "cannot stop the volume's services: a job, a start or an update is in progress, or nexus-worker is down",
+                )
+            self.renew(0)
+            sleep(_POLL_INTERVAL)
+
+    def _list_recent(self) -> list[bytes]:
+        return sorted(self._find_recent("-printf", r"%s %i %C@\n").splitlines())
+
+    def _find_recent(self, *action: str) -> bytes:
+        self.renew(SCAN_TIMEOUT)
+        argv = ["find", ".", "-path", f"./{STORE}", "-prune", "-o", "-newerct", f"@{self._since:.0f}", *action]
+        # The exit code is ignored: the backup itself reports unreadable files, and read-only ones need no new ctime.
+        return subprocess.run(
+            argv, cwd=self._source.directory(), env={"PATH": os.defpath}, capture_output=True, check=False
+        ).stdout

@@ -1,0 +1,74 @@
+"""Find what a backup reads on this host: a volume's directory, or the output of a service's dump command."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..protocol.assignments import Assignment
+from ..protocol.backups import FailureReason
+from ..protocol.codec import decode
+from ..protocol.spec import ServiceSpec
+from ..worker.units.service import AGENTS_COMMAND, RUNTIME_DIR
+from ..worker.volumes.mounts import VOLUMES_DIR
+from .errors import BackupError
+
+STORE = ".nexus-ops"  # where volume.sh puts the copies of a volume that is a mount point
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A volume on this host. The other fields are the locations of the worker's files."""
+
+    volume: str
+    volumes_dir: Path = Path(VOLUMES_DIR)
+    runtime_dir: Path = Path(RUNTIME_DIR)
+    assignments_file: Path = Path("/var/lib/nexus-worker/orders.json")
+    agents_command: tuple[str, ...] = AGENTS_COMMAND
+
+    @property
+    def lock_file(self) -> Path:
+        return self.runtime_dir / f"{self.volume}.backup-lock"
+
+    def is_backup_running(self) -> bool:
+        """Return whether a process holds the lock on `lock_file`."""
+        try:
+            with open(self.lock_file, "rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except (FileNotFoundError, BlockingIOError) as error:
+            return isinstance(error, BlockingIOError)
+        return False
+
+    def exists(self) -> bool:
+        """Return whether the volume has been created. It reads only the parent directory, because a mount may hang."""
+        return self.volumes_dir.is_dir() and self.volume in os.listdir(self.volumes_dir)
+
+    def directory(self) -> Path:
+        """Return the resolved path. Raises BackupError if it lacks the data, whose backups an empty one would displace."""
+        path = self.volumes_dir / self.volume
+        if not path.is_dir():
+            raise BackupError(FailureReason.OTHER, f"{path} does not exist")
+        if (self.volumes_dir / f".exchange-{self.volume}").exists():
+            raise BackupError(FailureReason.OTHER, f"a restore of {self.volume} has not finished")
+        had_disk = (self.volumes_dir / f".disk-{self.volume}").exists()
+        if had_disk and not path.resolve().is_mount() and not set(os.listdir(path)) - {"lost+found"}:
+            raise BackupError(FailureReason.OTHER, f"{path} is no longer mounted")
+        return path.resolve()
+
+    def instances(self) -> list[ServiceSpec]:
+        """Return the assigned instances that mount the volume. Raises ProtocolError if the worker's file is corrupt."""
+        try:
+            specs = decode(Assignment, self.assignments_file.read_bytes()).services
+        except FileNotFoundError:
+            return []
+        return [spec for _, spec in sorted(specs.items()) if self.volume in spec.pinned_volumes]
+
+    def dump_argv(self, service: str, command: Sequence[str]) -> list[str] | None:
+        """Return the host command that prints a dump (see `dump`), or None if the service is stopped or is a job."""
+        for spec in self.instances():
+            if spec.name == service and not spec.is_job_run:
+                return [*self.agents_command, "dump", spec.instance, "image" if spec.image else "command", *command]
+        return None
