@@ -1,4 +1,4 @@
-"""The `chaos.*` commands: list, hold, unhold, heal, report, gameday, and one generated command per fault."""
+"""The `chaos.*` commands: list, hold, unhold, heal, report, gameday, restore-volume, and one command per fault."""
 
 from __future__ import annotations
 
@@ -223,6 +223,58 @@ def gameday(
         raise Exit(code=code)
 
 
+@command(
+    name="restore-volume",
+    positional=["name"],
+    help={
+        "name": "the volume, as shown by volume.list",
+        "host": "the worker that runs the copy (default: one that does not hold the volume, if possible)",
+        "from_": "use only this entry of `backups` in hosts.yml (default: the one with the newest backup)",
+        "dry_run": "show the backup, the worker and the check without running the drill",
+        "junit": DRILL_HELP["junit"],
+    },
+)
+def restore_volume(
+    c: Context,
+    name: str,
+    host: str = "",
+    from_: str = "",
+    dry_run: bool = False,
+    yes: bool = False,
+    json: bool = False,
+    junit: str = "",
+    inventory_: str = "",
+    debug: bool = False,
+) -> None:
+    """Restore a volume's newest backup into an isolated copy of its service, and run the service's check.
+
+    The copy has no network, and is deleted afterwards. The running service and its data are not touched.
+    """
+    from ..volumes.commands import open_context
+    from . import restore_drill
+
+    views.check_junit_path(junit)
+    with open_context(inventory_, f"chaos.restore-volume {name}", name) as context:
+        plan, cluster = restore_drill.prepare(context, name, host=host, destination=from_), context.fleet.cluster.name
+        if dry_run and json:
+            print_json(plan.json())
+        else:
+            views.show_rows(plan.rows(), stderr=not dry_run)
+        if dry_run:
+            return
+        confirm(f"Run this drill on {cluster}?", yes)
+        result = restore_drill.run(context, plan)
+    record = restore_drill.to_record(plan, result, cluster)
+    if json:
+        print_json(restore_drill.result_json(plan, result, record))
+    else:
+        print(f"{record.verdict}  {record.why}")
+    views.write_junit(junit, [record])
+    if code := views.drill_exit_code([record]):
+        print_message("hint: see docs/guides/test-restores.md")
+        raise Exit(code=code)
+
+
 def _hosts_with_role(cluster: Cluster, role: str) -> list[str]:
     hosts = [h.name for h in cluster.hosts if role in h.roles]
     if not hosts:
@@ -233,7 +285,7 @@ def _hosts_with_role(cluster: Cluster, role: str) -> list[str]:
 def build_chaos_collection() -> Collection:
     """Build the `chaos` command namespace."""
     namespace = Collection("chaos")
-    fixed_tasks = (list_, hold, unhold, heal, report, gameday)
+    fixed_tasks = (list_, hold, unhold, heal, report, gameday, restore_volume)
     tasks: list[Callable[..., Any]] = [*fixed_tasks, *(make_fault_task(fault) for fault in ALL_FAULTS.values())]
     for task in tasks:
         namespace.add_task(task)  # type: ignore[arg-type]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -86,12 +86,17 @@ def plan_json(plan: DrillPlan) -> dict[str, Any]:
 
 
 def show_plan(plan: DrillPlan, stderr: bool = True) -> None:
-    """Print the plan as a table, with its warnings highlighted."""
+    """Print the plan as a table."""
+    show_rows(plan_lines(plan), stderr)
+
+
+def show_rows(rows: Iterable[tuple[str, str]], stderr: bool) -> None:
+    """Print (label, text) rows, and highlight upper-case labels as warnings."""
     from rich.table import Table
     from rich.text import Text
 
     grid = Table.grid(padding=(0, 2, 0, 0))
-    for name, text in plan_lines(plan):
+    for name, text in rows:
         grid.add_row(Text(name, "bold red" if name.isupper() else "dim"), Text(substitute_program_name(text)))
     create_console(stderr).print(grid)
 

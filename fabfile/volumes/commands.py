@@ -28,7 +28,7 @@ _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
 
 @contextmanager
-def _open_context(inventory: str, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
+def open_context(inventory: str, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
     """Connect to the hosts and survey one volume, or all volumes if `name` is empty."""
     from ..ssh.fleet import Fleet
     from .checks import check_volume_name
@@ -73,7 +73,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     from ..health.queries import fetch_backup_health
     from .model import list_volume_states
 
-    with _open_context(inventory_, "volume.list") as context:
+    with open_context(inventory_, "volume.list") as context:
         states = list_volume_states(context.survey)
         health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
     scheduled = health.volumes if health else {}
@@ -115,7 +115,7 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
     from .checks import plan_move
     from .transfer import check_matching_uids, pull_missing_images
 
-    with _open_context(inventory_, f"volume.move {name} {host}", name) as context:
+    with open_context(inventory_, f"volume.move {name} {host}", name) as context:
         placements = plan_move(context.survey, context.fleet.cluster, name, host)
         placements = [
             _confirm_and_adopt(context, placement, host, yes) if context.survey.can_adopt(placement, host) else placement
@@ -195,7 +195,7 @@ def backup(
     if file:
         _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
         check_backup_target(file)
-    with _open_context(inventory_, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+    with open_context(inventory_, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
         if file:
             result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
         else:
@@ -287,7 +287,7 @@ def backups(
     """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
     from .repositories import list_backups, load_keyring
 
-    with _open_context(inventory_, f"volume.backups {name}", name) as context:
+    with open_context(inventory_, f"volume.backups {name}", name) as context:
         listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
     shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
     if json:
@@ -333,7 +333,7 @@ def restore(
     if file:
         _reject_with_file({"--at": at, "--from": from_}, file)
         size, kind = verify_backup(file)
-    with _open_context(inventory_, f"volume.restore {name}", name) as context:
+    with open_context(inventory_, f"volume.restore {name}", name) as context:
         if file:
             with open_backup_for_reading(file) as content:
                 result = _run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
@@ -347,7 +347,7 @@ def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: b
     """Run `volume.restore NAME` as a step of another command, which must not hold the cluster lock."""
     from .restore import prepare_from_repository
 
-    with _open_context(inventory, f"volume.restore {name}", name) as context:
+    with open_context(inventory, f"volume.restore {name}", name) as context:
         _run_restore(context, prepare_from_repository(context, name, host=host), yes)
 
 
@@ -387,7 +387,7 @@ def remove(c: Context, name: str, host: str = "", inventory_: str = "", yes: boo
     from . import operations
     from .checks import plan_removal
 
-    with _open_context(inventory_, f"volume.remove {name}", name) as context:
+    with open_context(inventory_, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""
         question = (

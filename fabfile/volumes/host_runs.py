@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import TypeVar
 
-from nexus_agents.protocol.backup_runs import ExportRequest, ExportResult, RunEvent
+from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest, ExportRequest, ExportResult, RunEvent
 from nexus_agents.protocol.backups import Failure, FailureReason
 from nexus_agents.protocol.codec import encode, from_data, try_decode
 
@@ -74,9 +74,15 @@ def run_on_host(
     return events.result(result_type, ended)
 
 
-def export_volume(remote: Remote, volume: str, request: ExportRequest, on_chunk: Callable[[bytes], None]) -> ExportResult:
+def export_volume(
+    remote: Remote,
+    volume: str,
+    request: ExportRequest | ConsulSnapshotRequest,
+    on_chunk: Callable[[bytes], None],
+    verb: str = "export",
+) -> ExportResult:
     """Stream a gzipped archive or dump to `on_chunk`, with backpressure. Raises the same errors as `run_on_host`."""
-    ended = remote.run([*_COMMAND, "export", volume], [encode(request) + b"\n"], on_chunk=on_chunk, limit=_EXPORT_LIMITS)
+    ended = remote.run([*_COMMAND, verb, volume], [encode(request) + b"\n"], on_chunk=on_chunk, limit=_EXPORT_LIMITS)
     events = _EventReader(remote, lambda _: None)
     for line in ended.stderr.splitlines():
         events.read(line)

@@ -4,10 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import SnapshotList
-from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, FailureReason, Keyring, SnapshotKind
+from nexus_agents.protocol.backups import (
+    CONSUL,
+    BackupPolicies,
+    BackupPolicy,
+    FailureReason,
+    Keyring,
+    SnapshotKind,
+    repository_name,
+)
 
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
@@ -20,6 +29,16 @@ from .host_runs import HostRunError, run_on_host
 from .operations import VolumeContext
 from .restore_plan import Backup, BackupListing
 from .store import read_message
+
+_MAX_PARALLEL_READS = 3  # each restic needs about 100 MB on the manager
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryContents:
+    """The backups of one volume or of Consul, oldest first, and the error of each unreadable destination."""
+
+    backups: list[Backup] = field(default_factory=list)
+    errors: dict[str, HostError] = field(default_factory=dict)
 
 
 def load_keyring(cluster: Cluster) -> Keyring:
@@ -56,23 +75,38 @@ def list_backups(context: VolumeContext, keyring: Keyring, name: str, only: str 
     """
     survey, configured = context.survey, context.fleet.cluster.backups
     manager = min(context.servers, key=lambda remote: remote.host.name in survey.dead)
-    backups, errors = list[Backup](), dict[str, str]()
+    hosts = {to: configured[to].host for to in select_destinations(list(configured), only, "--from")}
+    # Do not wait for restic's timeout.
+    errors = {to: f"{host} is down" for to, host in hosts.items() if host in survey.dead and host in survey.unreachable}
+    reachable = replace(keyring, destinations={to: keyring.destinations[to] for to in hosts if to not in errors})
+    contents = read_repositories(manager, reachable, [name])[name]
+    errors |= {to: error.first_line for to, error in contents.errors.items()}
+    return BackupListing(tuple(contents.backups), dict(sorted(errors.items())))
+
+
+def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -> dict[str, RepositoryContents]:
+    """Read the repositories of volumes, or of CONSUL, in all destinations of the keyring. A missing one is empty."""
+    contents = {name: RepositoryContents() for name in names}
 
     def read(destination: str) -> None:
-        host = configured[destination].host
-        if host in survey.dead and host in survey.unreachable:  # do not wait for restic's timeout
-            errors[destination] = f"{host} is down"
-            return
-        try:
-            found = run_on_host(manager, "snapshots", name, keyring.credentials(destination, name, admin=True), SnapshotList)
-        except HostError as error:
-            if not (isinstance(error, HostRunError) and error.failure.reason is FailureReason.MISSING):
-                errors[destination] = error.first_line
-            return
-        backups.extend(Backup(destination, s) for s in found.snapshots if s.kind in (SnapshotKind.FILES, SnapshotKind.DUMP))
+        for n, name in enumerate(names):
+            kinds = (SnapshotKind.CONSUL,) if name == CONSUL else (SnapshotKind.FILES, SnapshotKind.DUMP)
+            credentials = keyring.credentials(destination, name, admin=True)
+            try:
+                found = run_on_host(manager, "snapshots", repository_name(name), credentials, SnapshotList)
+                contents[name].backups.extend(Backup(destination, s) for s in found.snapshots if s.kind in kinds)
+            except HostError as error:
+                reason = error.failure.reason if isinstance(error, HostRunError) else None
+                if reason is FailureReason.UNREACHABLE:  # wait for only one timeout
+                    for other in names[n:]:
+                        contents[other].errors[destination] = error
+                    return
+                if reason is not FailureReason.MISSING:
+                    contents[name].errors[destination] = error
 
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(read, select_destinations(list(configured), only, "--from")))
-    # Of two backups of the same time, the one in the cluster comes last and is preferred: it costs no egress.
-    backups.sort(key=lambda backup: (backup.snapshot.at, bool(configured[backup.destination].host), backup.destination))
-    return BackupListing(tuple(backups), dict(sorted(errors.items())))
+    with ThreadPoolExecutor(_MAX_PARALLEL_READS) as pool:
+        list(pool.map(read, keyring.destinations))
+    for entry in contents.values():
+        # Of two backups of the same time, the one in the cluster comes last and is preferred: it costs no egress.
+        entry.backups.sort(key=lambda b: (b.snapshot.at, not keyring.destinations[b.destination].s3, b.destination))
+    return contents

@@ -13,11 +13,18 @@ from pathlib import Path
 
 from ..common.consul import Consul, ConsulError
 from ..common.runtime import Thread, on_stop_signal, send_stop_signal, sleep
-from ..protocol.backup_runs import HEARTBEAT_INTERVAL, BackupRequest, ExportRequest, ExportResult, SnapshotList
-from ..protocol.backups import BackupReport, Credentials, Failure, FailureReason
+from ..protocol.backup_runs import (
+    HEARTBEAT_INTERVAL,
+    BackupRequest,
+    ConsulSnapshotRequest,
+    ExportRequest,
+    ExportResult,
+    SnapshotList,
+)
+from ..protocol.backups import CONSUL_FILE, BackupReport, Credentials, Failure, FailureReason
 from ..protocol.codec import ProtocolError, decode, short_text
 from ..protocol.volumes import VOLUME_NAME
-from . import capture
+from . import capture, drill, staging
 from .errors import BackupError
 from .progress import Progress
 from .restic import Restic
@@ -48,11 +55,20 @@ def _snapshots(_volume: str, request: bytes, _progress: Progress) -> SnapshotLis
     return SnapshotList(snapshots=tuple(snapshot for snapshot in restic.snapshots() if snapshot.kind))
 
 
+def _consul_snapshot(_volume: str, request: bytes, _progress: Progress) -> ExportResult:
+    snapshot = decode(ConsulSnapshotRequest, request)
+    Restic(snapshot.credentials).dump(snapshot.id, f"/{CONSUL_FILE}", sys.stdout.buffer)
+    return ExportResult()
+
+
 # Each takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
 _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "run": _run,
     "export": _export,
     "snapshots": _snapshots,
+    "stage": staging.stage,
+    "drill": drill.drill,
+    "consul-snapshot": _consul_snapshot,
 }
 
 

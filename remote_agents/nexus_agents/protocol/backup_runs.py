@@ -45,6 +45,14 @@ class ExportRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ConsulSnapshotRequest:
+    """`consul-snapshot`: write a Consul snapshot from a repository to stdout. The result is an empty `ExportResult`."""
+
+    credentials: Credentials
+    id: str  # of the restic snapshot
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ExportResult:
     """The result of `export`."""
 

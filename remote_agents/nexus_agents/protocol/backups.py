@@ -251,6 +251,8 @@ class FailureReason(StrEnum):
     NO_BACKUP = "no-backup"
     LOAD_FAILED = "load-failed"
     CHECK_FAILED = "check-failed"
+    NO_SPACE = "no-space"  # on the host that restores
+    NO_MEMORY = "no-memory"  # for the isolated copy of a drill
     OTHER = "other"
 
 

@@ -26,6 +26,8 @@ def plan_drills(state: State, alive: Collection[str], now: float) -> Mapping[str
     if state.drills:
         (host, volume), assignment = next(iter(state.drills.items()))
         return _finish(state, host, volume, assignment, alive=host in alive, now=now)
+    if keys.DRILL_HOLD in state.values:
+        return {}
     due = [(_due_at(state, name, p.drill_every, now), name) for name, p in state.policies.volumes.items() if p.drill_every]
     for at, volume in sorted(due):
         if at <= now and (changes := _assign(state, volume, alive, now)):

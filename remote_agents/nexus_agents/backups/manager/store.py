@@ -16,7 +16,7 @@ from ...protocol.volumes import VolumePlacement
 from .retention import Ledger
 
 _WATCHED = (keys.PRIMARY_LOCK, keys.DESIRED, keys.VOLUMES, keys.BACKUPS)
-_INPUTS = (*_WATCHED, keys.ASSIGNMENTS, keys.HOST_REQUESTS, keys.STALE_REPORTS)
+_INPUTS = (*_WATCHED, keys.ASSIGNMENTS, keys.HOST_REQUESTS, keys.STALE_REPORTS, keys.DRILL_HOLD)
 WATCHED_PATHS = tuple(f"/v1/kv/{key}?keys" for key in _WATCHED)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import PurePosixPath
 
+DATABASE_SOCKET_DIRS = ("/run/postgresql", "/run/mysqld")  # the defaults of their clients
 # /run is replaced as a whole. InaccessiblePaths= would miss a socket that is created, or created again, after the service
 # has started: those of systemd, D-Bus, Docker, containerd, Consul and Caddy. It also hides nscd and systemd-resolved,
 # which would bypass the cluster's DNS server.
@@ -19,9 +20,7 @@ _VISIBLE_IN_RUN = (
     "/run/systemd/journal/dev-log",
     "/run/systemd/journal/socket",
     "/run/systemd/journal/stdout",
-    # Default sockets of database clients
-    "/run/postgresql",
-    "/run/mysqld",
+    *DATABASE_SOCKET_DIRS,
 )
 _HIDDEN = ("/etc/nexus", "/etc/consul.d", "/etc/caddy", "/usr/local/lib/nexus", "/var/log/caddy")
 _STATE = "/var/lib"

@@ -1,0 +1,208 @@
+"""Plan, run and evaluate `chaos.restore-volume`.
+
+It injects no fault, so it needs neither the runner nor the cluster lock. The worker runs the same code as for a scheduled
+drill, and the result is stored in the same place.
+"""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+from nexus_agents.protocol import backups, keys
+from nexus_agents.protocol.backups import DrillResult, FailureReason
+from nexus_agents.protocol.capacity import can_run_on, request_mb
+from nexus_agents.protocol.drills import Verdict
+from nexus_agents.protocol.restores import DrillRequest, StoredBackup
+from nexus_agents.protocol.spec import CheckKind, ServiceSpec
+from nexus_agents.protocol.timing import format_duration
+
+from ..common.errors import HostError, RefusedError
+from ..common.formatting import format_seconds, sanitize_line
+from ..common.refusals import Refusal
+from ..health.capacity import Workload
+from ..health.queries import fetch_services_health
+from ..volumes.checks import require_host, require_placement
+from ..volumes.host_runs import describe_failure, run_on_host
+from ..volumes.model import VolumeSurvey
+from ..volumes.operations import VolumeContext
+from ..volumes.repositories import fetch_policy, list_backups, load_keyring
+from ..volumes.restore_plan import Backup, select_backup
+from ..volumes.store import read_message, write_message
+from .verdict.record import DrillRecord, TimelineEvent
+
+NAME = "restore-volume"
+_INCONCLUSIVE = (FailureReason.NO_SPACE, FailureReason.NO_MEMORY, FailureReason.INTERRUPTED)  # not caused by the backup
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreDrill:
+    """A planned drill, whose copy runs on `host`."""
+
+    volume: str
+    host: str
+    request: DrillRequest
+
+    @property
+    def backup(self) -> Backup:
+        return Backup(self.request.source.credentials.destination, self.request.source.snapshot)
+
+    def limits(self) -> Iterator[str]:
+        """Yield the ways in which the drill differs from a real restore."""
+        spec = self.request.spec
+        if self.request.own_host:
+            yield f"{self.host} holds the volume, so this does not show that another host can restore it"
+        if not spec.is_job and spec.check.kind in (CheckKind.TCP, CheckKind.TTL):
+            yield f"the check does not read the data; give {spec.name} an `exec` or HTTP check that does"
+        if others := {v.source for v in spec.volumes if v.is_named or not v.read_only} - {self.volume}:
+            yield f"the copy does not have the data of {', '.join(sorted(others))}"
+        if spec.depends_on:
+            yield f"the copy cannot reach {', '.join(spec.depends_on)}, and fails if its check needs that"
+
+    def rows(self) -> Iterator[tuple[str, str]]:
+        """Yield the (label, text) rows that describe the plan."""
+        yield "drill", f"{NAME} {self.volume}"
+        yield "restores", self.backup.describe(time.time())
+        yield "target", f"a copy of {self.request.spec.name} on {self.host}, without a network"
+        yield "check", sanitize_line(_describe_check(self.request.spec))
+        yield from (("note", sanitize_line(limit)) for limit in self.limits())
+
+    def json(self) -> dict[str, Any]:
+        """Return the plan for `--json`. Scripts rely on these keys."""
+        return {
+            "drill": NAME,
+            "volume": self.volume,
+            "service": self.request.spec.name,
+            "host": self.host,
+            "own_host": self.request.own_host,
+            "backup": self.backup.json(),
+            "notes": list(self.limits()),
+        }
+
+
+def _describe_check(spec: ServiceSpec) -> str:
+    if spec.is_job:
+        return "the files are intact and not empty; the job does not run"
+    return {
+        CheckKind.EXEC: shlex.join(spec.check.command),
+        CheckKind.HTTP: f"GET {spec.check.path}",
+        CheckKind.TCP: f"port {spec.port} accepts connections",
+        CheckKind.TTL: "the process keeps running",
+    }[spec.check.kind]
+
+
+def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, holder: str, requested: str = "") -> str:
+    """Prefer a worker other than the volume's `holder`, then its architecture. Raises RefusedError if none is suitable."""
+
+    def obstacle(name: str) -> str:
+        host = workload.hosts.get(name)
+        if host is None or "worker" not in host.roles:
+            return "is not a deployed worker"
+        if name in survey.unavailable or name not in survey.free:
+            return survey.unavailable.get(name, "is not in the inventory")
+        if name in workload.drained:
+            return "is drained"
+        if name != holder and not spec.labels.items() <= host.labels.items():
+            return f"does not have the labels of {spec.name}"
+        if not can_run_on(spec.architectures, host.architecture):
+            return f"is {host.architecture}, on which {spec.name} cannot run"
+        if host.allocatable_mb is not None and (free := host.allocatable_mb - workload.requested_mb(name)) < request_mb(
+            spec
+        ):
+            return f"has {max(free, 0)} MiB of memory free, but the copy needs {request_mb(spec)} MiB"
+        return ""
+
+    names = [requested] if requested else sorted(name for name, host in workload.hosts.items() if "worker" in host.roles)
+    if not (suitable := [name for name in names if not obstacle(name)]):
+        lines = [f"cannot run a copy of {spec.name}", *(sanitize_line(f"{name} {obstacle(name)}") for name in names)]
+        raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), "omit --host" if requested else "inv add-worker ADDRESS")
+    architecture = workload.hosts[holder].architecture if holder in workload.hosts else None
+    return min(suitable, key=lambda name: (name == holder, workload.hosts[name].architecture != architecture))
+
+
+def prepare(context: VolumeContext, volume: str, *, host: str = "", destination: str = "") -> RestoreDrill:
+    """Select the backup and the worker. Changes nothing. Raises RefusedError or InputError."""
+    if host:
+        require_host(context.fleet.cluster, host)
+    keyring, holder = load_keyring(context.fleet.cluster), require_placement(context.survey, volume).host
+    health, policy = fetch_services_health(context.servers), fetch_policy(context.servers, volume)
+    if health.drill_hold:
+        raise RefusedError(Refusal.DRILLS_ON_HOLD, health.drill_hold, "inv chaos.unhold")
+    if policy is None or (spec := health.workload.specs.get(policy.service)) is None:
+        hint = "add `backup: {every: 10m, keep: 30d}` to the volume in services.yml, and deploy"
+        raise RefusedError(Refusal.NOT_CONFIGURED, f"{volume} has no scheduled backups", hint)
+    host = choose_worker(health.workload, context.survey, spec, holder, host)
+    listing = list_backups(context, keyring, volume, destination)
+    backup = select_backup(volume, listing, "", time.time())
+    for other, error in listing.errors.items():
+        context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
+    source = StoredBackup(credentials=keyring.credentials(backup.destination, volume), snapshot=backup.snapshot)
+    return RestoreDrill(volume, host, DrillRequest(source=source, spec=spec, load=policy.load, own_host=host == holder))
+
+
+def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
+    """Run the drill, and store a PASS or a FAIL in Consul. Raises HostError if that cannot be stored."""
+    result = DrillResult(
+        host=plan.host,
+        at=time.time(),
+        destination=plan.backup.destination,
+        snapshot=plan.backup.snapshot,
+        own_host=plan.request.own_host,
+    )
+    try:
+        reported = run_on_host(context.fleet[plan.host], "drill", plan.volume, plan.request, DrillResult, context.report)
+    except HostError as error:
+        return replace(result, failure=backups.Failure(reason=FailureReason.INTERRUPTED, detail=error.reason))
+    result = replace(result, duration=reported.duration, failure=reported.failure)  # the worker decides nothing else
+    if verdict_of(result) != "UNKNOWN":
+        key = keys.drill_record_key(plan.volume)
+        stored = read_message(context.servers, key, backups.DrillRecord) or backups.DrillRecord()
+        write_message(context.servers, key, stored.with_result(result))
+    return result
+
+
+def verdict_of(result: DrillResult) -> Verdict:
+    """Return PASS, FAIL, or UNKNOWN if the drill shows nothing about the backup."""
+    if result.failure is None:
+        return "PASS"
+    return "UNKNOWN" if result.failure.reason in _INCONCLUSIVE else "FAIL"
+
+
+def to_record(plan: RestoreDrill, result: DrillResult, cluster: str) -> DrillRecord:
+    """Return the result in the form of the other drills, for the exit code and JUnit."""
+    if result.failure:
+        why = f"{plan.volume} on {plan.host}: {describe_failure(result.failure)}"
+    else:
+        age = format_duration(_data_age(plan, result))
+        why = f"{plan.volume} was restored on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
+    return DrillRecord(
+        drill=NAME,
+        verdict=verdict_of(result),
+        began=result.at,
+        target=plan.volume,
+        hosts=(plan.host,),
+        cluster=cluster,
+        why=why,
+        recovered_s=None if result.failure else result.duration,
+        timeline=(TimelineEvent(result.duration, "note", why),),
+    )
+
+
+def result_json(plan: RestoreDrill, result: DrillResult, record: DrillRecord) -> dict[str, Any]:
+    """Return the plan and the result for `--json`. Scripts rely on these keys."""
+    return {
+        **plan.json(),
+        "verdict": record.verdict,
+        "why": record.why,
+        "reason": result.failure.reason.value if result.failure else None,
+        "began": result.at,
+        "duration_s": result.duration,
+        "data_age_s": _data_age(plan, result),
+    }
+
+
+def _data_age(plan: RestoreDrill, result: DrillResult) -> float:
+    return round(max(0.0, result.at - plan.backup.snapshot.at), 1)
