@@ -16,6 +16,7 @@ from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.reports import InstanceReport, WaitReason, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
@@ -96,3 +97,11 @@ def test_unmaintained_dns_records_raise_one_condition(
     }
     cluster = ClusterState(kv_snapshot(values), primary=PrimaryLock(host="m1", epoch=3))
     assert [condition.id for condition in dns_conditions(cluster, {"dns": 60})] == expected
+
+
+@pytest.mark.parametrize(("host", "failures", "is_down"), [("w1", 0, False), ("w1", 3, True), ("unassigned", 0, True)])
+def test_stop_for_a_backup_is_not_an_outage(host: str, failures: int, is_down: bool) -> None:
+    report = WorkerReport(services={"web": InstanceReport(revision="r1", wait_reason=WaitReason.BACKUP, failures=failures)})
+    values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.report_key(host): report}
+    cluster = ClusterState(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True}, passing={})
+    assert any(service_conditions(cluster, {"service_short": 60}, ["web"])) == is_down
