@@ -33,7 +33,7 @@ STALL_TIMEOUT = 3600.0  # without progress; a dump can prepare for a long time b
 # restic retries a request for 15 minutes, and doubles the delay each time. It is stopped at this delay, in seconds.
 MAX_RETRY_DELAY, MAX_PROBE_RETRY_DELAY = 20.0, 2.0
 _EXIT_TIMEOUT = 2.0  # seconds in which an interrupted restic can remove its lock
-_WAIT_FOR_PRUNE = "--retry-lock=30m"
+_WAIT_FOR_PRUNE = "--retry-lock=5m"  # the other destinations wait meanwhile, and the lock may be stale
 _ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "RESTIC_PROGRESS_FPS": "1",  # also ends restic with SIGPIPE soon after this process is killed
