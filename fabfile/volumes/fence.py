@@ -17,6 +17,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import WorkerReport
+from nexus_agents.protocol.spec import DesiredServices
 
 from ..common.errors import HostError
 from ..consul_client.api import Consul, query_first_server
@@ -84,22 +85,19 @@ def fence_warning(survey: VolumeSurvey, placement: Placement) -> str:
 
 
 def evaluate_fence(
-    values: Mapping[str, Any],
-    live: Collection[str],
-    placement: Placement,
-    services: Collection[str],
-    previous: FenceState,
+    values: Mapping[str, Any], live: Collection[str], placement: Placement, previous: FenceState
 ) -> FenceState:
     """Evaluate the fence around the placement's host.
 
     Args:
         values: Consul's decoded KV values by key.
         live: The hosts that are up.
-        services: The services that use the volume.
         previous: The last result. Its version is reused, so that later changes of the table do not prolong the wait.
     """
     host, network = placement.host, parse_network_health(values, live)
     assignment = try_from_data(Assignment, values.get(keys.assignment_key(host)))
+    desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+    services = [name for name, spec in desired.services.items() if placement.name in named_volumes(spec)]
     entries = network.table.services if network.table else {}
     if assignment and any(placement.name in named_volumes(spec) for spec in assignment.services.values()):
         return FenceState()
@@ -145,7 +143,7 @@ def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: 
     def observe(consul: Consul) -> FenceState:
         values = {str(entry["Key"]): decode_value(entry) for entry in fetch_kv_entries(consul)}
         live = live_hosts(consul.request("GET", "/v1/health/state/any?consistent"))
-        return evaluate_fence(values, live, placement, survey.services(placement.name), state)
+        return evaluate_fence(values, live, placement, state)
 
     while True:
         elapsed = time.monotonic() - started
