@@ -19,7 +19,7 @@ from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
-from ..health.capacity import Shortages, describe_shortages
+from ..health.capacity import Shortages, Workload, describe_shortages
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
 REMOVAL_DRAIN_REASON = "it leaves the cluster"  # same text as in 0.2.0; see protocol/legacy.py
@@ -42,6 +42,8 @@ class Removal:
         command: The command that removes the host, as typed. Empty means `host.remove`.
         per_host_volumes: Volumes of services with `replicas: all`, of which each worker has its own.
         shortages: The services that do not fit on the other workers.
+        backed_up: The volumes of a dead host that have scheduled backups.
+        restores: The host on which to restore each of them, if that was requested or is offered.
     """
 
     cluster: Cluster
@@ -58,6 +60,9 @@ class Removal:
     command: str = ""
     per_host_volumes: tuple[str, ...] = ()
     shortages: Shortages = field(default_factory=dict)
+    workload: Workload = field(default_factory=Workload, compare=False, repr=False)
+    backed_up: tuple[str, ...] = ()
+    restores: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def arguments(self) -> str:
@@ -100,18 +105,36 @@ def check_removal(removal: Removal) -> None:
         )
     if name in removal.quorum.healthy or name in removal.quorum.unhealthy:
         _check_quorum(removal, removal.quorum)
-    if removal.volumes and not removal.leave_volumes:
-        volumes = ", ".join(sorted(removal.volumes))
-        hint = (
-            "inv volume.restore restores it from a backup"
-            if removal.dead
-            else f"inv volume.move {min(removal.volumes)} HOST"
-        )
-        raise RefusedError(
-            Refusal.HOST_HAS_VOLUMES,
-            f"{name} has the data of {volumes}",
-            f"{hint}; to leave the data behind: --leave-volumes",
-        )
+    _check_volumes(removal)
+
+
+def _check_volumes(removal: Removal) -> None:
+    left = sorted(removal.volumes.keys() - removal.restores.keys())
+    if not left or removal.leave_volumes:
+        return
+    if removal.backed_up and not removal.restores:
+        hint = f"to restore the newest backup of {', '.join(removal.backed_up)}: --restore"
+    elif removal.dead:
+        hint = f"if you have a backup: inv volume.restore {left[0]} [FILE] --host HOST"
+    else:
+        hint = f"inv volume.move {left[0]} HOST"
+    raise RefusedError(
+        Refusal.HOST_HAS_VOLUMES,
+        f"{removal.host.name} has the data of {', '.join(left)}",
+        f"{hint}; to leave the data behind: --leave-volumes{' --restore' if removal.restores else ''}",
+    )
+
+
+def check_not_backup_destination(cluster: Cluster, host: Host) -> None:
+    """Raise RefusedError if `backups` names the host, because hosts.yml would be invalid without it."""
+    for name, destination in cluster.backups.items():
+        if destination.host == host.name:
+            raise RefusedError(
+                Refusal.HOST_HAS_BACKUPS,
+                f"{host.name} stores the backups of {name}, in {destination.path}",
+                f"first change or delete backups.{name} in {cluster.source.name}; "
+                "to take the existing backups along, see docs/guides/backup-host.md",
+            )
 
 
 def check_last_balancer(removal: Removal, public_services: Collection[str]) -> None:
@@ -217,9 +240,18 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
         yield "capacity", f"without {host.name}, {line}"
     fate = "is lost with it" if removal.dead else "stays on its disk"
     for volume, users in sorted(removal.volumes.items()):
-        yield "volume", f"{volume} {fate}; {_waiting_services_note(users)}"
+        if target := removal.restores.get(volume):
+            place = "the new machine" if target == host.name else target
+            yield "volume", f"{volume} is restored on {place} from its newest backup; later changes are lost"
+        else:
+            yield "volume", f"{volume} {fate}; {_waiting_services_note(users)}"
+    if removal.dead and removal.volumes and not removal.is_other_machine:
+        yield "power", "keep the old machine off: it cannot rejoin, and would run its services on stale data"
     for volume in removal.per_host_volumes:
         yield "volume", f"{volume} (replicas: all): this host's data {fate}, and is not copied to another host"
+    for name, destination in cluster.backups.items():
+        if destination.host == host.name:
+            yield "backups", f"{destination.path} {fate}, and {name} starts empty: see docs/guides/backup-host.md"
     if host.has_role("worker"):
         yield "data", "permanently deleted: the services' state directories, /var/lib/nexus-svc-*"
     if host.has_role("manager"):

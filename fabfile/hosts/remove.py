@@ -51,7 +51,7 @@ _AGENT_NAMES = (
     "nexus-balancer",
     "nexus-router",
     "nexus-alerts",
-    "nexus-records",
+    "nexus-records", "nexus-backup-server", "nexus-backup-manager", "nexus-backup-scheduler",
     "nexus-metrics",
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
@@ -101,6 +101,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         command,
         tuple(sorted({name for spec in specs for name in named_volumes(spec, "each")})) if host.has_role("worker") else (),
         shortages=shortages_without(health.workload, host.name),
+        workload=health.workload,
     )
 
 

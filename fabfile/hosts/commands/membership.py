@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -10,6 +12,7 @@ from invoke.exceptions import Exit
 
 from ...common.errors import HostError, InputError, RefusedError
 from ...common.formatting import quote_value
+from ...common.refusals import Refusal
 from ...config.model.cluster import ROLES, Cluster
 from ...console.command import command
 from ...console.inputs import load_inventory, load_with_services, select_hosts
@@ -18,6 +21,8 @@ from ...console.output import confirm, print_errors, print_message
 
 if TYPE_CHECKING:
     from ...config.model.service import Services
+    from ...ssh.fleet import Fleet
+    from ..checks import Removal
 
 
 _ADD_HELP = {
@@ -142,6 +147,7 @@ def _parse_labels(labels: list[str]) -> dict[str, str]:
     help={
         **_REMOVE_HELP,
         "dead": "the host is unreachable and permanently lost",
+        "restore": "with --dead: first restore its volumes on other workers, from their newest backups",
         "leave_volumes": "leave its volumes behind, which stops the services that use them",
         "allow_downtime": "stop services that cannot move; allow removing the only load balancer",
     },
@@ -150,6 +156,7 @@ def remove(
     c: Context,
     name: str,
     dead: bool = False,
+    restore: bool = False,
     leave_volumes: bool = False,
     allow_downtime: bool = False,
     dry_run: bool = False,
@@ -161,7 +168,7 @@ def remove(
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
     from ...ssh.fleet import Fleet
     from ...workspace.hosts_file import remove_host
-    from ..checks import check_last_balancer, check_remaining_capacity, check_removal
+    from ..checks import check_last_balancer, check_not_backup_destination, check_remaining_capacity, check_removal
     from ..remove import plan_removal, remove_from_cluster, show_removal
 
     cluster, services = _load_for_removal(inventory_)
@@ -169,8 +176,10 @@ def remove(
         _resume_removal(cluster, services, name, dry_run, yes)
         return
     host = cluster.host(name)
+    check_not_backup_destination(cluster, host)
     with Fleet(cluster) as fleet:
         removal = plan_removal(fleet, host, dead, leave_volumes)
+        removal = _with_restores(removal, services, restore=restore, yes=yes, is_replaced=False)
         check_removal(removal)
         if not allow_downtime:
             check_last_balancer(removal, [service.name for service in services if service.all_routes])
@@ -180,10 +189,29 @@ def remove(
         if dry_run:
             return
         confirm(f"Permanently remove {name} from {cluster.name}?", yes)
+        if removal.restores:
+            _restore_volumes(inventory_, removal.restores, yes)
+            removal = plan_removal(fleet, host, dead, leave_volumes)
+            check_removal(removal)  # the host may have returned in the meantime
         remove_from_cluster(fleet, removal, allow_downtime)
     remove_host(cluster.source, name)
     print_message(f"removed {name} from {cluster.source.name}")
     _finish_removal(*load_with_services(inventory_), name)
+
+
+def _with_restores(removal: Removal, services: Services, *, restore: bool, yes: bool, is_replaced: bool) -> Removal:
+    from ..lost_volumes import backed_up_volumes, plan_restores
+
+    backed_up, can_prompt = backed_up_volumes(removal, services), not yes and sys.stdin.isatty()
+    return plan_restores(removal, backed_up, requested=restore, can_prompt=can_prompt, is_replaced=is_replaced)
+
+
+def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> None:
+    """Restore each volume on its host. Unless `yes` is set, each prompt shows the age of the backup."""
+    from ...volumes import commands as volume_commands
+
+    for volume, host in restores.items():
+        volume_commands.restore_from_repository(inventory, volume, host=host, yes=yes)
 
 
 def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
@@ -240,6 +268,7 @@ def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
         "advertise": "the new value of `advertise`, if hosts.yml sets it",
         "public": "the new value of `public`, if hosts.yml sets it; separate several addresses with commas",
         "dead": "the old machine is unreachable and permanently lost",
+        "restore": "restore the volumes of a dead or reinstalled host from their newest backups",
         "leave_volumes": "leave the old machine's volumes behind, which stops the services that use them",
         "allow_downtime": "stop services that cannot move",
     },
@@ -253,6 +282,7 @@ def replace(
     advertise: str = "",
     public: str = "",
     dead: bool = False,
+    restore: bool = False,
     leave_volumes: bool = False,
     allow_downtime: bool = False,
     dry_run: bool = False,
@@ -265,7 +295,7 @@ def replace(
     from ...deploy.operations import DeployOptions, run_deploy
     from ...ssh.fleet import Fleet
     from .. import replace as hosts_replace
-    from ..checks import check_removal, removal_for_replacement
+    from ..checks import check_removal
     from ..drain import require_host
     from ..remove import plan_removal
 
@@ -285,7 +315,7 @@ def replace(
     command = " ".join(filter(None, ("host.replace", name, address)))
     with Fleet(cluster) as fleet:
         old = plan_removal(fleet, host, dead, leave_volumes, command)
-        removal = removal_for_replacement(old, new.ssh)
+        removal, restores = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
             hosts_replace.show_replacement(removal, new, edits)
@@ -302,3 +332,30 @@ def replace(
     run_deploy(cluster, services, cluster.hosts, options)
     hosts_replace.finish_replacement(cluster, services, old)
     print_message(f"{name} is now {new.ssh} and in service")
+    _restore_volumes(inventory_, restores, yes)
+
+
+def _plan_replacement(
+    fleet: Fleet, services: Services, old: Removal, address: str, *, restore: bool, yes: bool
+) -> tuple[Removal | None, Mapping[str, str]]:
+    """Return the old machine's removal (None if it is done), and the host of each volume that remains to be restored."""
+    from ...volumes.store import survey_volumes
+    from ..checks import removal_for_replacement
+    from ..lost_volumes import backed_up_volumes, unrestored_volumes
+
+    def remaining_restores() -> dict[str, str]:
+        is_offered = not (yes or old.leave_volumes) and sys.stdin.isatty()
+        if not (restore or is_offered) or not (volumes := backed_up_volumes(old, services)):
+            return {}
+        return dict.fromkeys(unrestored_volumes(survey_volumes(fleet, services)[0], old.host.name, volumes), old.host.name)
+
+    try:
+        removal = removal_for_replacement(old, address)
+    except RefusedError as error:
+        if error.reason is Refusal.NOTHING_TO_REPLACE and (restores := remaining_restores()):
+            return None, restores
+        raise
+    if removal is None:
+        return None, remaining_restores()
+    removal = _with_restores(removal, services, restore=restore, yes=yes, is_replaced=True)
+    return removal, removal.restores
