@@ -180,6 +180,39 @@ def clouds(c: Context, minutes: int = 30, report: str = "", yes: bool = False, d
         raise Exit(code=1)
 
 
+@command(
+    help={
+        **_HELP,
+        "megabytes": "the size of the database (default: 1000)",
+        "every": "seconds between scheduled backups (default: 60)",
+        "runs": "number of full and incremental backups per tool (default: 3)",
+    }
+)
+def backup(
+    c: Context,
+    megabytes: int = 1000,
+    every: int = 60,
+    runs: int = 3,
+    report: str = "",
+    yes: bool = False,
+    debug: bool = False,
+) -> None:
+    """Back up PostgreSQL to S3 under writes, destroy its host, and restore it. Replaces the lab, then removes it."""
+    from tests.bench import backup as bench_backup
+
+    require_linux(_ALTERNATIVE)
+    if megabytes < 1:
+        raise InputError([f"--megabytes: must be at least 1, not {megabytes}"], "--megabytes 1000")
+    if not 10 <= every <= 900:
+        raise InputError([f"--every: {every} is out of range (10-900)"], "--every 60")
+    count = _validate_runs(runs)
+    confirm("Replace the lab?", yes)
+    parts, goals_met = bench_backup.measure(megabytes, every, count, print_message)
+    _publish({"bench.backup": parts}, report)
+    if not goals_met:
+        raise Exit(code=1)
+
+
 @command()
 def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
     """Run the tests that record timings. Replaces the lab, then removes it."""
