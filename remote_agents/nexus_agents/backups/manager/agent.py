@@ -39,12 +39,14 @@ def repositories(state: State) -> list[tuple[str, str]]:
 
 
 def obsolete_keys(state: State) -> list[str]:
-    """Return the keys of repositories that no policy names anymore. The repositories themselves are never deleted."""
+    """Return the keys of repositories and volumes that no policy names anymore. Repositories are never deleted."""
     if state.policies.rejected:
         return []
     known = {name.partition("/")[::2] for name in state.values.names(keys.REPOSITORY_STATUS)}
     unused = sorted(known - set(repositories(state)))
-    return [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
+    drilled = [name for name in state.values.names(keys.DRILL_RECORDS) if name not in state.policies.volumes]
+    stale = [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
+    return [*stale, *map(keys.drill_record_key, drilled)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Assign the restore drills that are due, and record their results. This module is pure.
+"""Assign the restore drills that are due, and record their results.
 
 One drill runs at a time in the cluster, because its copy of the service uses memory that placement does not count.
 """

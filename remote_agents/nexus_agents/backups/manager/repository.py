@@ -12,7 +12,7 @@ from dataclasses import replace
 from ...common.notify import log
 from ...common.runtime import format_utc
 from ...protocol import keys
-from ...protocol.backups import CONSUL, Credentials, Failure, FailureReason, ManagerSettings, RepositoryStatus, SnapshotInfo
+from ...protocol.backups import CONSUL, Credentials, Failure, FailureReason, ManagerSettings, SnapshotInfo
 from ..errors import BackupError
 from ..restic import PENDING_HOST, Restic
 from . import consul_snapshots, retention
@@ -59,7 +59,7 @@ class RepositoryCheck:
         """Update the repository's status, and return False if the check should be repeated soon. Raises ConsulError."""
         self._ledger = self._store.ledger(self._volume, self._destination) or self._ledger
         if self._ledger.url not in ("", self._url):  # the destination now points elsewhere
-            self._status = RepositoryStatus()
+            self._status = replace(self._status, newest=None, count=0)
         try:
             self._list()
             failure = self._upload() if self._volume == CONSUL else None

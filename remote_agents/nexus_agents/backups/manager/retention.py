@@ -1,4 +1,4 @@
-"""Decide which backups to delete, and detect those that have disappeared. This module is pure.
+"""Decide which backups to delete, and detect those that have disappeared.
 
 A worker chooses the time of its snapshots. With `restic forget --keep-daily`, a compromised worker could therefore
 displace every good backup with forged ones. Here, the primary records the snapshots in a ledger as they appear:

@@ -1,0 +1,135 @@
+"""Tests for the scheduling of restore drills, and for the keys that a drill grants."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from nexus_agents.backups.key_client import KeyRefused
+from nexus_agents.backups.manager.agent import obsolete_keys
+from nexus_agents.backups.manager.drills import RETRY_INTERVAL, plan_drills
+from nexus_agents.backups.manager.key_service import granted_destinations
+from nexus_agents.backups.manager.store import State
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import (
+    BackupPolicies,
+    BackupPolicy,
+    DrillAssignment,
+    DrillResult,
+    Failure,
+    FailureReason,
+    RepositoryStatus,
+    SnapshotInfo,
+)
+from nexus_agents.protocol.hosts import Drain, Pause
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.spec import DesiredServices
+from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
+from tests.support.kv_snapshots import kv_snapshot
+from tests.support.messages import make_spec
+
+NOW, DAY = 1e9, 86400
+WORKER = ClusterHost(address="127.0.0.1", roles=("worker",), labels={"disk": "ssd"}, architecture="amd64")
+
+
+class Cluster:
+    """Volume `data` is on w1. The keyword arguments change w2."""
+
+    def __init__(self, **w2: Any) -> None:
+        policy = BackupPolicy(service="db", every=600, keep=DAY, destinations=("a", "b"), drill_every=DAY)
+        status = RepositoryStatus(newest=SnapshotInfo(id="1", at=NOW))
+        self.alive, self.now = {"w1", "w2"}, NOW
+        self.values: dict[str, object] = {
+            keys.BACKUP_POLICIES: BackupPolicies(volumes={"data": policy}),
+            keys.DESIRED_HOSTS: DesiredHosts(range="", hosts={"w1": WORKER, "w2": replace(WORKER, **w2)}),
+            keys.DESIRED_SERVICES: DesiredServices(
+                services={"db": make_spec("db", labels=WORKER.labels, architectures=("amd64",))}
+            ),
+            keys.volume_key("data"): VolumePlacement(host="w1"),
+            **{keys.repository_status_key("data", name): status for name in "ab"},
+        }
+
+    @property
+    def state(self) -> State:
+        return State(kv_snapshot({key: value for key, value in self.values.items() if value is not None}))
+
+    def step(self, seconds: float = 0) -> dict[str, DrillAssignment]:
+        self.now += seconds
+        self.values.update(plan_drills(self.state, self.alive, self.now))
+        return {host: assignment for (host, _), assignment in self.state.drills.items()}
+
+    def report(self, host: str, drill_id: str, failure: Failure | None = None) -> None:
+        self.values[keys.drill_report_key(host, "data")] = DrillResult(id=drill_id, host="x", at=NOW * 2, failure=failure)
+
+
+def test_drills_take_the_destinations_in_turn_and_repeat_a_failed_one() -> None:
+    cluster = Cluster()
+    first = cluster.step()["w2"]
+    cluster.report("w2", first.id)
+    assert cluster.step() == cluster.step(DAY - 1) == {}
+    second = cluster.step(1)["w2"]
+    cluster.report("w2", second.id, Failure())
+    assert cluster.step() == {}
+    assert [drill.destination for drill in (first, second, cluster.step(RETRY_INTERVAL)["w2"])] == ["a", "b", "b"]
+    passed = cluster.state.drill_record("data").passed
+    assert passed == DrillResult(id=first.id, host="w2", at=NOW, destination="a", snapshot=first.snapshot)
+
+
+@pytest.mark.parametrize("w2", [{"labels": {}}, {"architecture": "arm64"}, {"roles": ("manager",)}, {"allocatable_mb": 1}])
+def test_the_own_host_drills_if_no_other_can_run_the_service(w2: dict[str, Any]) -> None:
+    assert Cluster(**w2).step()["w1"].own_host
+
+
+@pytest.mark.parametrize(
+    ("values", "hosts"),
+    [
+        ({keys.drain_key("w2"): Drain()}, ["w1"]),
+        ({keys.pause_key(keys.ALL_HOSTS): Pause(until=NOW + 60)}, []),
+        ({keys.volume_key("data"): VolumePlacement(host="w1", hold=VolumeHold())}, []),
+        ({keys.repository_status_key("data", name): RepositoryStatus() for name in "ab"}, []),
+    ],
+)
+def test_drills_avoid_maintenance_and_need_a_backup(values: dict[str, object], hosts: list[str]) -> None:
+    cluster = Cluster()
+    cluster.values.update(values)
+    assert list(cluster.step()) == hosts
+
+
+def test_a_drill_without_a_matching_result_fails_at_its_deadline() -> None:
+    cluster = Cluster()
+    drill = cluster.step()["w2"]
+    cluster.report("w1", drill.id)
+    cluster.report("w2", "earlier")
+    assert cluster.step() == {"w2": drill}
+    assert cluster.step(drill.deadline - NOW) == {}
+    last = cluster.state.drill_record("data").last
+    assert (last and last.failure and last.failure.reason) is FailureReason.INTERRUPTED
+
+
+def test_the_drill_of_a_dead_host_is_reassigned() -> None:
+    cluster = Cluster()
+    cluster.step()
+    cluster.alive.remove("w2")
+    cluster.step()
+    assert list(cluster.step()) == ["w1"]
+
+
+def test_a_drill_grants_one_destination_until_its_deadline() -> None:
+    cluster = Cluster()
+    drill = cluster.step()["w2"]
+    assert granted_destinations(cluster.state, "w2", "data", NOW) == ("a",)
+    with pytest.raises(KeyRefused):
+        granted_destinations(cluster.state, "w2", "data", drill.deadline)
+
+
+def test_a_proven_restore_is_forgotten_with_its_policy_unless_that_is_unreadable() -> None:
+    cluster = Cluster()
+    cluster.report("w2", cluster.step()["w2"].id)
+    cluster.step()
+    assert obsolete_keys(cluster.state) == []
+    cluster.values[keys.BACKUP_POLICIES] = {"volumes": {"data": "damaged"}}
+    assert obsolete_keys(cluster.state) == []
+    cluster.values[keys.BACKUP_POLICIES] = BackupPolicies()
+    assert keys.drill_record_key("data") in obsolete_keys(cluster.state)
