@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import shutil
 import statistics
+import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,7 +16,7 @@ from dataclasses import dataclass
 import pytest
 
 from fabfile.common.errors import NexusError
-from fabfile.lab import engine, nodes
+from fabfile.lab import compose, engine, nodes
 from fabfile.lab.power import LabPowerSwitch
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupReport
@@ -116,7 +118,11 @@ def render(timings: Mapping[str, Sequence[Timing]], recovery: Recovery) -> tuple
 def _new_lab(progress: Progress) -> Iterator[Lab]:
     lab = Lab(WORK / "project" / "hosts.yml", verbose=False)
     lab.inventory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    nodes.down(progress)
+    nodes.STATE_DIRECTORY.mkdir(parents=True, exist_ok=True, mode=0o700)
+    engine.ensure_engine(nodes.STATE_DIRECTORY, progress)
+    os.environ.update(engine.docker_environment(nodes.STATE_DIRECTORY))
+    if compose.compose_file(nodes.STATE_DIRECTORY).exists():
+        subprocess.run([*nodes.compose_command(), "down", "--volumes", "--timeout", "0"], check=True, capture_output=True)
     shutil.rmtree(nodes.STATE_DIRECTORY.parent / "lab", ignore_errors=True)  # the state of the removed cluster
     try:
         yield Baseline(lab, program_settings(WORK, current_caddy=False)).new_nodes()
