@@ -47,6 +47,17 @@ registries:
 # is passed to the services. Default: the client address is the source of the connection.
 trusted_proxies: [198.51.100.128/25]
 
+# The repositories for backups of volumes and for Consul's snapshots. Default: none.
+backups:
+  nearby: {host: lb1, path: /srv/backups, max_size: 50G}
+  offsite:
+    s3: https://s3.example.org/bucket/prod
+    region: eu-west-1
+    access_key: S3_ACCESS_KEY                # names of secrets (nexus secrets.set)
+    secret_key: S3_SECRET_KEY
+    worker_access_key: S3_WORKER_ACCESS_KEY  # a key that cannot delete backups. Default: workers use the first one.
+    worker_secret_key: S3_WORKER_SECRET_KEY
+
 # Snapshots of Consul's state on every manager, for nexus snapshot.restore. Default: hourly, keeping 24.
 snapshots: {every: 30m, keep: 48}
 

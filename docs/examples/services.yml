@@ -184,9 +184,12 @@ services:
     # NAME:PATH mounts a named volume, and PATH:PATH a host directory. Append :ro for read-only. For a volume that all
     # workers mount at /var/lib/nexus-volumes/NAME (NFS), use {source: NAME, target: PATH, shared: true}.
     volumes:
-      - data:/var/lib/postgresql/data
+      - source: data
+        target: /var/lib/postgresql/data
+        # Scheduled backups to repositories from hosts.yml. Only `every` and `keep` are required.
+        backup: {every: 10m, keep: 30d, to: [offsite], live: false, drill: 1d, limit: 10M}
       - /etc/ssl/certs:/etc/ssl/certs:ro
-    # The commands that volume.backup and volume.restore run in the container, instead of copying the volume's files.
+    # The commands that backups and restores run in the container, instead of copying the volume's files.
     backup: [pg_dump, -U, postgres, app]
     restore: [psql, -U, postgres, -v, ON_ERROR_STOP=1, app]
 

@@ -21,13 +21,16 @@ from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
+from ..config.model.service import Services
 from ..consul_client import acl_sync, snapshots
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.published_backups import publish_backup_policies, read_backup_policies
 from ..consul_client.snapshot_format import Snapshot, parse_snapshot
 from ..consul_client.stored_state import find_orphaned_workers
 from ..deploy.rollout.new_managers import read_disk_states, read_service_keys, run_orchestrator_script
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
+from ..volumes.store import survey_volumes
 from ..workspace.state import StateDirectory
 from .restore_plan import build_restore_archive, disputed_volumes, snapshot_values
 
@@ -61,11 +64,25 @@ def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | No
         log("restoring Consul's state")
         snapshots.restore_snapshot(fleet[query_first_server(servers, _host_if_leader_known)], archive)
         sync_tokens(fleet.cluster, servers, secrets)
+        if fleet.cluster.backups:  # the snapshot may name other repositories, or none
+            publish_backup_policies(servers, fleet.cluster, Services())
     for volume in disputed_volumes(snapshot_values(parse_snapshot(archive))):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
         log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.volume_key(volume)} '{record}'")
     return safety_snapshot
+
+
+def volumes_to_restore(fleet: Fleet, servers: Sequence[Remote]) -> list[str]:
+    """Return the volumes that have a backup policy, but no data on any host. An unreachable host may still have it."""
+    policies = read_backup_policies(servers) if fleet.cluster.backups else None
+    if not (policies and policies.volumes):
+        return []
+    survey, _ = survey_volumes(fleet, Services(), read_only=True)
+    unknown = {name for name, placement in survey.placements.items() if placement.host in survey.unreachable}
+    held = {name for name, p in survey.placements.items() if p.hold and p.command == f"volume.restore {name}"}
+    present = {directory.name for directory in survey.directories} - held
+    return sorted(policies.volumes.keys() - unknown - present)
 
 
 def _host_if_leader_known(consul: Consul) -> str | None:

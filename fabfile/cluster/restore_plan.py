@@ -55,7 +55,14 @@ from .restore_network import recover_ledger, with_own_addresses
 # Taken from the snapshot if there is no current value.
 RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS)
 # The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
-RESTORED_ON_NEW_MANAGERS = (keys.EVENTS, keys.AUDIT, keys.HOST_REQUESTS, keys.ROLLING_OPERATIONS)
+RESTORED_ON_NEW_MANAGERS = (
+    keys.EVENTS,
+    keys.AUDIT,
+    keys.HOST_REQUESTS,
+    keys.ROLLING_OPERATIONS,
+    keys.BACKUP_POLICIES,
+    keys.DRILL_RECORDS,
+)
 _PRIMARY_KEYS = (keys.PRIMARY_LOCK, keys.HEARTBEAT, keys.PROMOTION)
 RESTORE_EPOCH_GAP = 100  # allows for epochs issued by unreachable managers, or by ones that start during the restore
 MAX_ASSIGNMENT_BYTES = 300_000  # bytes per worker; the primary must be able to rewrite them in one transaction

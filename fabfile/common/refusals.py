@@ -93,6 +93,7 @@ class Refusal(Enum):
     AGENTS_OUTDATED = auto()
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
+    BACKUPS_EXIST = auto()
     ORPHANED_SERVICES = auto()
     ARCHITECTURE_MISMATCH = auto()
 

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 
 MAX_SNAPSHOTS_PER_REASON = 10
+LATEST_SNAPSHOT = "latest"  # in place of a name: the newest snapshot in the backup repositories
+REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapshots there
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
 # The snapshot follows the script on stdin. `head -c` reads exactly the script and leaves the rest.
@@ -52,13 +54,15 @@ class SavedSnapshot:
         name: The file name, such as `20261118T201504Z-m1-scheduled.snap`.
         size: The size in bytes.
         modified_at: The modification time in Unix seconds.
-        host: The manager that stores it, or None for this machine.
+        host: The manager that stores it, or None.
+        repository: The backup repository that stores it, or None. Without either, it is on this machine.
     """
 
     name: str
     size: int
     modified_at: float
     host: str | None = None
+    repository: str | None = None
 
     @property
     def reason(self) -> str:

@@ -417,6 +417,10 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
 
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
         record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
+        if plan.cluster.backups:
+            from .rollout.existing_backups import guard_existing_backups
+
+            guard_existing_backups(servers, workers, plan.services, plan.secrets, partial(progress.notice, "backups"))
 
     return discover
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot
+_LISTED_FROM_REPOSITORIES = 10  # in the table; a repository retains about 200
 PRIMARY_TIMEOUT = 60.0  # seconds to wait for a primary after a restore
 
 
@@ -78,10 +79,12 @@ def save(c: Context, file: str, inventory_: str = "", debug: bool = False) -> No
 
 @command(name="list")
 def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
-    """List the snapshots on the managers and on this machine, newest first."""
+    """List the snapshots on the managers, in the backup repositories and on this machine, newest first."""
     cluster = load_inventory(inventory_)
     with _connect_managers(cluster) as (_, managers, _secrets):
         remote_snapshots, errors = snapshots.list_remote_snapshots(managers)
+        if cluster.backups and managers:
+            remote_snapshots += _list_repositories(managers[0], complete=json)
     for error in errors:
         print_message(f"warning: {error.message}")
     rows = dict[str, list[SavedSnapshot]]()
@@ -98,7 +101,8 @@ def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = Fa
                     "why": copies[0].reason,
                     "bytes": copies[0].size,
                     "hosts": [copy.host for copy in copies if copy.host],
-                    "here": any(copy.host is None for copy in copies),
+                    "here": any(not (copy.host or copy.repository) for copy in copies),
+                    "repository": copies[0].repository,
                 }
                 for name, copies in rows.items()
             ]
@@ -111,7 +115,7 @@ def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = Fa
                     name,
                     format_local_time(copies[0].modified_at, "%Y-%m-%d %H:%M"),
                     format_bytes(copies[0].size),
-                    " ".join(copy.host or "here" for copy in copies),
+                    " ".join(copy.host or copy.repository or "here" for copy in copies),
                 )
                 for name, copies in rows.items()
             ],
@@ -123,7 +127,20 @@ def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = Fa
         raise Exit(code=1)
 
 
-@command(positional=["name", "file"], help={"name": "a name from snapshot.list", "file": "output file, encrypted"})
+def _list_repositories(manager: Remote, *, complete: bool) -> list[SavedSnapshot]:
+    from ..repository_snapshots import list_repository_snapshots
+
+    listed = list_repository_snapshots(manager, print_message)
+    saved = [SavedSnapshot(name, b.snapshot.size, b.snapshot.at, repository=b.destination) for name, b in listed.items()]
+    if complete or len(saved) <= _LISTED_FROM_REPOSITORIES:
+        return saved
+    print_message(f"showing the newest {_LISTED_FROM_REPOSITORIES} of {len(saved)} in the repositories; --json lists all")
+    return saved[-_LISTED_FROM_REPOSITORIES:]
+
+
+@command(
+    positional=["name", "file"], help={"name": "a name from snapshot.list, or latest", "file": "output file, encrypted"}
+)
 def get(c: Context, name: str, file: str, inventory_: str = "", debug: bool = False) -> None:
     """Download a stored snapshot to an encrypted local file."""
     from ...common.atomic_write import write_atomically
@@ -135,7 +152,13 @@ def get(c: Context, name: str, file: str, inventory_: str = "", debug: bool = Fa
 
 
 def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, name: str) -> bytes:
-    """Return the named snapshot, encrypted, from this machine or from the first manager that has it."""
+    """Return the named snapshot, encrypted, from a repository, this machine or the first manager that has it."""
+    if name == snapshots.LATEST_SNAPSHOT and not cluster.backups:
+        raise InputError([f"{name}: {cluster.source.name} has no `backups`; specify a file or a name"], "inv snapshot.list")
+    if name == snapshots.LATEST_SNAPSHOT or (cluster.backups and name.endswith(snapshots.REPOSITORY_SUFFIX)):
+        from ..repository_snapshots import download_repository_snapshot
+
+        return snapshots.encrypt_snapshot(secrets, download_repository_snapshot(managers, name, print_message))
     local_names = {saved.name for saved in snapshots.list_local_snapshots(cluster.state)}
     if name in local_names:
         return snapshots.local_snapshot_path(cluster.state, name).read_bytes()
@@ -155,13 +178,16 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
 
 @command(
     positional=["snapshot"],
-    help={"snapshot": "a file, a name from snapshot.list, or none to recover from what the workers are running"},
+    help={
+        "snapshot": "a file, a name from snapshot.list, latest for the newest in the backup repositories, "
+        "or none to recover from what the workers are running"
+    },
 )
 def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
     from ...consul_client import lock
     from ...consul_client.secrets_version import check_vault_current
-    from ..restore import restore_snapshot
+    from ..restore import restore_snapshot, volumes_to_restore
 
     cluster = load_inventory(inventory_)
     with _connect_managers(cluster) as (fleet, managers, secrets):
@@ -176,8 +202,11 @@ def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, 
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}"):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
         print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
-        _wait_for_recovery(fleet, managers)
+        missing = volumes_to_restore(fleet, managers)
+        _wait_for_recovery(fleet, managers, services=not missing)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
+    for volume in missing:
+        print_message(f"next: inv volume.restore {volume} (no host has its data, so its services are waiting)")
     print_message("next: inv plan shows differences from services.yml, and inv deploy --hosts all applies them")
 
 
@@ -216,8 +245,8 @@ def _format_age(seconds: float) -> str:
     return pluralize(max(0, int(seconds)), "second")
 
 
-def _wait_for_recovery(fleet: Fleet, managers: list[Remote]) -> None:
-    """Wait until there is a primary and all services are ready. Exit with code 1 and a hint on timeout."""
+def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool = True) -> None:
+    """Wait for a primary and, with `services`, until all are ready. Exit with code 1 and a hint on timeout."""
     from ...config.model.service import Published
     from ...consul_client.published_services import read_published_services
     from ...health.queries import fetch_services_health
@@ -236,6 +265,8 @@ def _wait_for_recovery(fleet: Fleet, managers: list[Remote]) -> None:
             "warning: no snapshot matches what the hosts run. The services keep running, but without failover until a "
             "deploy publishes services.yml"
         )
+        return
+    if not services:
         return
     readings = [health]
     if not wait_until_converged(

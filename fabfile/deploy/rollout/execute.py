@@ -165,10 +165,10 @@ def roll_out(
             workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
             try:
                 require_no_orphaned_workers(servers, workers)
+                before_publishing(servers)
             except RefusedError:
                 _publish_only_hosts(servers, plan, progress)  # the restore that must follow keeps the published hosts
                 raise
-            before_publishing(servers)
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             for change in plan.service_changes:
                 progress.step("services", change)

@@ -15,7 +15,10 @@ from fabfile.cluster.restore import restore_snapshot
 from fabfile.cluster.restore_plan import RESTORE_EPOCH_GAP
 from fabfile.common.errors import HostError, NexusError
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import BackupDestination
+from fabfile.config.model.service import Services
 from fabfile.consul_client import snapshots
+from fabfile.consul_client.published_backups import publish_backup_policies
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
 from fabfile.deploy.rollout.new_managers import require_no_orphaned_workers, seed_epoch
@@ -181,3 +184,14 @@ def test_newest_local_snapshots_are_retained_per_reason(tmp_path: Path) -> None:
     assert [k.name for k in saved][:2] == ["20250101T000000Z-restore.snap", "20260112T000000Z-deploy.snap"]
     assert len(saved) == 11
     assert (tmp_path / "snapshots").stat().st_mode & 0o777 == 0o700
+
+
+def test_restore_publishes_backup_policies_and_disabling_deletes_them(hosts: VolumeHosts, consul: RealConsul) -> None:
+    """The policies also show a deploy that new managers need no further restore."""
+    servers, without = [hosts.fleet["m1"]], hosts.fleet.cluster
+    hosts.fleet.cluster = replace(without, backups={"nearby": BackupDestination(host="w2")})
+    restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
+    assert read_keys(consul)[keys.BACKUP_POLICIES]["destinations"] == ["nearby"]
+    set_keys(consul, {keys.backup_report_key("w1", "data"): {}, keys.repository_ledger_key("data", "nearby"): {}})
+    publish_backup_policies(servers, without, Services())
+    assert list(read_keys(consul)) == [keys.EPOCH]

@@ -441,10 +441,18 @@ VOLUMES_KEY = Key(
 )
 
 
+@validator(process.validate_command.schema)
+def _validate_dump_command(value: object) -> Any:
+    if isinstance(value, (dict, bool)):
+        example = "volumes: [{source: data, target: /srv/data, backup: {every: 10m, keep: 30d}}]"
+        raise schema.MessageOnlyError(f"must be a dump command; a schedule belongs to a volume, as in {example}")
+    return process.validate_command(value)
+
+
 BACKUP_KEYS = (
     Key(
         "backup",
-        process.validate_command,
+        _validate_dump_command,
         "a command, such as `pg_dump`, that each backup runs in the running instance; its output is the backup. "
         "Applies only if the service has exactly one named volume of its own; with several, their files are backed up",
         "the volume's files are backed up",

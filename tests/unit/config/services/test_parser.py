@@ -367,7 +367,6 @@ def test_empty_services_mapping_is_valid() -> None:
         (RUN | {"port": 80, "target_port": 8080}, "target_port: requires image; a command listens directly on port"),
         ({"image": "x", "target_port": 80}, "target_port: requires port: the port that clients use"),
         (RUN | {"port": "80800"}, "port: 80800 is not a port (1-65535)"),
-        (RUN | {"backup": "a", "restore": "b"}, "backup: requires image; for a command, the volume's files are backed up"),
         ({"image": "x", "backup": ["a"]}, "backup: requires restore: the command that loads the backup"),
         ({"image": "x", "restore": ["a"]}, "restore: requires backup: the command that produces its input"),
         (RUN | {"port": 0}, "port: 0 is not a port (1-65535)"),

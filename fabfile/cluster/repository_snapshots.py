@@ -1,0 +1,48 @@
+"""List and download the Consul snapshots in the backup repositories. A manager runs restic."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest
+from nexus_agents.protocol.backups import CONSUL, repository_name
+
+from ..common.errors import NexusError, RefusedError
+from ..common.formatting import format_file_timestamp, quote_value
+from ..common.refusals import Refusal
+from ..consul_client.snapshots import LATEST_SNAPSHOT, REPOSITORY_SUFFIX
+from ..ssh.remote import Remote
+from ..volumes.host_runs import export_volume
+from ..volumes.repositories import load_keyring, read_repositories
+from ..volumes.restore_plan import Backup
+
+
+def list_repository_snapshots(manager: Remote, log: Callable[[str], None]) -> dict[str, Backup]:
+    """Return the snapshots by name, oldest first. An unreadable repository is logged as a warning."""
+    contents = read_repositories(manager, load_keyring(manager.cluster), [CONSUL])[CONSUL]
+    for name, error in contents.errors.items():
+        log(f"warning: cannot read {name}: {error.first_line}")
+    return {f"{format_file_timestamp(b.snapshot.at)}-{b.destination}{REPOSITORY_SUFFIX}": b for b in contents.backups}
+
+
+def download_repository_snapshot(managers: Sequence[Remote], name: str, log: Callable[[str], None]) -> bytes:
+    """Return the unencrypted snapshot with this name, or the newest for LATEST_SNAPSHOT.
+
+    Raises:
+        NexusError: No manager is reachable, no readable repository has the snapshot, or the download failed.
+    """
+    if not managers:
+        raise NexusError("no manager is reachable to read the repositories", "see docs/runbook/whole-cluster-lost.md")
+    manager = managers[0]
+    listed = list_repository_snapshots(manager, log)
+    if name == LATEST_SNAPSHOT and listed:
+        name = list(listed)[-1]
+        log(f"the latest snapshot in the repositories is {name}")
+    if name not in listed:
+        raise RefusedError(
+            Refusal.SNAPSHOT_MISSING, f"{quote_value(name)}: not found in any repository", "inv snapshot.list"
+        )
+    credentials = load_keyring(manager.cluster).credentials(listed[name].destination, CONSUL, admin=True)
+    request, chunks = ConsulSnapshotRequest(credentials=credentials, id=listed[name].snapshot.id), list[bytes]()
+    export_volume(manager, repository_name(CONSUL), request, chunks.append, verb="consul-snapshot")
+    return b"".join(chunks)

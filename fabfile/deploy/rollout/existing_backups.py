@@ -1,0 +1,114 @@
+"""Stop a deploy from starting empty what the backup repositories could restore.
+
+An empty database would accept writes, and its first backup would become the one that a restore selects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import CONSUL, FailureReason
+
+from ...common.errors import HostError, RefusedError
+from ...common.formatting import format_local_time
+from ...common.refusals import Refusal
+from ...config.model.backups import backup_policies
+from ...config.model.secrets import Secrets
+from ...config.model.service import VOLUMES_DIRECTORY, Services
+from ...consul_client.api import Consul, query_first_server
+from ...ssh.remote import Remote
+from ...volumes.host_runs import HostRunError
+from ...volumes.repositories import RepositoryContents, read_repositories
+from ...volumes.store import PlacementStore
+from ...workspace.vault.backups import keyring
+
+_RUNBOOK = "docs/runbook/whole-cluster-lost.md"
+_START_OVER = "to continue without a snapshot: inv snapshot.restore none"
+
+
+def guard_existing_backups(
+    servers: Sequence[Remote], workers: Sequence[Remote], services: Services, secrets: Secrets, notice: Callable[[str], None]
+) -> None:
+    """Block the volumes that have backups but no data. Call this before publishing, once existing data has its placement.
+
+    Args:
+        workers: The reachable workers.
+        secrets: The vault before this deploy. It has a management token if the cluster has run before.
+
+    Raises:
+        RefusedError: The managers are new, and the repositories have or may have the state of an earlier cluster.
+    """
+    cluster, stored = servers[0].cluster, query_first_server(servers, _list_keys)
+    policies = backup_policies(cluster, services)
+    hosts = [host.name for host in cluster.hosts_with_role("worker")]
+    # Every `snapshot.restore` publishes the policies, so that the refusal is not repeated.
+    is_new = stored.isdisjoint((keys.DESIRED_SERVICES, keys.BACKUP_POLICIES))
+    volumes = [name for name in policies if not _is_known(name, hosts, stored)]
+    contents = read_repositories(servers[0], keyring(cluster, secrets), [CONSUL] * is_new + volumes)
+    state = contents.get(CONSUL, RepositoryContents())
+    for volume in volumes:
+        found = contents[volume]
+        if found.backups or (found.errors and state.backups):
+            _block_empty_start(servers, volume, hosts)
+            notice(f"{volume} has backups but no data, so its services wait for: inv volume.restore {volume}")
+        elif found.errors:
+            notice(f"warning: cannot check whether the new volume {volume} has backups: {_describe(found.errors)}")
+    if state.backups:
+        _hold_empty_directories(PlacementStore(servers), workers, policies)
+    check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
+
+
+def check_no_earlier_cluster(state: RepositoryContents, *, has_run_before: bool) -> None:
+    """Raise RefusedError unless new managers may start from nothing. `state` has Consul's snapshots."""
+    if state.backups:
+        newest = state.backups[-1]
+        raise RefusedError(
+            Refusal.BACKUPS_EXIST,
+            f"the managers are new, but {newest.destination} has this cluster's state of "
+            f"{format_local_time(newest.snapshot.at)}: no service was started",
+            f"inv snapshot.restore latest (see {_RUNBOOK}); {_START_OVER}",
+        )
+    for name, error in state.errors.items():
+        if isinstance(error, HostRunError) and error.failure.reason is FailureReason.WRONG_KEY:
+            raise RefusedError(
+                Refusal.OTHER_CLUSTER,
+                f"{name} has the backups of a cluster with other secrets: no service was started",
+                f"to recover that cluster, see {_RUNBOOK}; otherwise give {name} another prefix or path",
+            )
+    if state.errors and has_run_before:
+        raise RefusedError(
+            Refusal.BACKUPS_EXIST,
+            f"the managers are new, and the backups cannot be checked: {_describe(state.errors)}",
+            f"fix the repository and deploy again; {_START_OVER}",
+        )
+
+
+def _describe(errors: Mapping[str, HostError]) -> str:
+    return "; ".join(f"{name}: {error.first_line}" for name, error in errors.items())
+
+
+def _list_keys(consul: Consul) -> set[str]:
+    return set(consul.kv.get(keys.ROOT, keys=True)[1] or ())
+
+
+def _is_known(volume: str, workers: Iterable[str], stored: Collection[str]) -> bool:
+    return keys.volume_key(volume) in stored or any(keys.volume_marker_key(host, volume) in stored for host in workers)
+
+
+def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence[str]) -> None:
+    """Record that every worker has had the volume. Whichever the primary chooses then refuses to create it."""
+    paths = [f"/v1/kv/{keys.volume_marker_key(host, volume)}" for host in workers]
+    query_first_server(servers, lambda consul: [consul.request("PUT", path, True) for path in paths])
+
+
+def _hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], volumes: Collection[str]) -> None:
+    """Hold each volume for which the operator has prepared a new disk. A worker would start on an existing directory."""
+    remotes = {remote.host.name: remote for remote in workers}
+    for name, placement in store.all().items():
+        if name in volumes and placement.hold is None and placement.host in remotes:
+            find = ["find", f"{VOLUMES_DIRECTORY}/{name}/", "-mindepth", "1", "!", "-name", "lost+found", "-print", "-quit"]
+            if not remotes[placement.host].run(find, repeat=True).stdout:
+                command = f"volume.restore {name}"
+                store.write(replace(placement, command=command), placement.host, f"it is empty until inv {command}")

@@ -1,0 +1,34 @@
+"""Test when the backups of an earlier cluster stop a first deploy."""
+
+from __future__ import annotations
+
+import pytest
+
+from fabfile.common.refusals import Refusal
+from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster
+from fabfile.volumes.host_runs import HostRunError
+from fabfile.volumes.repositories import RepositoryContents
+from fabfile.volumes.restore_plan import Backup
+from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
+from tests.support.refusals import refused
+
+
+def failing(reason: FailureReason) -> RepositoryContents:
+    return RepositoryContents(errors={"offsite": HostRunError("m1", Failure(reason=reason))})
+
+
+@pytest.mark.parametrize("has_run_before", [False, True])
+def test_only_empty_repositories_allow_a_start(has_run_before: bool) -> None:
+    check_no_earlier_cluster(RepositoryContents(), has_run_before=has_run_before)
+    with refused(Refusal.BACKUPS_EXIST):
+        check_no_earlier_cluster(
+            RepositoryContents([Backup("offsite", SnapshotInfo(id="a", at=1))]), has_run_before=has_run_before
+        )
+    with refused(Refusal.OTHER_CLUSTER):
+        check_no_earlier_cluster(failing(FailureReason.WRONG_KEY), has_run_before=has_run_before)
+
+
+def test_unreachable_repository_stops_only_a_cluster_that_has_run_before() -> None:
+    check_no_earlier_cluster(failing(FailureReason.UNREACHABLE), has_run_before=False)
+    with refused(Refusal.BACKUPS_EXIST):
+        check_no_earlier_cluster(failing(FailureReason.UNREACHABLE), has_run_before=True)
