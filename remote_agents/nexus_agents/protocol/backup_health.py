@@ -40,9 +40,8 @@ _REASONS = {
     FailureReason.WRONG_KEY: "the repository has a different key",
     FailureReason.MISSING: "the repository does not exist",
     FailureReason.LOCKED: "the repository is locked",
-    FailureReason.DAMAGED: "the repository is damaged",
-    FailureReason.DUMP_FAILED: "error in the dump command",
-    FailureReason.INCOMPLETE: "some files are unreadable",
+    FailureReason.DAMAGED: "invalid data",
+    FailureReason.INCOMPLETE: "the copy is incomplete",
 }
 
 
