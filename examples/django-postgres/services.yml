@@ -15,7 +15,10 @@ services:
   db:
     image: postgres:17
     port: 5432
-    volumes: [pgdata:/var/lib/postgresql/data]
+    volumes:
+      - source: pgdata
+        target: /var/lib/postgresql/data
+        # backup: {every: 10m, keep: 30d, drill: 1d}  # requires `backups` in hosts.yml
     # Check over TCP: the temporary server of the first start listens only on a socket.
     check: {exec: [pg_isready, -h, 127.0.0.1, -U, guestbook]}
     secret_files: [DB_PASSWORD]

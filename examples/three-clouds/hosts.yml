@@ -20,3 +20,8 @@ dns:
   rfc2136: {server: ns1.example.org, key: nexus, secret: "${secret:DNS_KEY}"}
   # Or, instead of rfc2136:
   # cloudflare: {token: "${secret:DNS_KEY}"}
+
+# For services with a volume. With two destinations, one is always at another provider.
+# backups:
+#   oracle: {host: oracle}
+#   linode: {host: linode, max_size: 10G}
