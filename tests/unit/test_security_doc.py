@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+from pyrage import x25519
+
 from fabfile.common.resources import RESOURCES_DIR
-from fabfile.config.model.cluster import AlertSettings
+from fabfile.config.model.cluster import AlertSettings, BackupDestination
 from fabfile.config.model.secrets import Token
 from fabfile.workspace.vault.credentials import token_names
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
@@ -33,8 +35,11 @@ def test_every_protection_cites_a_test() -> None:
 def test_secret_files_have_the_documented_permissions() -> None:
     cluster = replace(CLUSTER, alerts=AlertSettings({"slack": {"url": "https://x.example/"}}, {}))
     cluster = replace(cluster, dns=DnsSettings(provider=DnsProvider.HOOK, owner=""))
+    cluster = replace(cluster, backups={"nearby": BackupDestination(host="all1")})
     tokens = {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h, cluster)}
-    context = replace(CONTEXT, cluster=cluster, secrets=replace(SECRETS, tokens=tokens))
+    context = replace(
+        CONTEXT, cluster=cluster, secrets=replace(SECRETS, tokens=tokens, snapshots=str(x25519.Identity.generate()))
+    )
     deployed = {
         (file.path, file.mode, file.owner if file.mode == "0600" else f"{file.owner}:{file.group}")
         for file in desired_manifest("all1", context=context).files  # this host has every role

@@ -35,14 +35,14 @@ CONTEXT = replace(samples.CONTEXT, cluster=CLUSTER, secrets=SECRETS)
 @pytest.mark.parametrize(
     ("name", "agents"), [("m1", ["manager"]), ("w1", ["scheduler"]), ("lb1", ["server"]), ("all1", ["manager", "scheduler"])]
 )
-def test_enabling_and_disabling_backups_restarts_nothing(name: str, agents: list[str]) -> None:
+def test_enabling_and_disabling_backups_restarts_only_the_metrics_agent(name: str, agents: list[str]) -> None:
     off, on = (
         desired_manifest(name, context=replace(CONTEXT, cluster=samples.CLUSTER)),
         desired_manifest(name, context=CONTEXT),
     )
     for before, after, action in ((off, on, UnitAction.START), (on, off, UnitAction.STOP)):
         changes = {(unit.name, unit.action) for unit in diff_host(name, after, facts_for(before)).units}
-        assert changes - {(paths.FIREWALL_UNIT, UnitAction.RELOAD)} == {
+        assert changes - {(paths.FIREWALL_UNIT, UnitAction.RELOAD), (paths.METRICS_UNIT, UnitAction.RESTART)} == {
             (f"nexus-backup-{a}.service", action) for a in agents
         }
     assert {file.path for file in on.files} <= set(paths.MANAGED_PATHS)
