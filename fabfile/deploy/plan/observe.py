@@ -22,7 +22,6 @@ from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from . import checks
-from .compatibility import check_consul_version_change
 
 if TYPE_CHECKING:
     from ...health.capacity import Workload
@@ -205,6 +204,7 @@ def check_consul_upgrade(fleet: Fleet, plan: DeployPlan, report: Reporter) -> bo
     if not servers or all(file and file.sha256 in checksums for file in files):
         return False
     from ...health.queries import fetch_consul_versions
+    from .compatibility import check_consul_version_change
 
     names, desired_version = [host.name for host in servers], builds[0].version_text
     running: dict[str, str] = {}
