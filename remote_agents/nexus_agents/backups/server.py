@@ -223,6 +223,7 @@ def main(raw_settings: Mapping[str, Any], key: str) -> int:
     backends = {process.pid: process for process in map(_Endpoint.start_backend, endpoints)}
     for endpoint in endpoints:
         runtime.Thread(target=endpoint.serve_forever, args=(_TIMEOUT,), daemon=True).start()
+    log(f"Listening on {settings.address}; logins and private repositories are enforced here instead of by rest-server")
     notify("READY=1")
     pid, status = os.wait()
     log(f"{backends[pid].args!r} exited with code {os.waitstatus_to_exitcode(status)}")
