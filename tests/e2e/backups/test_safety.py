@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from typing import Any
 
 import pytest
 
@@ -14,7 +15,6 @@ from tests.e2e.support.attackers import WORKER_ROOT, Actor, read_files
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.lab import Lab, eventually, service_host
 from tests.e2e.support.security_checks import ADDRESS
-from tests.e2e.support.volumes import volumes
 
 ROLES = {"m1": ["manager"], "w1": ["worker"], "w2": ["worker"]}
 HOLDERS = {"own": "w1", "other": "w2"}  # each is a service and its volume; the attacker is root on w1
@@ -50,11 +50,15 @@ def credentials(lab: Lab, volume: str) -> Credentials:
     return decode(tuple[Credentials, ...], body)[0]
 
 
+def backup_health(lab: Lab) -> dict[str, Any]:
+    return {row["name"]: row["backup"] for row in json.loads(lab.inv("volume.list", "--json").stdout) if row["backup"]}
+
+
 def await_reason(lab: Lab, reason: str) -> None:
     """Wait until `volume.list` shows why the backup of `own` fails, or no reason."""
     eventually(
-        lambda: (volumes(lab)["own"]["backup"]["destinations"]["nearby"]["reason"] or "") == reason,
-        describe=lambda: volumes(lab)["own"],
+        lambda: (backup_health(lab)["own"]["destinations"]["nearby"]["reason"] or "") == reason,
+        describe=lambda: backup_health(lab),
     )
 
 
@@ -73,7 +77,7 @@ def cluster(fresh_lab: Lab) -> Lab:
     configure(lab, backups=True)
     lab.deploy()
     assert lab.run("w1", MAIN_PID) == pid
-    eventually(lambda: all(v["backup"]["last_backup"] for v in volumes(lab).values()), describe=lambda: volumes(lab))
+    eventually(lambda: all(backup_health(lab)[v]["last_backup"] for v in HOLDERS), describe=lambda: backup_health(lab))
     lab.inv_ok("verify")
     return lab
 
