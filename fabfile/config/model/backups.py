@@ -52,9 +52,14 @@ def policies_to_publish(
         }
     return BackupPolicies(
         destinations=names,
-        volumes={v: replace(p, since=before.volumes[v].since if v in before.volumes else now) for v, p in volumes.items()},
+        volumes={v: replace(p, since=_start_time(before.volumes.get(v), p, now)) for v, p in volumes.items()},
         since=before.since or now,
     )
+
+
+def _start_time(old: BackupPolicy | None, new: BackupPolicy, now: float) -> float:
+    """Restart `since` for a new destination or drill, which would otherwise be overdue before its first run."""
+    return old.since if old and (old.destinations, old.drill_every) == (new.destinations, new.drill_every) else now
 
 
 def diff_policies(before: BackupPolicies | None, after: BackupPolicies | None) -> tuple[str, ...]:

@@ -191,7 +191,7 @@ class BackupPolicy:
     live: bool = field(default=False, metadata=OPTIONAL)
     drill_every: float | None = field(default=None, metadata=OPTIONAL)
     limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second
-    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when the volume first got a policy
+    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when its destinations or drills last changed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

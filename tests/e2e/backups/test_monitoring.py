@@ -49,7 +49,7 @@ def test_failed_backup_is_reported_until_it_succeeds_again(fresh_lab: Lab) -> No
         assert (metric(lab, "healthy"), notifications()) == (1, [])
 
         lab.run("w1", f"touch {FAIL_FILE}")
-        eventually(notifications, 120, lambda: listed(lab))
+        eventually(lambda: bool(notifications()), 120, lambda: listed(lab))
         assert "the backup command exited" in notifications()[0]
         assert listed(lab)["destinations"]["nearby"]["reason"] == "dump-failed"
         assert (metric(lab, "healthy"), metric(lab, "last_success_timestamp_seconds")) == (0, listed(lab)["last_backup"])

@@ -127,6 +127,15 @@ def test_policy_uses_the_dump_of_any_service_on_the_volume() -> None:
     )
 
 
+def test_new_destination_or_drill_is_not_overdue_at_once() -> None:
+    nearby = POLICY | {"to": ["nearby"]}
+    first = policies_to_publish(BOTH, services(db=entry(nearby)), None, 1)
+    for policy in (POLICY, nearby | {"drill": "1d"}):
+        second = policies_to_publish(BOTH, services(db=entry(policy)), first, 2)
+        assert second
+        assert (second.since, second.volumes["data"].since) == (1, 2)
+
+
 def test_plan_lines_and_start_times() -> None:
     first = policies_to_publish(BOTH, services(db=entry()), None, 1)
     assert diff_policies(first, policies_to_publish(BOTH, services(db=entry()), first, 2)) == ()
