@@ -19,6 +19,7 @@ from ..common.runtime import Thread
 from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
 from ..worker import systemd
+from ..worker.files.secret_masking import make_masker
 from ..worker.namespaces import instance_environment, make_enter_hook
 from .errors import BackupError
 
@@ -28,6 +29,7 @@ _CHUNK_SIZE = 1 << 20
 def main(argv: Sequence[str]) -> int:
     """Run the subcommand and return its exit code."""
     instance, kind, *command = argv
+    mask = make_masker(instance)  # the error reaches Consul and alerts
     try:
         if not (pid := _running_pid(instance)):
             raise BackupError(FailureReason.DUMP_FAILED, f"{instance} is not running")
@@ -40,7 +42,7 @@ def main(argv: Sequence[str]) -> int:
         if _running_pid(instance) != pid:
             raise BackupError(FailureReason.DUMP_FAILED, f"{instance} stopped during the dump")
     except (BackupError, OSError, subprocess.SubprocessError, systemd.SystemdError) as error:
-        print(error, file=sys.stderr)
+        print(" ".join(mask(str(error)).split()), file=sys.stderr)
         return 1
     return 0
 
@@ -67,7 +69,7 @@ def copy_output(argv: Sequence[str], **options: Any) -> None:
     if code or not first:
         problem = f"exited with code {code}" if code else "printed nothing"
         text = first if first.startswith(b"OCI runtime exec failed") else b" ".join(errors)  # Docker prints that to stdout
-        detail = " ".join(text.decode(errors="replace").split())
+        detail = text.decode(errors="replace").strip()
         raise BackupError(FailureReason.DUMP_FAILED, f"the backup command {problem}: {detail}".removesuffix(": "))
 
 

@@ -12,7 +12,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupReport, FailureReason, RepositoryStatus
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.reports import WorkerReport
-from tests.e2e.support.backups import write_project
+from tests.e2e.support.backups import set_secret, write_project
 from tests.e2e.support.lab import Lab, eventually, service_host
 
 PROGRAM = """
@@ -22,7 +22,7 @@ if sys.argv[1] == "dump":
     assert "RESTIC_PASSWORD" not in os.environ and os.getuid()
     db.backup(sqlite3.connect("/tmp/copy"))
     sys.stdout.buffer.write(open("/tmp/copy", "rb").read())
-    sys.exit("the dump broke" if os.path.exists("/srv/data/fail") else 0)
+    sys.exit("bad password " + os.environ["PASSWORD"] if os.path.exists("/srv/data/fail") else 0)
 if sys.argv[1] == "load":
     with open("/tmp/copy", "wb") as file:
         file.write(sys.stdin.buffer.read())
@@ -84,9 +84,10 @@ def when(lab: Lab, host: str, condition: str, action: str) -> None:
 def cluster(fresh_lab: Lab) -> Lab:
     lab, roles = fresh_lab, {"m1": ["manager"], "w1": ["worker"], "w2": ["worker"]}
     lab.inventory.with_name("program.py").write_text(PROGRAM)
-    dumped = {**service("dumps", "15s"), "backup": [*RUN, "dump"], "restore": [*RUN, "load"]}
+    dumped = {**service("dumps", "15s"), "backup": [*RUN, "dump"], "restore": [*RUN, "load"], "secrets": ["PASSWORD"]}
     services = {"dumped": dumped, "stopped": service("files", "1d")}
     write_project(lab, roles=roles, backups={"nearby": {"host": "m1"}}, services=services)
+    set_secret(lab, "PASSWORD", "correct-horse")
     lab.deploy()
     for volume in ("dumps", "files"):
         await_backup(lab, volume, 0)
@@ -101,7 +102,7 @@ def test_schedule_continues_after_a_killed_run_and_a_failed_dump(cluster: Lab) -
 
     def has_failed() -> bool:
         failure = report(lab, host, "dumps").results["nearby"].failure
-        return bool(failure and failure.reason is FailureReason.DUMP_FAILED and "the dump broke" in failure.detail)
+        return bool(failure and failure.reason is FailureReason.DUMP_FAILED and "bad password ***" in failure.detail)
 
     eventually(has_failed, 90, lambda: report(lab, host, "dumps"))
     assert backups(lab, "dumps") == before
