@@ -21,7 +21,7 @@ from .store import State, Store
 
 # All in seconds.
 PRUNE_INTERVAL = 6 * HOUR  # or the retention period, if that is shorter
-PRUNE_TIMEOUT = 20 * 60  # a backup waits 30 minutes for the lock
+PRUNE_TIMEOUT = 20 * 60
 COMMAND_TIMEOUT = 120
 STALE_LOCK_AGE = 31 * 60  # restic's limit is 30 minutes
 # `restic unlock` also removes a running backup's lock if it has this host's name but another user or machine. The backup
