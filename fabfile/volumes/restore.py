@@ -22,7 +22,7 @@ from ..health.capacity import Workload
 from ..health.queries import fetch_services_health
 from . import operations
 from .backup_file import BackupReader
-from .checks import VolumeChange, require_single_host
+from .checks import VolumeChange, free_space_errors, require_single_host
 from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
 from .host_runs import HostRunError, run_on_host
 from .model import Placement, named_volumes
@@ -102,7 +102,11 @@ def prepare_from_repository(
         at = pending.snapshot.id
     backup = select_backup(name, listing, at, now)
     snapshot = backup.snapshot
-    restore = prepare_restore(context, name, snapshot.kind or SnapshotKind.FILES, host=host, size=snapshot.size)
+    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
+    kind, size = (SnapshotKind.DUMP, snapshot.size) if snapshot.kind is SnapshotKind.DUMP else (SnapshotKind.FILES, 0)
+    restore = prepare_restore(context, name, kind, host=host, size=size)
+    shortages = free_space_errors(context.survey.free_space(name, restore.host), restore.host, snapshot.size)
+    warnings += [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
     source = StoredBackup(credentials=keyring.credentials(backup.destination, name), snapshot=snapshot)
     return replace(
         restore,

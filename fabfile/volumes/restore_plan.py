@@ -135,7 +135,9 @@ def can_resume(pending: PendingRestore, options: tuple[str, ...], survey: Volume
     if is_in_place(pending, survey, name):
         return now - pending.at < _RESUME_WINDOW_COMMITTED
     # If the data was lost after a restore was abandoned, the operator needs the newest backup.
-    was_lost = pending.had_data and not has_current_data(survey, name)
+    placement = survey.placements.get(name)
+    was_restored = pending.committed and placement is not None and placement.hold is None
+    was_lost = (pending.had_data or was_restored) and not has_current_data(survey, name)
     return not was_lost and now - pending.at < _RESUME_WINDOW
 
 
@@ -192,8 +194,9 @@ def _choose_host(survey: VolumeSurvey, cluster: Cluster, placement: Placement, s
     if any(host.name == placement.host for host in cluster.hosts):
         problem = f"{placement.host}, the host of {name}, {survey.unavailable[placement.host]}"
         raise RefusedError(Refusal.HOST_UNREACHABLE, problem, hint)
-    if not suitable or not (placement.host or survey.services(name)):
-        raise RefusedError(Refusal.VOLUME_NOT_PLACED, f"{name} is not placed on a host yet", hint)
+    may_exist = survey.unreachable or any(directory.name == name for directory in survey.directories)
+    if not suitable or (not placement.host and (may_exist or not survey.services(name))):
+        raise RefusedError(Refusal.VOLUME_NOT_PLACED, f"{name} is not placed on a host of the cluster", hint)
     repository_hosts = {destination.host for destination in cluster.backups.values()}
     return min(suitable, key=lambda host: host in repository_hosts)
 

@@ -56,7 +56,6 @@ def test_nested_mount_or_symlink_is_refused(tmp_path: Path, setup: str, feature:
     steps = f"""{setup}
     mkdir .incoming-data-x data.old
     refused drop data; refused aside data k; refused commit data x k; refused unpack data y
-    refused empty data k f; refused back data old f
     [ "$(echo *)" = "data data.old" ]
     volume layout data"""
     findings = parse_layout(run(tmp_path, steps))
@@ -179,16 +178,6 @@ def test_interrupted_restore_leaves_one_complete_version(tmp_path: Path, crash_a
     assert run(tmp_path, _DISK + steps, script_file("volume", tmp_path, programs)) == expected
 
 
-@pytest.mark.parametrize(("setup", "remaining"), [("", ""), (_SMALL_ROOT, ".nexus-ops")], ids=["enough space", "no space"])
-def test_disk_is_emptied_for_dump_and_can_be_rolled_back(tmp_path: Path, setup: str, remaining: str) -> None:
-    """The old copy is moved off the disk only if there is enough space elsewhere."""
-    steps = f"""{setup}{_DISK}
-    volume empty data k f >&2; [ "$(ls -A data)" = "{remaining}" ]
-    echo half >data/file; volume back data k f >&2; volume back data k g
-    cat data/file data/.hidden; find . -path '*/data.f/file' -exec cat {{}} +; find . -name data.k"""
-    assert run(tmp_path, steps) == ["old", "old", "half"]
-
-
 def test_restore_is_refused_if_disk_is_not_mounted(tmp_path: Path) -> None:
     assert run(tmp_path, "touch .disk-data; refused unpack data x; volume layout data") == ["disk-missing"]
 
@@ -200,6 +189,6 @@ def test_symlinks_planted_by_a_service_are_not_followed(tmp_path: Path) -> None:
     [ -d "$root/data.k" ]; [ -d "$root/.incoming-data-x" ]
     rm data/.nexus-ops; mkdir data/.nexus-ops
     for link in data.k .ready-data .incoming-data-x; do ln -s "$root/share" "data/.nexus-ops/$link"; done
-    refused back data k f; refused commit data x k; volume clean data; volume list"""
+    refused commit data x k; volume clean data; volume list"""
     _, directories = parse_volume_listing("w1", run(tmp_path, _DISK + steps))
     assert [directory.name for directory in directories] == ["data"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import json
 import os
 import shutil
@@ -194,29 +193,6 @@ def users(shell: str, root: Path, mount_tables: dict[int, str]) -> ScriptResult:
     return call(shell, script_file("volume", root, programs), root, "users", "data")
 
 
-def test_dump_and_load_pass_arguments_data_and_exit_code(shell: str, tmp_path: Path) -> None:
-    volumes(tmp_path)
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    (programs / "docker").write_text(
-        f'#!/bin/sh\necho "$*" >>{tmp_path}/log\n[ "$2" = -i ] && exec cat >{tmp_path}/in\nshift 2; exec "$@"\n'
-    )
-    (programs / "docker").chmod(0o755)
-    script = script_file("volume", tmp_path, programs)
-    dump = [shell, script, tmp_path, "dump", "db"]
-    result = subprocess.run([*dump, "printf", "%s|", "a b", "$(x)"], capture_output=True, check=True)
-    assert gzip.decompress(result.stdout) == b"a b|$(x)|"
-    assert subprocess.run([*dump, "sh", "-c", "echo half; exit 7"], capture_output=True, check=False).returncode == 7
-    load = [shell, str(script), str(tmp_path), "load", "db", "psql", "a b"]
-    assert subprocess.run(load, input=result.stdout, capture_output=True, check=True).stdout == b"loaded\n"
-    assert (tmp_path / "in").read_bytes() == b"a b|$(x)|"
-    assert (tmp_path / "log").read_text().splitlines()[-1] == "exec -i nexus-svc-db psql a b"
-    (programs / "systemctl").write_text("#!/bin/sh\necho nexus-svc-db.2.service loaded active running\n")
-    (programs / "systemctl").chmod(0o755)
-    subprocess.run([*dump, "true"], capture_output=True, check=True)
-    assert (tmp_path / "log").read_text().splitlines()[-1] == "exec nexus-svc-db.2 true"
-
-
 @pytest.mark.parametrize("name", ["../lib", ".lock", "a/b", "."])
 def test_volume_name_with_path_or_leading_dot_is_refused(shell: str, name: str, tmp_path: Path) -> None:
     (volumes(tmp_path) / "a/b").mkdir(parents=True)
@@ -233,7 +209,6 @@ def test_volume_name_with_path_or_leading_dot_is_refused(shell: str, name: str, 
         (("aside", "docker", "k"), 0),
         (("clean", "docker"), 0),
         (("commit", "docker", "x", "k"), 3),
-        (("back", "docker", "k", "f"), 3),
         (("pack", "docker"), 3),
         (("sum", "docker"), 3),
     ],

@@ -1,7 +1,7 @@
 """One manager and two workers with volumes in temporary directories, reached over real SSH.
 
 Each command runs in new mount and PID namespaces, so it sees the host's own /var/lib and no other processes. Consul's KV
-store is a fake.
+store and systemd are fakes.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qs, urlparse
 
+import dacite
+
+import nexus_agents
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.config.model.service import Services
 from fabfile.ssh.fleet import Fleet
@@ -29,7 +32,17 @@ from tests.support.platforms import IS_LINUX, skip_unless_linux
 
 NAMES = ("m1", "w1", "w2")
 _UNSHARE = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
-_MOUNT_SCRIPT = 'mount --bind "$1" /var/lib && exec sh -c "$2"'
+_MOUNT_SCRIPT = (
+    'mount --bind "$1" /var/lib && mount --bind "$1/../lib" /usr/local/lib && mount --bind "$1/../run" /run && '
+    'PATH=/usr/local/lib/nexus:$PATH exec sh -c "$2"'
+)
+_AGENT_PATHS = [str(Path(package.__path__[0]).parent) for package in (nexus_agents, dacite)]
+_PROGRAMS = {
+    # Unlike the zipapp, this uses cached bytecode.
+    "nexus-agents.pyz": f"import runpy, sys\nsys.path += {_AGENT_PATHS}\nrunpy.run_module('nexus_agents', None, '__main__')",
+    "systemd-run": '#!/bin/sh\ncase "$*" in *-guard-*) exit ;; esac\nwhile [ "${1#-}" != "$1" ]; do shift; done\nexec "$@"',
+    "systemctl": '#!/bin/sh\ncase "$*" in *stop*-guard-*) rm -rf /var/lib/nexus-volumes/.staging-* ;; esac',
+}
 
 
 def can_mount() -> bool:
@@ -131,6 +144,11 @@ class VolumeHosts:
 @contextmanager
 def volume_hosts(directory: Path) -> Iterator[VolumeHosts]:
     skip_unless_linux()
+    (directory / "run/nexus-worker").mkdir(parents=True)
+    (programs := directory / "lib/nexus").mkdir(parents=True)
+    for name, text in _PROGRAMS.items():
+        (programs / name).write_text(text)
+        (programs / name).chmod(0o755)
     with ExitStack() as stack:
         servers = {name: stack.enter_context(sshd()) for name in NAMES}
         (directory / "known_hosts").write_text("".join(server.known_hosts_line for server in servers.values()))

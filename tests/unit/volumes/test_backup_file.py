@@ -17,6 +17,7 @@ from fabfile.volumes.backup_file import (
     open_backup_for_writing,
     verify_backup,
 )
+from nexus_agents.protocol.backups import SnapshotKind
 from tests.support.refusals import refused
 
 
@@ -54,7 +55,7 @@ def test_verify_returns_uncompressed_size(tmp_path: Path) -> None:
     file = tmp_path / "data"
     file.write_bytes(make_backup(bytes(5_000_000)))
     assert file.stat().st_size < 10_000
-    assert verify_backup(str(file)) == (5_000_000, "volume")
+    assert verify_backup(str(file)) == (5_000_000, SnapshotKind.FILES)
     with open_backup_for_reading(str(file)) as chunks:
         assert b"".join(chunks) == file.read_bytes()
 
@@ -70,3 +71,13 @@ def test_incomplete_or_foreign_file_is_rejected(content: bytes, tmp_path: Path) 
         verify_backup(str(tmp_path / "data"))
     with pytest.raises(InputError, match="not found"):
         verify_backup(str(tmp_path / "none"))
+
+
+@pytest.mark.parametrize(("label", "kind"), [(b"volume", SnapshotKind.FILES), (b"output", SnapshotKind.DUMP)])
+def test_format_of_release_0_2_0_is_unchanged(label: bytes, kind: SnapshotKind, tmp_path: Path) -> None:
+    compressed = gzip.compress(b"rows")
+    digest = hashlib.sha256(compressed).hexdigest()
+    trailer = bytes.fromhex("1f8b08100000000000ff") + b"nexus %s sha256=%s\0\3" % (label, digest.encode()) + bytes(9)
+    (tmp_path / "old").write_bytes(compressed + trailer)
+    assert verify_backup(str(tmp_path / "old")) == (4, kind)
+    assert checksum_trailer(digest, kind) == trailer

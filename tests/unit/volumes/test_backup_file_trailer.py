@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fabfile.volumes.backup_file import TRAILER_SIZE, BackupReader, checksum_trailer
+from nexus_agents.protocol.backups import SnapshotKind
 
 
 def make_backup(content: bytes) -> bytes:
@@ -25,7 +26,7 @@ def test_reader_strips_only_trailer_for_any_chunk_size(content: bytes, size: int
     """The file is also valid gzip with the trailer in place."""
     backup = BackupReader(chunks(make_backup(content), size))
     assert b"".join(backup) == make_backup(content)[:-TRAILER_SIZE]
-    assert backup.kind == "volume"
+    assert backup.kind is SnapshotKind.FILES
     assert gzip.decompress(make_backup(content)) == content
 
 

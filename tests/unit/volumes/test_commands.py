@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import json
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import redirect_stdout
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from fabfile.ssh import fleet
 from fabfile.volumes import backup_file
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import SnapshotKind
 from tests.support import unusual_files
 from tests.support.cli_types import RunCli
 from tests.support.hosts.script_host import tree
@@ -34,6 +36,7 @@ DB = {
     "port": None,
     "volumes": [{"source": "data", "target": "/data", "read_only": False, "shared": False}],
 }
+DUMP_SERVICES = "services: {db: {image: x, volumes: ['data:/data'], backup: [dump], restore: [load]}}"
 
 
 @pytest.fixture
@@ -118,57 +121,58 @@ def test_volumes_of_one_service_move_together(hosts: VolumeHosts, run_cli: RunCl
     assert hosts.volume_dir("w1", "wal/file").read_text() == "log"
 
 
-def use_dump_commands(hosts: VolumeHosts, tmp_path: Path) -> str:
-    """Give db `backup` and `restore` commands that work on w1. Return the content of services.yml."""
-    docker = tmp_path / "docker"
-    docker.write_text('#!/bin/sh\nshift; [ "$1" = -i ] && shift\nshift; exec "$@"\n')
-    docker.chmod(0o755)
-    mount = f"mount -t tmpfs none /usr/local/sbin && cp {docker} /usr/local/sbin/docker && "
-    hosts.servers["w1"].shell = tuple(mount + w if w.startswith("mount") else w for w in hosts.servers["w1"].shell)
+def test_dump_needs_a_deployed_service_that_can_load_it(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    dump = gzip.compress(b"rows")
+    (tmp_path / "rows.gz").write_bytes(dump + backup_file.checksum_trailer(sha256(dump).hexdigest(), SnapshotKind.DUMP))
+    (tmp_path / "services.yml").write_text(DUMP_SERVICES)
+    assert "no deployed service" in run_cli("volume.restore", "data", "rows.gz", "--yes")[2]
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
-    services = "services: {db: {image: x, volumes: ['data:/data'], backup: echo rows, restore: tee /var/lib/rows}}\n"
-    (tmp_path / "services.yml").write_text(services)
-    return services
+    assert "add --yes" in run_cli("volume.restore", "data", "rows.gz", "--host", "w2")[2]
 
 
-def test_backup_and_restore_use_service_commands(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
-    """The service is not stopped, and `--files` bypasses its command. A restore needs the service in services.yml."""
-    services = use_dump_commands(hosts, tmp_path)
-    written = len(hosts.consul.written)
+def test_failed_dump_leaves_no_file(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    (tmp_path / "services.yml").write_text(DUMP_SERVICES)
     code, _, err = run_cli("volume.backup", "data", "rows.gz")
-    assert (code, err) == (0, "data: 5 B saved by the backup command of db\n")
-    assert len(hosts.consul.written) == written
-    assert run_cli("volume.backup", "data", "files.tar.gz", "--files", "--live")[0] == 0
-    (tmp_path / "services.yml").write_text("services: {}\n")
-    assert "no such service uses data on w1" in run_cli("volume.restore", "data", "rows.gz", "--yes")[2]
-    (tmp_path / "services.yml").write_text(services)
-    assert run_cli("volume.restore", "data", "rows.gz", "--yes")[0] == 0
-    assert (tmp_path / "w1/rows").read_text() == "rows\n"
-
-
-def test_dump_is_restored_on_a_replaced_host(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
-    """The new machine has no volumes directory yet."""
-    use_dump_commands(hosts, tmp_path)
-    assert run_cli("volume.backup", "data", "rows.gz")[0] == 0
-    shutil.rmtree(hosts.volume_dir("w1", "data").parent)
-    code, _, err = run_cli("volume.restore", "data", "rows.gz", "--yes")
-    assert code == 0, err
-    assert (tmp_path / "w1/rows").read_text() == "rows\n"
+    assert (code, "db is not running" in err, list(tmp_path.glob("*rows*"))) == (1, True, [])
 
 
 @pytest.mark.slow
-def test_dump_of_a_removed_host_is_restored_after_a_move(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
-    """These are the steps in docs/runbook/lost-volume-host.md."""
-    use_dump_commands(hosts, tmp_path)
-    assert run_cli("volume.backup", "data", "rows.gz")[0] == 0
-    shutil.rmtree(hosts.volume_dir("w1", "data"))
-    hosts.consul.put(keys.volume_key("data"), {"host": "removed", "hold": None})
-    code, _, err = run_cli("volume.restore", "data", "rows.gz", "--host", "w1", "--yes")
-    assert (code, "docs/runbook/lost-volume-host.md" in err) == (1, True)
-    hosts.volume_dir("w1", "data").mkdir()
-    assert run_cli("volume.move", "data", "w1", "--yes")[0] == 0
-    assert run_cli("volume.restore", "data", "rows.gz", "--yes")[0] == 0
-    assert (tmp_path / "w1/rows").read_text() == "rows\n"
+def test_files_can_be_backed_up_before_the_agents_are_upgraded(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    (tmp_path / "lib/nexus/nexus-agents.pyz").write_text("raise SystemExit(2)")
+    (tmp_path / "services.yml").write_text(DUMP_SERVICES)
+    assert "add --files" in run_cli("volume.backup", "data", "saved")[2]
+    assert run_cli("volume.backup", "data", "saved", "--files", "--yes")[0] == 0
+    assert [bool(placement["hold"]) for placement in hosts.consul.written[-2:]] == [True, False]
+    assert "from an older release" in run_cli("volume.restore", "data", "saved", "--yes")[2]
+
+
+@pytest.mark.slow
+def test_restore_that_an_older_release_left_can_be_reverted(hosts: VolumeHosts, run_cli: RunCli) -> None:
+    """The same two commands undo any restore."""
+    before, suffix = tree(hosts.volume_dir("w1", "data")), "replaced-20260102T030405Z"
+    hosts.volume_dir("w1", "data").rename(hosts.volume_dir("w1", f"data.{suffix}"))
+    hosts.volume_dir("w1", "data/half").mkdir(parents=True)
+    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None, "restoring": suffix})
+    assert run_cli("volume.backup", f"data.{suffix}", "saved")[0] == 0
+    assert run_cli("volume.restore", "data", "saved", "--yes")[0] == 0
+    assert tree(hosts.volume_dir("w1", "data")) == before
+    assert (hosts.placement("data"), hosts.placement(f"data.{suffix}")) == ({"host": "w1", "hold": None}, None)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("volume.restore", "data", "status"), "FILE status"),
+        (("volume.restore", "logs", "--yes", "missing"), "FILE missing"),
+        (("volume.restore", "data", "", "--yes"), "--file"),
+        (("volume.restore", "data", "-", "--at", "1h"), "--at cannot be combined"),
+        (("volume.backup", "data", "-", "--json"), "--json cannot be combined"),
+        (("volume.backup", "data", "saved", "--to", "nearby"), "--to cannot be combined"),
+    ],
+)
+def test_file_argument_is_never_ignored(run_cli: RunCli, arguments: tuple[str, ...], message: str) -> None:
+    code, _, err = run_cli(*arguments)
+    assert (code, message in err) == (1, True), err
 
 
 @pytest.mark.parametrize(
@@ -211,20 +215,11 @@ def test_backup_remove_and_restore_on_another_host(
         monkeypatch.setattr("sys.stdin", stdin)
         assert run_cli("volume.remove", "data")[0] == code
         assert hosts.names("w1") == ["data"] * code
-    assert "is not placed on a host yet" in run_cli("volume.restore", "data", "data.tar.gz", "--yes")[2]
+    assert "is not placed on a host" in run_cli("volume.restore", "data", "data.tar.gz", "--yes")[2]
     assert run_cli("volume.restore", "data", "data.tar.gz", "--host", "w2", "--yes")[0] == 0
     assert tree(hosts.volume_dir("w2", "data")) == before
     (tmp_path / "data.tar.gz").write_bytes((tmp_path / "data.tar.gz").read_bytes()[:-1])
     assert "incomplete or corrupt" in run_cli("volume.restore", "data", "data.tar.gz", "--yes")[2]
-
-
-def test_restoring_dump_warns_about_clients(hosts: VolumeHosts, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The service is not stopped during the restore: it runs with an empty volume."""
-    hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
-    services = "services: {db: {image: x, volumes: ['data:/data'], backup: [dump], restore: [load]}}"
-    (hosts.fleet.cluster.source.parent / "services.yml").write_text(services)
-    monkeypatch.setattr(backup_file, "verify_backup", lambda _: (1, "output"))
-    assert "db restarts empty, and its clients can reach it" in run_cli("volume.restore", "data", "dump")[2]
 
 
 def test_corrupt_spec_blocks_volume_changes(hosts: VolumeHosts, run_cli: RunCli) -> None:
@@ -240,7 +235,7 @@ def test_live_backup_works_without_manager(hosts: VolumeHosts, run_cli: RunCli, 
     assert "volume.backup --live needs none" in run_cli("volume.backup", "data", "a.tar.gz", "--yes")[2]
     code, _, err = run_cli("volume.backup", "data", "a.tar.gz", "--live")
     assert (code, "saving the copy on w1, changed " in err) == (0, True)
-    assert backup_file.verify_backup("a.tar.gz")[1] == "volume"
+    assert backup_file.verify_backup("a.tar.gz")[1] is SnapshotKind.FILES
     hosts.volume_dir("w2", "data").mkdir(parents=True)
     code, _, err = run_cli("volume.backup", "data", "b.tar.gz", "--live")
     assert (code, "and it is on w1" in err) == (1, True)

@@ -12,6 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.service import Service, Services
+from fabfile.health.capacity import Workload
 from fabfile.volumes import checks as volumes_checks
 from fabfile.volumes.model import (
     Placement,
@@ -22,6 +23,7 @@ from fabfile.volumes.model import (
     parse_placement,
     parse_volume_listing,
 )
+from fabfile.volumes.restore_plan import plan_restore
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
@@ -173,23 +175,6 @@ def test_placement_is_inferred_from_only_copy() -> None:
             volumes_checks.require_placement(survey(placements={}, **ambiguous), "data")
 
 
-def test_restore_targets_placed_host_unless_dead_or_unplaced() -> None:
-    assert volumes_checks.plan_restore(survey(), CLUSTER, "data", "", GB)[1].name == "w1"
-    assert volumes_checks.plan_restore(survey(dead=frozenset({"w1"})), CLUSTER, "data", "w2", GB)[1].name == "w2"
-    assert volumes_checks.plan_restore(survey(placements={}, directories=()), CLUSTER, "data", "w2", GB)[0] == Placement(
-        "data", "w2"
-    )
-    for surveyed, host, reason, naming in [
-        (survey(), "w2", Refusal.HOST_ALIVE, ("data", "w1")),
-        (survey(unreachable={"w1": "no route"}), "w2", Refusal.HOST_ALIVE, ("data", "w1")),
-        (survey(placements={}, directories=()), "", Refusal.VOLUME_NOT_PLACED, ("data",)),
-        (survey(dead=frozenset({"w1"})), "", Refusal.VOLUME_TRANSFER_BLOCKED, ("w1", "dead")),
-        (survey(free={"w1": GB}), "", Refusal.VOLUME_TRANSFER_BLOCKED, ("w1", "disk space")),
-    ]:
-        with refused(reason, naming=naming):
-            volumes_checks.plan_restore(surveyed, CLUSTER, "data", host, GB)
-
-
 def test_remove_refuses_used_or_ambiguous_volume() -> None:
     """A leftover copy of a used volume can be removed. If there are several copies, the host must be named."""
     copies = (DATA_ON_W1, VolumeDirectory("data", "w2"), VolumeDirectory("x", "w1"), VolumeDirectory("x", "w2"))
@@ -254,7 +239,7 @@ def test_corrupt_placement_is_treated_as_unknown_host(value: Any) -> None:
     assert {s.name: s.ok for s in list_volume_states(surveyed) if s.host == "?"} == {"data": False}
     assert volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1") == [placement]
     assert surveyed.can_adopt(placement, "w1")
-    assert volumes_checks.plan_restore(surveyed, CLUSTER, "data", "w2", GB)[0] == Placement("data", "w2", index=7)
+    assert plan_restore(surveyed, CLUSTER, Workload(), "data", host="w2")[0] == Placement("data", "w2", index=7)
     assert volumes_checks.plan_removal(replace(surveyed, specs=()), "data", "") == (DATA_ON_W1, placement)
     with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("data", "unknown")):
         volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
@@ -277,15 +262,16 @@ def test_renamed_host_can_adopt_its_volumes() -> None:
 
 
 def test_incomplete_restore_blocks_move_and_backup() -> None:
-    """A move to the volume's own host is allowed, because it reverts the restore."""
+    """An older release left partly loaded data, which only a restore may replace."""
     surveyed = survey(placements={"data": Placement("data", "w1", index=7, restoring="replaced-1")})
     (volume,) = list_volume_states(surveyed)
-    assert (volume.ok, "revert to data.replaced-1: inv volume.move data w1" in volume.state) == (False, True)
+    assert (volume.ok, "inv volume.backup data.replaced-1 FILE" in volume.state) == (False, True)
     with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="data.replaced-1"):
         volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
     with refused(Refusal.UNFINISHED_OPERATION, naming="data"):
         volumes_checks.plan_backup(surveyed, "data")
-    assert volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1") == [surveyed.placements["data"]]
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="data.replaced-1"):
+        volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1")
 
 
 def test_listing_ignores_directories_with_invalid_names() -> None:
@@ -303,7 +289,7 @@ def test_backup_command_applies_only_to_single_volume() -> None:
 
     def covered(*volumes: VolumeMount) -> list[str]:
         db = Service(name="db", check=HealthCheck(kind=CheckKind.TTL), image="db", backup=("pg_dump",), volumes=volumes)
-        return [v.source for v in volumes if volumes_checks.service_with_backup_command(Services((db,)), v.source)]
+        return [v.source for v in volumes if Services((db,)).dump_service(v.source)]
 
     assert covered(pg, nfs, media) == ["pg"]
     assert covered(pg, uploads) == []

@@ -18,10 +18,13 @@ import pytest
 from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.volumes import operations as volumes_operations
+from fabfile.volumes.backup import back_up_to_file
 from fabfile.volumes.backup_file import TRAILER_SIZE
-from fabfile.volumes.checks import plan_removal, plan_restore
-from fabfile.volumes.model import Placement
+from fabfile.volumes.checks import plan_removal
+from fabfile.volumes.restore import prepare_restore, restore_volume
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.backup_runs import ExportRequest
+from nexus_agents.protocol.backups import SnapshotKind
 from tests.support import unusual_files
 from tests.support.hosts.script_host import tree
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, volume_hosts
@@ -187,8 +190,13 @@ def test_copy_that_fails_verification_is_discarded(hosts: VolumeHosts, monkeypat
 
 def backup(hosts: VolumeHosts, live: bool = False) -> bytes:
     context, chunks = hosts.context("data"), list[bytes]()
-    volumes_operations.back_up_volume(context, context.survey.placements["data"], chunks.append, live)
+    back_up_to_file(context, context.survey.placements["data"], ExportRequest(live=live), chunks.append)
     return b"".join(chunks)
+
+
+def restore(hosts: VolumeHosts, saved: bytes, host: str = "") -> None:
+    context = hosts.context("data")
+    restore_volume(context, prepare_restore(context, "data", SnapshotKind.FILES, host=host), [saved])
 
 
 @pytest.mark.slow_variants
@@ -196,10 +204,9 @@ def backup(hosts: VolumeHosts, live: bool = False) -> bytes:
 def test_restore_reproduces_backup_and_keeps_replaced_data(hosts: VolumeHosts, live: bool) -> None:
     before, written = tree(hosts.volume_dir("w1", "data")), len(hosts.consul.written)
     saved = backup(hosts, live)
-    assert (len(hosts.consul.written) == written) == live
+    assert len(hosts.consul.written) == written
     hosts.volume_dir("w1", "data/random").write_text("newer")
-    context = hosts.context("data")
-    volumes_operations.restore_volume(context, context.survey.placements["data"], "w1", [saved])
+    restore(hosts, saved)
     assert tree(hosts.volume_dir("w1", "data")) == before
     data, replaced = hosts.names("w1")
     assert data == "data"
@@ -213,25 +220,25 @@ def test_restore_reproduces_backup_and_keeps_replaced_data(hosts: VolumeHosts, l
 def test_truncated_backup_replaces_nothing(hosts: VolumeHosts, length: int) -> None:
     """This includes a complete archive that lacks only the checksum trailer."""
     before, saved = tree(hosts.volume_dir("w1", "data")), backup(hosts)
-    context = hosts.context("data")
+    written = len(hosts.consul.written)
     with pytest.raises(InputError, match="backup"):
-        volumes_operations.restore_volume(context, context.survey.placements["data"], "w1", [saved[:length]])
+        restore(hosts, saved[:length])
+    assert len(hosts.consul.written) == written, "the services were stopped"
     assert tree(hosts.volume_dir("w1", "data")) == before
     assert (hosts.names("w1"), hosts.placement("data")) == (["data"], {"host": "w1", "hold": None})
 
 
 def test_full_local_disk_is_not_reported_as_host_error(hosts: VolumeHosts) -> None:
-    """The hold is cleared, so the service runs again."""
-
     def write_to_full_disk(_: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     context = hosts.context("data")
     with pytest.raises(OSError, match="No space left"):
-        volumes_operations.back_up_volume(context, context.survey.placements["data"], write_to_full_disk, live=False)
+        back_up_to_file(context, context.survey.placements["data"], ExportRequest(), write_to_full_disk)
     assert hosts.placement("data") == {"host": "w1", "hold": None}
 
 
+@pytest.mark.slow
 def test_removed_volume_can_be_restored_on_another_host(hosts: VolumeHosts) -> None:
     """Removal deletes the data and the placement. Only a successful restore creates a new placement."""
     before, saved = tree(hosts.volume_dir("w1", "data")), backup(hosts)
@@ -239,9 +246,9 @@ def test_removed_volume_can_be_restored_on_another_host(hosts: VolumeHosts) -> N
     volumes_operations.remove_volume(context, context.survey.directories[0], context.survey.placements["data"])
     assert (hosts.names("w1"), hosts.placement("data")) == ([], None)
     with pytest.raises(InputError):
-        volumes_operations.restore_volume(hosts.context("data"), Placement("data", "w2"), "w2", [saved[:-1]])
+        restore(hosts, saved[:-1], "w2")
     assert (hosts.names("w2"), hosts.placement("data")) == ([], None)
-    volumes_operations.restore_volume(hosts.context("data"), Placement("data", "w2"), "w2", [saved])
+    restore(hosts, saved, "w2")
     assert tree(hosts.volume_dir("w2", "data")) == before
     assert hosts.placement("data") == {"host": "w2", "hold": None}
 
@@ -258,14 +265,13 @@ def test_remove_deletes_volume_markers(hosts: VolumeHosts) -> None:
         assert {key for key in hosts.consul.entries if key.startswith(keys.REPORTS)} == expected
 
 
+@pytest.mark.slow
 def test_volume_of_dead_host_can_be_restored_elsewhere(hosts: VolumeHosts) -> None:
     """Here the host is in neither the inventory nor the cluster."""
     before, saved = tree(hosts.volume_dir("w1", "data")), backup(hosts)
     hosts.consul.put(keys.volume_key("data"), {"host": "w9", "hold": None})
     hosts.volume_dir("w1", "data").rename(hosts.root / "elsewhere")
-    context = hosts.context("data")
-    placement, target = plan_restore(context.survey, hosts.fleet.cluster, "data", "w2", 1)
-    volumes_operations.restore_volume(context, placement, target.name, [saved])
+    restore(hosts, saved, "w2")
     assert tree(hosts.volume_dir("w2", "data")) == before
     assert hosts.placement("data") == {"host": "w2", "hold": None}
 
@@ -319,7 +325,7 @@ def test_symlink_is_refused_before_services_stop(hosts: VolumeHosts) -> None:
     with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming=("symlink", "/var/lib/elsewhere")):
         volumes_operations.move_volumes(context, [placement], "w2")
     with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
-        volumes_operations.restore_volume(context, placement, "w1", [])
+        restore(hosts, b"")
     with refused(Refusal.VOLUME_LAYOUT_UNSAFE, naming="symlink"):
         volumes_operations.remove_volume(context, *plan_removal(context.survey, "data", ""))
     assert len(hosts.consul.written) == writes

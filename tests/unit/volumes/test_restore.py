@@ -1,0 +1,102 @@
+"""Tests for listing and restoring backups, with restic and rest-server over real SSH."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fabfile.common.errors import HostError
+from fabfile.config.model.cluster import BackupDestination
+from fabfile.health import wait
+from fabfile.ssh import fleet
+from fabfile.volumes import operations, repositories, restore
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
+from tests.support.cli_types import RunCli
+from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, connect
+from tests.support.local_servers import free_ports
+from tests.support.polling import wait_for
+from tests.support.restic import rest_server_binary, restic_binary
+from tests.unit.volumes import test_commands
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")]
+hosts = test_commands.hosts
+BackUp = Callable[[str], None]
+
+
+@pytest.fixture
+def back_up(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BackUp]:
+    """Yield a function that writes `data/note` and backs it up to `nearby`. The destination `down` is unreachable."""
+    ports = dict(zip(("nearby", "down"), free_ports(2), strict=True))
+    targets = {name: Destination(address="127.0.0.1", append_port=port, admin_port=port) for name, port in ports.items()}
+    keyring = Keyring(master_key="key", destinations=targets)
+    cluster = replace(hosts.fleet.cluster, backups=dict.fromkeys(ports, BackupDestination(host="m1")))
+    monkeypatch.setattr(fleet, "Fleet", lambda _: connect(cluster, hosts.consul))
+    for module in (repositories, restore):
+        monkeypatch.setattr(module, "load_keyring", lambda _: keyring)
+    shutil.copy(restic_binary(), tmp_path / "lib/nexus/restic")
+    hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": test_commands.DB}})
+
+    def restic(*args: str) -> None:
+        env = keyring.credentials("nearby", "data").environment()
+        subprocess.run([restic_binary(), "--no-cache", "--quiet", *args], cwd=hosts.volume_dir("w1"), env=env, check=True)
+
+    def save(text: str) -> None:
+        hosts.volume_dir("w1", "data/note").write_text(text)
+        restic("backup", "--tag", SnapshotKind.FILES.tag, "data")
+
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", ports["nearby"])) == 0
+
+    options = ["--no-auth", f"--path={tmp_path}/repositories", f"--listen=127.0.0.1:{ports['nearby']}"]
+    with subprocess.Popen([rest_server_binary(), *options]) as server:
+        try:
+            wait_for(is_listening)
+            restic("init")
+            yield save
+        finally:
+            server.kill()
+
+
+def test_unreachable_repository_is_reported_and_skipped(hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli) -> None:
+    back_up("saved")
+    code, out, _ = run_cli("volume.backups", "data", "--json")
+    (listed,) = json.loads(out)["backups"]
+    assert (code, list(json.loads(out)["errors"])) == (1, ["down"])
+    assert listed["id"][:8] in run_cli("volume.backups", "data", "--from", "nearby")[1]
+    assert run_cli("volume.backups", "other", "--from", "nearby")[:2] == (0, "")
+    code, out, err = run_cli("volume.restore", "data", "--host", "w2", "--yes", "--json")
+    assert (code, "warning: cannot read down" in err) == (0, True), err
+    assert json.loads(out) == {"name": "data", "host": "w2", "backup": listed, "waiting_for": []}
+    assert hosts.volume_dir("w2", "data/note").read_text() == "saved"
+    assert [name.partition("-")[0] for name in hosts.names("w1")] == ["data.moved"]
+
+
+def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
+    hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    arguments, note = ("volume.restore", "data", "--from", "nearby", "--yes"), hosts.volume_dir("w1", "data/note")
+
+    def disconnect(*_: object) -> None:
+        raise HostError("w1", "the connection was lost")
+
+    back_up("good")
+    with monkeypatch.context() as patch:
+        patch.setattr(operations, "wait_until_unused", disconnect)
+        assert "the connection was lost" in run_cli(*arguments)[2]
+    assert (hosts.names("w1"), hosts.placement("data")) == (["data"], {"host": "w1", "hold": None})
+    back_up("newer")
+    with monkeypatch.context() as patch:
+        patch.setattr(wait, "wait_until_converged", lambda *_: False)
+        assert (run_cli(*arguments)[0], note.read_text()) == (1, "good")
+    note.write_text("written after the commit")
+    assert (run_cli(*arguments)[0], note.read_text()) == (0, "written after the commit")
+    assert (run_cli(*arguments)[0], note.read_text()) == (0, "newer")
