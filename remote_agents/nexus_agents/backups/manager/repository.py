@@ -28,7 +28,7 @@ STALE_LOCK_AGE = 31 * 60  # restic's limit is 30 minutes
 # renews its lock every 5 minutes, and a prune before that would delete its data.
 PRUNE_DELAY = 10 * 60
 
-MAX_REPACK = "512M"  # per prune, which bounds the time for which the repository is locked
+MAX_REPACK = "256M"  # per prune, which bounds the time for which the repository is locked
 MAX_FORGET = 2000  # snapshots per prune, to fit on a command line
 
 
