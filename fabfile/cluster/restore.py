@@ -30,6 +30,7 @@ from ..consul_client.stored_state import find_orphaned_workers
 from ..deploy.rollout.new_managers import read_disk_states, read_service_keys, run_orchestrator_script
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
+from ..volumes.model import AWAITING_RESTORE
 from ..volumes.store import survey_volumes
 from ..workspace.state import StateDirectory
 from .restore_plan import build_restore_archive, disputed_volumes, snapshot_values
@@ -80,7 +81,7 @@ def volumes_to_restore(fleet: Fleet, servers: Sequence[Remote]) -> list[str]:
         return []
     survey, _ = survey_volumes(fleet, Services(), read_only=True)
     unknown = {name for name, placement in survey.placements.items() if placement.host in survey.unreachable}
-    held = {name for name, p in survey.placements.items() if p.hold and p.command == f"volume.restore {name}"}
+    held = {name for name, p in survey.placements.items() if p.hold == AWAITING_RESTORE}
     present = {directory.name for directory in survey.directories} - held
     return sorted(policies.volumes.keys() - unknown - present)
 

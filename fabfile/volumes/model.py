@@ -19,6 +19,7 @@ from nexus_agents.protocol.volumes import VOLUME_NAME, VolumeHold, VolumePlaceme
 
 from ..common.formatting import format_local_time, sanitize_line
 
+AWAITING_RESTORE = "its directory is empty until its backup is restored"  # a hold that a failed command does not release
 _OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 _STOPPED_STATES = ("inactive", "failed")  # the unit is not running; the worker's assignment determines whether it will start
 

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
+from nexus_agents.protocol import keys
+
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
@@ -20,8 +22,8 @@ from ..consul_client import lock
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
-from .store import PlacementStore
+from .model import AWAITING_RESTORE, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
+from .store import PlacementStore, write_message
 from .transfer import TransferProgress, copy_volume, run_volume_script
 
 STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
@@ -154,6 +156,7 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
             if not placement.index
             else release_hold(context.placements, placement.name)
         )
+        write_message(context.servers, keys.pending_restore_key(placement.name), None)
         rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
         for_each_host(
             (r for r in context.fleet if r.host.name in context.survey.free),
@@ -259,7 +262,9 @@ def hold_volume(
             if remote:
                 # The directory must be back in place before services start.
                 run_volume_script(remote, "clean", placement.name)
-            if placement.index:
+            if placement.hold == AWAITING_RESTORE:
+                store.write(held, held.host, AWAITING_RESTORE)
+            elif placement.index:
                 release_hold(store, placement.name)
             else:  # there was no placement before
                 store.delete(held)

@@ -20,6 +20,7 @@ from ...config.model.service import VOLUMES_DIRECTORY, Services
 from ...consul_client.api import Consul, query_first_server
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
+from ...volumes.model import AWAITING_RESTORE
 from ...volumes.repositories import RepositoryContents, read_repositories
 from ...volumes.store import PlacementStore
 from ...workspace.vault.backups import keyring
@@ -110,5 +111,4 @@ def _hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], vo
         if name in volumes and placement.hold is None and placement.host in remotes:
             find = ["find", f"{VOLUMES_DIRECTORY}/{name}/", "-mindepth", "1", "!", "-name", "lost+found", "-print", "-quit"]
             if not remotes[placement.host].run(find, repeat=True).stdout:
-                command = f"volume.restore {name}"
-                store.write(replace(placement, command=command), placement.host, f"it is empty until inv {command}")
+                store.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster
 from fabfile.volumes.host_runs import HostRunError
+from fabfile.volumes.model import AWAITING_RESTORE, Placement
+from fabfile.volumes.operations import hold_volume
 from fabfile.volumes.repositories import RepositoryContents
 from fabfile.volumes.restore_plan import Backup
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
+from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.refusals import refused
 
 
@@ -32,3 +37,16 @@ def test_unreachable_repository_stops_only_a_cluster_that_has_run_before() -> No
     check_no_earlier_cluster(failing(FailureReason.UNREACHABLE), has_run_before=False)
     with refused(Refusal.BACKUPS_EXIST):
         check_no_earlier_cluster(failing(FailureReason.UNREACHABLE), has_run_before=True)
+
+
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+def test_interrupted_restore_leaves_an_empty_directory_held(tmp_path: Path) -> None:
+    with volume_hosts(tmp_path) as hosts:
+        context = hosts.context()
+        waiting = context.placements.write(Placement("data", "w1"), "w1", AWAITING_RESTORE)
+        with (
+            pytest.raises(KeyboardInterrupt),
+            hold_volume(context.placements, waiting, None, "restore", context.users("data"), print),
+        ):
+            raise KeyboardInterrupt
+        assert context.placements.all()["data"].hold == AWAITING_RESTORE
