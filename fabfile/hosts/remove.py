@@ -51,12 +51,15 @@ _AGENT_NAMES = (
     "nexus-balancer",
     "nexus-router",
     "nexus-alerts",
-    "nexus-records", "nexus-backup-server", "nexus-backup-manager", "nexus-backup-scheduler",
+    "nexus-records",
+    "nexus-backup-server",
+    "nexus-backup-manager",
+    "nexus-backup-scheduler",
     "nexus-metrics",
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 # Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS)
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS, keys.BACKUP_REPORTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
