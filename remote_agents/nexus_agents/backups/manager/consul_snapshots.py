@@ -41,7 +41,6 @@ def upload(restic: Restic, settings: ManagerSettings, state: State) -> None:
     """Take a snapshot and store it. Raises BackupError."""
     tags = (
         SnapshotKind.CONSUL.tag,
-        f"cluster={state.policies.since:.0f}",
         f"services={len(state.services)}",
         f"volumes={len(state.values.names(keys.VOLUMES))}",
         f"state={fingerprint(state)}",
