@@ -66,6 +66,8 @@ def list_(c: Context, drill: str = "", json: bool = False, inventory_: str = "",
         print_json([fault_json(fault, table) for fault in faults])
     else:
         show_faults(faults, table, create_console())
+        if not drill:
+            print_message("to test a backup: inv chaos.restore-volume NAME")
 
 
 @command(positional=["reason"], help={"reason": "shown to other operators by status and by every refused drill"})

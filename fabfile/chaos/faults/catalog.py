@@ -32,6 +32,8 @@ ALL_FAULTS: Mapping[str, Fault] = {
 
 def get_fault(name: str) -> Fault:
     """Return the fault with this name. Raises InputError if it is unknown."""
+    if name == "restore-volume":
+        raise InputError([f"{name} injects no fault; volume.list shows its results"], f"inv chaos.{name} --help")
     if name not in ALL_FAULTS:
         suggestion = did_you_mean(name, ALL_FAULTS) or "see the list"
         raise InputError([f"unknown fault {quote_value(name)}; {suggestion}"], "inv chaos.list")

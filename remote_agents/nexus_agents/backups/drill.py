@@ -63,6 +63,7 @@ def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: f
 
 def _restore_and_check(workspace: Workspace, request: DrillRequest, host: str, progress: Progress) -> float:
     """Return when the copy became healthy. Raises BackupError or OSError."""
+    workspace.require_space(request.source.snapshot.size)
     copy = IsolatedCopy(workspace, request.spec, host)
     copy.prepare()
     if request.source.snapshot.kind is SnapshotKind.DUMP:

@@ -11,7 +11,7 @@ import ctypes
 import os
 import re
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -58,13 +58,13 @@ def is_safe_to_read(source: str) -> bool:
     return not any(entry.is_socket() for entry in path.iterdir())
 
 
-def isolated_mounts(spec: ServiceSpec, volume: str, is_safe: Callable[[str], bool] = is_safe_to_read) -> list[VolumeMount]:
+def isolated_mounts(spec: ServiceSpec, volume: str) -> list[VolumeMount]:
     """Return the copy's mounts: the restored data, harmless host paths as read-only, and empty directories for the rest."""
     sources = list(dict.fromkeys((volume, *(mount.source for mount in spec.volumes))))
     mounts = []
     for mount in spec.volumes:
         is_directory = mount.is_named or os.path.isdir(mount.source)
-        if not mount.is_named and (mount.read_only or not is_directory) and is_safe(mount.source):
+        if not mount.is_named and (mount.read_only or not is_directory) and is_safe_to_read(mount.source):
             mounts.append(replace(mount, read_only=True, shared=False))
         elif is_directory or not (mount.read_only or os.path.exists(mount.source)):
             mounts.append(replace(mount, source=scratch_name(volume, sources.index(mount.source)), shared=False))

@@ -70,6 +70,8 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
             copy = IsolatedCopy(workspace, spec, host_name())
             copy.prepare()
             warnings = load_dump(workspace, copy, staged.load, staged.source, progress)
+            unwritten = [v.source for v in spec.volumes if v.source != volume and not v.read_only]
+            warnings += [f"only {volume} is restored; the copy could not write to {source}" for source in unwritten]
         progress.step("writing to disk")
         workspace.keep(staged.copy_id)
     return StageResult(warnings=tuple(warnings))
@@ -80,16 +82,18 @@ def host_name() -> str:
     return str(json.loads(Path(SETTINGS_FILE).read_bytes())["host"])
 
 
-def restore_files(workspace: Workspace, source: StoredBackup | None, progress: Progress) -> None:
-    """Extract a snapshot, or the archive on stdin. Raises BackupError.
+def sandbox_settings(directory: str) -> list[str]:
+    """Return the settings of a unit that can create files of any owner and type, but only in `directory`."""
+    return [*_SANDBOX, f"ReadWritePaths={directory}"]
 
-    Only the workspace's reserve limits the size, because a snapshot's size includes the holes of sparse files.
-    """
+
+def restore_files(workspace: Workspace, source: StoredBackup | None, progress: Progress) -> None:
+    """Extract a snapshot, or the archive on stdin. Raises BackupError."""
     progress.step("restoring the files")
     workspace.require_space(0)
     directory = str(workspace.directory)
     argv = [*AGENTS_COMMAND, "staging", "download", directory] if source else [*_TAR, f"--directory={directory}"]
-    argv = workspace.task_argv(argv, [*_SANDBOX, f"ReadWritePaths={directory}"])
+    argv = workspace.task_argv(argv, sandbox_settings(directory))
     pipe = subprocess.PIPE
     process = subprocess.Popen(argv, stdin=pipe if source else None, stdout=pipe, stderr=subprocess.STDOUT)
     if source and process.stdin:

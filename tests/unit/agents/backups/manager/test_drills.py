@@ -133,3 +133,9 @@ def test_a_proven_restore_is_forgotten_with_its_policy_unless_that_is_unreadable
     assert obsolete_keys(cluster.state) == []
     cluster.values[keys.BACKUP_POLICIES] = BackupPolicies()
     assert keys.drill_record_key("data") in obsolete_keys(cluster.state)
+
+
+def test_chaos_hold_blocks_scheduled_drills() -> None:
+    cluster = Cluster()
+    cluster.values[keys.DRILL_HOLD] = {}
+    assert cluster.step() == {}
