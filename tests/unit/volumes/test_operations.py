@@ -138,6 +138,12 @@ def test_lost_connection_during_move_changes_nothing(hosts: VolumeHosts, lost: s
     assert hosts.names("w2") == ["data"]
 
 
+def test_move_to_own_host_cancels_a_pending_restore(hosts: VolumeHosts) -> None:
+    hosts.consul.put(keys.pending_restore_key("data"), {})
+    move(hosts, "w1")
+    assert keys.pending_restore_key("data") not in hosts.consul.entries
+
+
 def partial_copy(hosts: VolumeHosts) -> str:
     unusual_files.create_files(hosts.volume_dir("w2", ".incoming-data-0123"), size=10)
     return "w1"
