@@ -21,7 +21,8 @@ from ..common.errors import ArtifactError
 from ..config.model.cluster import Arch
 from ..config.model.cluster import BinarySource as ClusterBinarySource
 
-Program = Literal["consul", "caddy", "restic", "rest-server"]
+ConfigurableProgram = Literal["consul", "caddy"]  # hosts.yml can choose its version
+Program = Literal[ConfigurableProgram, "restic", "rest-server"]
 VersionNumbers = tuple[int, int, int]
 
 # e_machine and EI_CLASS (1: 32 bit, 2: 64 bit), from the ELF specification.

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from ..artifacts import binaries
-from ..artifacts.model import Program
+from ..artifacts.model import ConfigurableProgram
 from ..config.model.cluster import BinarySource, Cluster, Host
 from ..config.model.service import Services
 from ..console.output import print_message
@@ -20,7 +20,9 @@ from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import set_binary, with_binary
 
 
-def check_upgrade(cluster: Cluster, program: Program, desired: BinarySource, hosts: Collection[Host]) -> BinarySource:
+def check_upgrade(
+    cluster: Cluster, program: ConfigurableProgram, desired: BinarySource, hosts: Collection[Host]
+) -> BinarySource:
     """Validate an upgrade and return the source to write to hosts.yml, with the version filled in for a local file.
 
     Raises:
@@ -43,7 +45,12 @@ def check_upgrade(cluster: Cluster, program: Program, desired: BinarySource, hos
 
 
 def run_upgrade(
-    cluster: Cluster, services: Services, program: Program, desired: BinarySource, hosts: tuple[Host, ...], yes: bool
+    cluster: Cluster,
+    services: Services,
+    program: ConfigurableProgram,
+    desired: BinarySource,
+    hosts: tuple[Host, ...],
+    yes: bool,
 ) -> None:
     """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
     source, saved = cluster.source, False

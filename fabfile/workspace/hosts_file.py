@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ..artifacts.model import Program
+from ..artifacts.model import ConfigurableProgram
 from ..common.errors import InputError, InvalidFile, ValidationError
 from ..common.paths import home_directory
 from ..config.inventory import parser
@@ -292,7 +292,7 @@ def _has_host(text: str, name: str, path: Path) -> bool:
     return any(host.name == name for host in parse_hosts_text(text, path).hosts)
 
 
-def set_binary(path: Path, program: Program, desired: BinarySource) -> FileEdit:
+def set_binary(path: Path, program: ConfigurableProgram, desired: BinarySource) -> FileEdit:
     """Set a program's version, or its file and version. A missing key is inserted after the cluster's name.
 
     Raises:
@@ -313,7 +313,7 @@ def set_binary(path: Path, program: Program, desired: BinarySource) -> FileEdit:
     return edit_file(path, HOSTS_FILE_HINT, change)
 
 
-def with_binary(old: str, path: Path, program: Program, desired: BinarySource) -> str:
+def with_binary(old: str, path: Path, program: ConfigurableProgram, desired: BinarySource) -> str:
     """Return the text that `set_binary` would write."""
     before = parse_hosts_text(old, path)
     previous = _configured_binary(before, program)
@@ -329,7 +329,7 @@ def with_binary(old: str, path: Path, program: Program, desired: BinarySource) -
     return new
 
 
-def _configured_binary(cluster: Cluster, program: Program) -> BinarySource:
+def _configured_binary(cluster: Cluster, program: ConfigurableProgram) -> BinarySource:
     return cluster.consul if program == "consul" else cluster.caddy
 
 
@@ -343,7 +343,7 @@ def _binary_yaml_values(desired: BinarySource) -> dict[str, str]:
     return {key: json.dumps(value, ensure_ascii=False) for key, value in values.items() if value}
 
 
-def _replace_binary_entry(old: str, program: Program, desired: BinarySource) -> str:
+def _replace_binary_entry(old: str, program: ConfigurableProgram, desired: BinarySource) -> str:
     bom, body = split_bom(old)
     root = compose_yaml(body)
     if find_value_node(root, program) is None:

@@ -12,7 +12,7 @@ from ...console.command import command
 from ...console.inputs import load_with_services
 
 if TYPE_CHECKING:
-    from ...artifacts.model import Program
+    from ...artifacts.model import ConfigurableProgram
     from ...config.model.cluster import BinarySource
 
 
@@ -40,7 +40,7 @@ def upgrade(
             [f"upgrade {program}: must be consul or caddy"],
             "for OS packages: inv host.update all; for the agents: inv deploy --hosts all",
         )
-    target = cast("Program", program)
+    target = cast("ConfigurableProgram", program)
     desired = _parse_binary(target, version)
     cluster, services = load_with_services(inventory_)
     hosts = cluster.hosts_with_role("loadbalancer") if target == "caddy" else cluster.hosts
@@ -49,7 +49,7 @@ def upgrade(
     run_upgrade(cluster, services, target, check_upgrade(cluster, target, desired, hosts), hosts, yes)
 
 
-def _parse_binary(program: Program, text: str) -> BinarySource:
+def _parse_binary(program: ConfigurableProgram, text: str) -> BinarySource:
     """Parse the VERSION argument, which is a file if it contains a slash.
 
     Raises:
