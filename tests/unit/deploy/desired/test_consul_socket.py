@@ -22,4 +22,5 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "nexus-recover",
         "nexus-dns",
         "nexus-netns@",
+        "nexus-backup-server",
     }
