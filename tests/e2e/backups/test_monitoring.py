@@ -26,7 +26,7 @@ def listed(lab: Lab) -> Any:
 
 
 def metric(lab: Lab, name: str) -> float:
-    [value] = re.findall(rf'nexus_backup_{name}{{volume="notes".*}} (\S+)', lab.inv_ok("metrics", "--hosts", "m1"))
+    [value] = re.findall(rf'nexus_backup_{name}{{.*volume="notes".*}} (\S+)', lab.inv_ok("metrics", "--hosts", "m1"))
     return float(value)
 
 

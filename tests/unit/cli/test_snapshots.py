@@ -28,8 +28,8 @@ from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.golden import GOLDEN_DIR, assert_golden
 from tests.support.messages import make_spec
-from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples import drill_records
+from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, SECRETS, desired_manifest, facts_for
 from tests.support.samples.dashboard import one_dead, six_hosts
 from tests.support.samples.diagnostics import GB, NOW, make_diagnostics
