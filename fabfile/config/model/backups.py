@@ -53,7 +53,7 @@ def policies_to_publish(
     return BackupPolicies(
         destinations=names,
         volumes={v: replace(p, since=_start_time(before.volumes.get(v), p, now)) for v, p in volumes.items()},
-        since=before.since or now,
+        since=before.since if before.destinations == names else now,
     )
 
 

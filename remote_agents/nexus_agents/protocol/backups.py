@@ -200,7 +200,7 @@ class BackupPolicies(TracksRejected):
 
     destinations: tuple[str, ...] = ()
     volumes: Mapping[str, BackupPolicy] = field(default_factory=dict, metadata=wire(skip_invalid=True))
-    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when it was first published
+    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when the destinations last changed
 
 
 class SnapshotKind(StrEnum):

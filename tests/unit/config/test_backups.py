@@ -134,6 +134,10 @@ def test_new_destination_or_drill_is_not_overdue_at_once() -> None:
         second = policies_to_publish(BOTH, services(db=entry(policy)), first, 2)
         assert second
         assert (second.since, second.volumes["data"].since) == (1, 2)
+    assert first
+    extended = policies_to_publish(BOTH, Services(), replace(first, destinations=("nearby",)), 3)
+    assert extended
+    assert extended.since == 3
 
 
 def test_plan_lines_and_start_times() -> None:
