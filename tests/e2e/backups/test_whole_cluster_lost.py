@@ -70,7 +70,7 @@ def test_runbook_recovers_the_cluster_and_its_data(fresh_lab: Lab, tmp_path: Pat
             writer.await_more()
             committed = writer.committed_before(time.time())
             lab.inv_ok("volume.backup", VOLUME, "--to", "offsite")
-        lab.inv_ok("volume.backup", "uploads", "--to", "offsite")
+        lab.inv_ok("volume.backup", "uploads", "--to", "offsite", "--yes")
         published_at = json.loads(lab.consul("m1", "kv get nexus/backups/policies"))["volumes"][VOLUME]["since"]
         eventually(lambda: offsite_snapshots(lab)[0]["at"] >= published_at - 0.5)
 
