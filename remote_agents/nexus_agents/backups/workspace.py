@@ -16,7 +16,6 @@ import fcntl
 import math
 import os
 import shutil
-import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -37,6 +36,7 @@ TMPFILES_DIR = "/etc/tmpfiles.d"
 MAX_RESERVE = 1 << 30  # bytes that stay free for the host's services; at most 5 % of the disk
 _STORE, _PARTIAL = ".nexus-ops", ".incoming-partial"  # on a volume that is a mount point; volume.sh knows both
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_SIGKILL = 9
 _WATCH_INTERVAL = 0.25  # seconds
 _CLEANUP_TIMEOUT = 3600  # seconds; deleting millions of files is slow
 
@@ -215,7 +215,7 @@ def hold_lock(path: str, *, take_over: bool = False) -> Iterator[None]:
                 with contextlib.suppress(ValueError, OSError):
                     pid, descriptor = map(int, os.pread(lock, 64, 0).split())
                     if os.path.samefile(f"/proc/{pid}/fd/{descriptor}", path):  # the PID may have been reused
-                        os.kill(pid, signal.SIGKILL)
+                        os.kill(pid, _SIGKILL)
             sleep(0.1)
         yield
 
