@@ -170,9 +170,8 @@ class Workspace:
                 self._kill_units()
 
     def _kill_units(self) -> None:
-        # The copy's unit then removes its container.
-        systemctl("kill", "--signal=KILL", "--kill-who=main", self.task_unit, self.copy_unit)
-        _docker("kill", instance_id(self.copy_name))
+        systemctl("kill", "--signal=KILL", self.task_unit, self.copy_unit)
+        _docker("rm", "--force", "--volumes", instance_id(self.copy_name))
 
     def _open_store(self) -> contextlib.AbstractContextManager[int]:
         return _open(str(self._live_directory / _STORE), _DIRECTORY)

@@ -127,6 +127,8 @@ def _join_cgroup(pid: int) -> None:
         for line in file.read().splitlines():
             _, controllers, path = line.split(":", 2)
             name = controllers.removeprefix("name=")
+            if not name and os.path.isdir(f"{_CGROUP_ROOT}/unified"):  # the hybrid layout; systemd tracks processes there
+                name = "unified"
             with (
                 contextlib.suppress(OSError),
                 open(f"{_CGROUP_ROOT}/{name}{path}/cgroup.procs", "w", encoding="ascii") as procs,

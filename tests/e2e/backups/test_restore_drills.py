@@ -19,7 +19,7 @@ VOLUMES = "/var/lib/nexus-volumes"
 BACKUP = {"every": "1d", "keep": "7d"}
 LEFTOVERS = (
     f"{{ ls -A {VOLUMES} /etc/tmpfiles.d /run/systemd/system /run/nexus-worker; systemctl list-units --all;"
-    " docker ps -a; docker volume ls; cat /proc/mounts; } | grep -e staging- -e '[.]copy-'"
+    " docker ps -a; docker volume ls; cat /proc/mounts; } | grep -e staging- -e '[.]copy-'; pgrep -afx 'sleep 600'"
 )
 # Like the official database images, it passes its check during the initialization, before it opens its port.
 SERVER = """
@@ -63,7 +63,7 @@ def workers(lab: Lab, service: str) -> tuple[str, str]:
 
 
 def drill(lab: Lab, volume: str, verdict: str, *options: str) -> dict[str, Any]:
-    ended = lab.inv("chaos.restore-volume", volume, "--yes", "--json", *options)
+    ended = lab.inv("chaos.restore-volume", volume, "--yes", "--json", *options, timeout=90)
     result = dict(json.loads(ended.stdout or "{}"))
     expected = verdict, {"PASS": 0, "FAIL": 1, "UNKNOWN": 3}[verdict]
     assert (result.get("verdict"), ended.returncode) == expected, ended.stdout + ended.stderr
