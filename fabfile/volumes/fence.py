@@ -166,7 +166,7 @@ def _timeout_error(host: str, state: FenceState) -> HostError:
         hint = "inv doctor shows why"
     else:
         cause = "the primary has not withdrawn the volume's services"
-        hint = "check with inv status that there is a primary, placement is not paused, and no job uses the volume"
+        hint = "check with inv status that there is a primary and that placement is not paused"
     return HostError(host, f"not fenced after {FENCE_TIMEOUT:.0f} s: {cause}", f"{hint}; then run the command again")
 
 

@@ -310,7 +310,7 @@ def _finish_run(
 ) -> JobStep | None:
     """Record a run's result, or return None if it may still be running.
 
-    With `next_run_waiting`, a run on a dead worker is lost immediately instead of after LOST_AFTER.
+    With `next_run_waiting` or a held volume, a run on a dead worker is lost immediately instead of after LOST_AFTER.
     """
     worker = inputs.observed.workers.get(run.host)
     report = inputs.reports.get(run.host, {}).get(name) or InstanceReport()
@@ -333,7 +333,7 @@ def _finish_run(
     elif assigned is None or assigned.run_id != run.id:
         result, reason = JobResult.LOST, "its assignment was removed"
     elif not worker.alive:
-        if not next_run_waiting and inputs.dead_for.get(run.host, 0.0) < LOST_AFTER:
+        if not (next_run_waiting or holds) and inputs.dead_for.get(run.host, 0.0) < LOST_AFTER:
             return None
         result, reason = JobResult.LOST, f"{run.host} died during the run"
     elif holds:

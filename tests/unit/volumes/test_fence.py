@@ -11,7 +11,7 @@ from fabfile.volumes.fence import FenceState, evaluate_fence
 from fabfile.volumes.model import Placement
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import VolumeMount
-from tests.unit.agents.orchestrator.test_network import Primary, primary, server, service
+from tests.unit.agents.orchestrator.test_network import JOB, Primary, primary, server, service
 
 __all__ = ["primary", "server"]
 
@@ -76,3 +76,17 @@ def test_other_services_of_a_fenced_host_still_drain(cluster: Primary) -> None:
     place(cluster, FENCED)
     cluster.deploy(DB, service("web", 0))
     assert [(e.host, e.draining) for e in cluster.table().services["web"].endpoints] == [("w2", True)]
+
+
+def test_a_job_run_on_the_dead_host_does_not_delay_the_fence(cluster: Primary, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nexus_agents.orchestrator.cluster_view.DEAD_AFTER", 0)
+    cluster.deploy(DB, replace(JOB, volumes=DB.volumes))
+    cluster.put(keys.job_run_request_key("job"), True)
+    cluster.run()
+    cluster.report("w2")
+    cluster.consul.put("/v1/catalog/deregister", {"Node": "w2"})
+    cluster.run()
+    assert "job" in cluster.assigned("w2")
+    place(cluster, FENCED)
+    cluster.confirm()
+    assert observe(cluster, down="w2").is_effective
