@@ -87,7 +87,7 @@ def test_runbook_recovers_the_cluster_and_its_data(fresh_lab: Lab, tmp_path: Pat
             assert ("no service was started" in result.stderr) == is_first_deploy
             if command[0] == "snapshot.restore":
                 assert all(f"volume.restore {name}" in result.stderr for name in (VOLUME, "uploads"))
-                eventually(lambda: "has had data there" in str(lab.inv("service.list", "--json")))
+                eventually(lambda: "has had data there" in lab.inv("service.list").stderr)
                 assert lab.run(worker, f"cd {VOLUMES} && find *").split() == ["uploads", "uploads/lost+found"]
 
         assert committed <= stored_rows(lab, worker)
