@@ -104,7 +104,7 @@ class _EventReader:
             self._other_output = sanitize_line(line).strip() or self._other_output
             return
         previous, self._last = self._last, event
-        if event.error or event.result is not None:
+        if not event.step or event.error or event.result is not None:
             return
         interval = min(60.0, max(_PROGRESS_INTERVAL, (now - self._started_at) / 10))
         if previous is None or previous.step != event.step or (event.done and now - self._reported_at >= interval):

@@ -17,7 +17,7 @@ class Progress:
 
     def __init__(self, stream: TextIO | None = None) -> None:
         self._stream, self._lock = stream or sys.stderr, Lock()
-        self._event = RunEvent(step="starting")
+        self._event = RunEvent(step="")
         self._is_finished = False
 
     def step(self, text: str) -> None:
