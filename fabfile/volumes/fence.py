@@ -68,8 +68,8 @@ def fence_warning(survey: VolumeSurvey, placement: Placement) -> str:
         return ""
     if host not in survey.dead:
         return (
-            f"{host} is unreachable over SSH, but alive in the cluster, and will be fenced. "
-            "To lose no data, fix the connection and use inv volume.move instead"
+            f"{host} is unreachable over SSH and will be fenced, but Consul still reports it as alive. "
+            "If it is, fix the connection and use inv volume.move, which loses no data"
         )
     if host in survey.free:
         return (
