@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import IO, Any, cast
 
@@ -35,9 +35,9 @@ def main(argv: Sequence[str]) -> int:
             raise BackupError(FailureReason.DUMP_FAILED, f"{instance} is not running")
         # The command must never inherit this environment, which has the repository's secrets.
         if kind == "image":
-            copy_output(["/usr/bin/docker", "exec", instance_id(instance), *command], env={})
+            copy_output(["/usr/bin/docker", "exec", instance_id(instance), *command], mask, env={})
         else:
-            copy_output(command, env=instance_environment(instance, pid), preexec_fn=make_enter_hook(pid))
+            copy_output(command, mask, env=instance_environment(instance, pid), preexec_fn=make_enter_hook(pid))
         # A program that handles SIGTERM can exit with 0, and so can `docker exec` when it loses its connection.
         if _running_pid(instance) != pid:
             raise BackupError(FailureReason.DUMP_FAILED, f"{instance} stopped during the dump")
@@ -47,7 +47,7 @@ def main(argv: Sequence[str]) -> int:
     return 0
 
 
-def copy_output(argv: Sequence[str], **options: Any) -> None:
+def copy_output(argv: Sequence[str], mask: Callable[[str], str] = str, **options: Any) -> None:
     """Copy a command's output to stdout. Raises BackupError if it fails or prints nothing. `options` are for Popen."""
     pipe = subprocess.PIPE
     with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, text=False, **options) as process:
@@ -68,8 +68,8 @@ def copy_output(argv: Sequence[str], **options: Any) -> None:
         reader.join()
     if code or not first:
         problem = f"exited with code {code}" if code else "printed nothing"
-        text = first if first.startswith(b"OCI runtime exec failed") else b" ".join(errors)  # Docker prints that to stdout
-        detail = text.decode(errors="replace").strip()
+        text = first if first.startswith(b"OCI runtime exec failed") else b"".join(errors)  # Docker prints that to stdout
+        detail = mask(text.decode(errors="replace")).strip()  # without a prefix, because it may start within a secret
         raise BackupError(FailureReason.DUMP_FAILED, f"the backup command {problem}: {detail}".removesuffix(": "))
 
 

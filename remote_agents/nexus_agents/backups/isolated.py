@@ -55,7 +55,8 @@ def is_safe_to_read(source: str) -> bool:
         return not path.is_relative_to(VOLUMES_DIR)
     if not path.is_dir() or any(path.is_relative_to(d) or Path(d).is_relative_to(path) for d in _PRODUCTION_DIRS):
         return False
-    return not any(entry.is_socket() for entry in path.iterdir())
+    found = subprocess.run(["find", path, "-type", "s,p", "-print", "-quit"], capture_output=True, check=False)
+    return not found.stdout
 
 
 def isolated_mounts(spec: ServiceSpec, volume: str) -> list[VolumeMount]:

@@ -22,6 +22,7 @@ from typing import IO, Any
 from ..common.runtime import now
 from ..protocol.backups import Credentials, FailureReason, SnapshotInfo, SnapshotKind, tag_value
 from ..protocol.codec import ProtocolError, parse_json, try_from_data
+from .confinement import make_confine_hook
 from .errors import BackupError
 
 BINARY = "/usr/local/lib/nexus/restic"
@@ -32,6 +33,7 @@ LIST_TIMEOUT = 120.0
 STALL_TIMEOUT = 3600.0  # without progress; a dump can prepare for a long time before it prints anything
 # restic retries a request for 15 minutes, and doubles the delay each time. It is stopped at this delay, in seconds.
 MAX_RETRY_DELAY, MAX_PROBE_RETRY_DELAY = 20.0, 2.0
+_MAX_LINE = 64 << 20  # bytes; a list of about 70,000 snapshots, or of one with forged tags
 _EXIT_TIMEOUT = 2.0  # seconds in which an interrupted restic can remove its lock
 _WAIT_FOR_PRUNE = "--retry-lock=5m"  # the other destinations wait meanwhile, and the lock may be stale
 _ENVIRONMENT = {
@@ -55,7 +57,7 @@ _MESSAGE_REASONS = {
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
     FailureReason.DAMAGED: r"verification failed|invalid data|not found in|damaged|too short|<data/\w+> does not exist",
 }
-_RETRY = re.compile(r"returned error, retrying after (?:(\d+)m)?([\d.]+)s: ")
+_RETRY = re.compile(r"returned error, retrying after (?:(\d{1,4})m)?(\d{1,4}(?:\.\d+)?)s: ")
 _TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-])(\d\d):(\d\d))")
 _COMMAND_OUTPUT = "subprocess "  # restic's prefix for the stderr of --stdin-from-command
 
@@ -135,7 +137,7 @@ class Restic:
         args = [f"--host={PENDING_HOST}", f"--exclude={pattern}"]
         args += [f"--parent={parent}"] if parent else ["--force"]
         args += [_WAIT_FOR_PRUNE] if timeout is None else ["--retry-lock=10s", "--limit-upload=0"]
-        return self._backup([*args, "--", directory.name], tags, on_progress, cwd=directory.parent, timeout=timeout)
+        return self._backup([*args, "--", directory.name], tags, on_progress, source=directory, timeout=timeout)
 
     def confirm(self, pending_id: str, host: str) -> SnapshotInfo:
         """Turn a pending snapshot into a backup, which has a new ID."""
@@ -161,17 +163,23 @@ class Restic:
         timeout: float | None = None,
         stdin: int | IO[bytes] = subprocess.DEVNULL,
         stdout: int | IO[bytes] = subprocess.PIPE,
-        cwd: Path | None = None,
+        source: Path | None = None,
         on_progress: OnProgress | None = None,
         max_retry_delay: float = MAX_RETRY_DELAY,
     ) -> str:
-        """Run a restic command and return its output without the progress messages. `timeout` is in seconds."""
+        """Run a restic command and return its output without the progress messages.
+
+        Args:
+            timeout: In seconds.
+            source: The directory to back up. restic runs in its parent, and cannot follow symlinks out of it.
+        """
+        cwd, confine = (source.parent, make_confine_hook(source)) if source else (None, None)
         argv, output = [*self._argv, *args], _Output(on_progress, max_retry_delay)
         try:
             process = subprocess.Popen(
-                argv, stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, cwd=cwd, env=self._environment
+                argv, stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, cwd=cwd, env=self._environment, preexec_fn=confine
             )
-        except OSError as error:
+        except (OSError, subprocess.SubprocessError) as error:
             raise BackupError(FailureReason.OTHER, f"cannot run restic: {error}") from error
         with process:
             try:
@@ -190,7 +198,7 @@ class Restic:
         tags: Sequence[str],
         on_progress: OnProgress | None,
         *,
-        cwd: Path | None = None,
+        source: Path | None = None,
         timeout: float | None = None,
     ) -> Upload:
         options = ["--json", "--cleanup-cache", *(f"--tag={tag}" for tag in tags)]
@@ -198,7 +206,7 @@ class Restic:
             "backup",
             *options,
             *args,
-            cwd=cwd,
+            source=source,
             timeout=timeout,
             on_progress=on_progress,
             max_retry_delay=MAX_RETRY_DELAY if timeout is None else MAX_PROBE_RETRY_DELAY,
@@ -237,8 +245,11 @@ class _Output:
             self._on_progress(done, status.get("total_bytes", 0))
 
     def add_error(self, line: str) -> None:
-        if isinstance(message := _json(line), dict):
-            line = message.get("message") or f"{message.get('item')}: {message.get('error', {}).get('message')}"
+        match _json(line):  # a worker can forge whole lines, for example in the host name of a lock
+            case {"message": str(text)} if text:
+                line = text
+            case {"error": {"message": text}, **fields}:
+                line = f"{fields.get('item')}: {text}"
         self.errors.extend(filter(None, line.splitlines()))
         if not line.startswith(_COMMAND_OUTPUT) and (retry := _RETRY.search(line)):
             error = classify(1, [line], default=FailureReason.UNREACHABLE)
@@ -292,14 +303,19 @@ def _json(text: str) -> Any:
 def _read_lines(process: subprocess.Popen[bytes], timeout: float | None) -> Iterator[tuple[IO[bytes], str]]:
     """Yield the lines of both output pipes until they are closed. Raises BackupError after the timeout."""
     started = now()
-    buffers = {pipe: b"" for pipe in (process.stdout, process.stderr) if pipe}
+    buffers = {pipe: bytearray() for pipe in (process.stdout, process.stderr) if pipe}
     while buffers:
         left = None if timeout is None else started + timeout - now()
         if left is not None and left <= 0:
             raise BackupError(FailureReason.UNREACHABLE, f"timed out after {timeout:.0f} s")
         for pipe in select.select(list(buffers), [], [], left)[0]:
             if chunk := os.read(pipe.fileno(), 1 << 16):
-                *lines, buffers[pipe] = (buffers[pipe] + chunk).split(b"\n")
+                buffers[pipe] += chunk
+                if len(buffers[pipe]) > _MAX_LINE:
+                    raise BackupError(FailureReason.DAMAGED, f"restic printed more than {_MAX_LINE >> 20} MiB in one line")
+                if b"\n" not in chunk:
+                    continue
+                *lines, buffers[pipe] = buffers[pipe].split(b"\n")
             else:
                 lines = [buffers.pop(pipe)]
             yield from ((pipe, line.decode(errors="replace")) for line in lines if line)
