@@ -18,7 +18,6 @@ from enum import Enum, auto
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
-from socketserver import ThreadingTCPServer
 from typing import Any
 
 from ..common import runtime
@@ -26,7 +25,9 @@ from ..common.notify import log, notify
 from ..common.unix_http import REQUEST_ERRORS, UnixConnection
 from ..protocol.backups import ADMIN_USER, ServerSettings, login_password
 from ..protocol.codec import from_data
+from .tcp_server import LimitedServer
 
+MAX_CONNECTIONS = 128  # per port and client address; each restic opens 5, and the unit's TasksMax is 512
 MAX_RESERVE = 5 << 30  # bytes; a tenth of a smaller disk stays free
 _BLOCK_SIZE = 4096  # bytes; restic's locks have about 200
 _CHUNK_SIZE = 1 << 18
@@ -105,17 +106,17 @@ class Quota:
                     yield os.lstat(os.path.join(directory, name)).st_size
 
 
-class _Endpoint(ThreadingTCPServer):
+class _Endpoint(LimitedServer):
     """The port for the workers or, with `admin`, for the managers."""
 
-    allow_reuse_address = True
-    daemon_threads = True
     request_queue_size = 128
 
     def __init__(self, settings: ServerSettings, key: str, quota: Quota, *, admin: bool) -> None:
         self.settings, self.key, self.quota, self.admin = settings, key, quota, admin
         self.backend = Path(settings.runtime, "admin.sock" if admin else "append.sock")
-        super().__init__((settings.address, settings.admin_port if admin else settings.append_port), _Handler)
+        super().__init__(
+            (settings.address, settings.admin_port if admin else settings.append_port), _Handler, MAX_CONNECTIONS
+        )
 
     def start_backend(self) -> subprocess.Popen[bytes]:
         """Start rest-server and wait until it listens. Only this user can enter the directory of its socket."""

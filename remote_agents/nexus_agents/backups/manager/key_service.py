@@ -8,20 +8,19 @@ from __future__ import annotations
 
 import hmac
 import socket
-from collections import Counter
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
-from socketserver import ThreadingTCPServer
 from typing import Any
 
 from ...common.consul import Consul, ConsulError
 from ...common.notify import log
-from ...common.runtime import Lock, wall_time
+from ...common.runtime import wall_time
 from ...protocol import keys
 from ...protocol.backups import ManagerSecrets
 from ...protocol.codec import encode
 from ...protocol.volumes import VOLUME_NAME
 from ..key_client import KeyRefused
+from ..tcp_server import LimitedServer
 from .store import State, read_values
 
 MAX_CONNECTIONS = 8  # per client address, so that one host cannot lock out the others
@@ -41,32 +40,17 @@ def granted_destinations(state: State, host: str, volume: str, now: float) -> tu
     raise KeyRefused(f"{host} neither holds volume {volume} nor is assigned to drill it")
 
 
-class KeyServer(ThreadingTCPServer):
+class KeyServer(LimitedServer):
     """The key service. Creating it raises OSError if the port is in use."""
-
-    allow_reuse_address = True
-    daemon_threads = True
 
     def __init__(self, address: str, port: int, consul: Consul, secrets: ManagerSecrets) -> None:
         self._consul, self._secrets = consul, secrets
-        self._clients: dict[object, str] = {}  # open socket -> its client's address
-        self._lock = Lock()
-        super().__init__((address, port), _Handler)
+        super().__init__((address, port), _Handler, MAX_CONNECTIONS)
 
     def server_bind(self) -> None:
         """Bind even if the mesh's interface does not exist yet, as early in a boot."""
         self.socket.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
         super().server_bind()
-
-    def verify_request(self, request: Any, client_address: Any) -> bool:
-        with self._lock:
-            self._clients[request] = client_address[0]
-            return Counter(self._clients.values())[client_address[0]] <= MAX_CONNECTIONS
-
-    def close_request(self, request: Any) -> None:
-        with self._lock:
-            self._clients.pop(request, None)
-        super().close_request(request)
 
     def answer(self, token: str, address: str, volume: str) -> tuple[HTTPStatus, str]:
         """Return the status and the body of the response to a request from `address`."""

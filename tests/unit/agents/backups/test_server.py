@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -138,6 +138,15 @@ def test_full_destination_can_be_locked_and_pruned_and_then_accepts_backups(serv
     for path in (first, repacked):
         assert server.request(ADMIN_USER, "DELETE", path) == 200
     assert server.upload(OWN, "data", MB)[0] == 200
+
+
+def test_idle_connections_of_one_host_do_not_use_all_threads(server: Server) -> None:
+    with ExitStack() as stack:
+        for _ in range(128):
+            stack.enter_context(socket.create_connection((ADDRESS, server.settings.append_port), TIMEOUT, ("127.0.0.3", 0)))
+        with pytest.raises(ConnectionError):
+            server.request(OWN, "GET", f"/{OWN}/config", source="127.0.0.3")
+        assert server.request(OWN, "GET", f"/{OWN}/config") == 404
 
 
 def test_uploads_in_progress_count_until_they_fail(tmp_path: Path) -> None:

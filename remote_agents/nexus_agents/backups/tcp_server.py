@@ -1,0 +1,31 @@
+"""The TCP server of the key service and of the backup server."""
+
+from __future__ import annotations
+
+from collections import Counter
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+from typing import Any
+
+from ..common.runtime import Lock
+
+
+class LimitedServer(ThreadingTCPServer):
+    """A server that accepts `limit` connections per client address, so that one host cannot use all its threads."""
+
+    allow_reuse_address = True
+    daemon_threads = True
+
+    def __init__(self, address: tuple[str, int], handler: type[BaseRequestHandler], limit: int) -> None:
+        self._clients: dict[object, str] = {}  # open socket -> its client's address
+        self._lock, self._limit = Lock(), limit
+        super().__init__(address, handler)
+
+    def verify_request(self, request: Any, client_address: Any) -> bool:
+        with self._lock:
+            self._clients[request] = client_address[0]
+            return Counter(self._clients.values())[client_address[0]] <= self._limit
+
+    def close_request(self, request: Any) -> None:
+        with self._lock:
+            self._clients.pop(request, None)
+        super().close_request(request)
