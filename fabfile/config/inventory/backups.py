@@ -23,7 +23,8 @@ from ..yaml.schema import (
 )
 
 _COMPONENT = r"/[A-Za-z0-9_][A-Za-z0-9._-]*"
-_S3_URL = re.compile(rf"https?://(?:[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(?::[0-9]{{1,5}})?(?:{_COMPONENT})+/?")
+_ENDPOINT = r"[A-Za-z0-9-]+(?:\.[A-Za-z0-9-]+)*\.?|\[[0-9A-Fa-f:]{3,}\]"
+_S3_URL = re.compile(rf"https?://(?:{_ENDPOINT})(?::(?P<port>[0-9]{{1,5}}))?(?:{_COMPONENT})+/?")
 # The repository server takes ownership of its directory. These belong to others, are temporary, or are hidden from it.
 _RESERVED_PATH = re.compile(
     r"/(media|mnt|opt|srv|var(/(backups|lib|local|opt|spool|www))?)"
@@ -37,8 +38,10 @@ def _validate_s3_url(value: object) -> str:
     text = validators.validate_string(value)
     if "@" in text or "?" in text:
         raise MessageOnlyError("must not contain credentials or a query; use access_key and secret_key")
-    if len(text) > 512 or not _S3_URL.fullmatch(text):
+    if len(text) > 512 or not (match := _S3_URL.fullmatch(text)):
         raise Invalid("is not an endpoint followed by a bucket, such as https://s3.eu-west-1.amazonaws.com/BUCKET/PREFIX")
+    if match["port"] and not 1 <= int(match["port"]) <= 65535:
+        raise Invalid("has a port that is out of range (1-65535)")
     return text.rstrip("/")
 
 
@@ -123,6 +126,8 @@ def find_backup_errors(config: Mapping[str, Mapping[str, Any]], hosts: Collectio
             yield (name,), "requires either host or s3" + (", not both; use two entries" if "host" in entry else "")
             continue
         yield from (((name, key), message) for key, message in find_missing_dependencies(_DESTINATION_KEYS, entry))
+        if "worker_access_key" in entry and entry["worker_access_key"] == entry.get("access_key"):
+            yield (name, "worker_access_key"), "is the same as access_key, which can delete backups; create a second key"
         key = "host" if "host" in entry else "s3"
         if key == "host" and entry[key] not in hosts:
             advice = did_you_mean(entry[key], hosts) or f"use one of {', '.join(hosts)}"
