@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 
 from ..common.errors import InputError
@@ -12,12 +13,14 @@ from ..deploy.plan import checks as plan_checks
 from ..deploy.plan.binaries import resolve_binaries
 from ..deploy.plan.dns import check_public_addresses
 from ..deploy.plan.observe import probe_hosts
+from ..deploy.rollout.existing_backups import hold_empty_directories
 from ..deploy.wait import wait_for_services
 from ..facts.addresses import resolve_addresses
 from ..facts.identity import read_identities
 from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
+from ..volumes.store import PlacementStore
 from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import AddressEdits, find_host_entry, set_host_addresses
 from ..workspace.state import StateDirectory
@@ -98,6 +101,15 @@ def retire_old_machine(fleet: Fleet, removal: Removal, new: Host, edits: Address
     if edits:
         set_host_addresses(fleet.cluster.source, new.name, edits)
         print_message(f"{fleet.cluster.source.name}: {new.name} is at {new.ssh}")
+
+
+def hold_empty_volumes(fleet: Fleet, host: str, volumes: Collection[str]) -> None:
+    """Keep services off the new machine's empty disks. Their first backup would be the one that a restore selects."""
+    if not volumes:
+        return
+    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda manager: manager.name == host)
+    for name in hold_empty_directories(PlacementStore(fleet.select(managers)), [fleet[host]], volumes):
+        print_message(f"{name} is empty on {host}, so it is held until its restore, or inv volume.move {name} {host}")
 
 
 def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> None:

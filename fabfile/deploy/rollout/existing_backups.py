@@ -57,7 +57,7 @@ def guard_existing_backups(
         elif found.errors:
             notice(f"warning: cannot check whether the new volume {volume} has backups: {_describe(found.errors)}")
     if state.backups:
-        _hold_empty_directories(PlacementStore(servers), workers, policies)
+        hold_empty_directories(PlacementStore(servers), workers, policies)
     check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
 
 
@@ -104,11 +104,14 @@ def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence
     query_first_server(servers, lambda consul: [consul.request("PUT", path, True) for path in paths])
 
 
-def _hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], volumes: Collection[str]) -> None:
-    """Hold each volume for which the operator has prepared a new disk. A worker would start on an existing directory."""
-    remotes = {remote.host.name: remote for remote in workers}
+def hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:
+    """Hold and return each volume for which the operator has prepared a new disk. A worker would start on its directory."""
+    remotes, held = {remote.host.name: remote for remote in workers}, []
     for name, placement in store.all().items():
         if name in volumes and placement.hold is None and placement.host in remotes:
             find = ["find", f"{VOLUMES_DIRECTORY}/{name}/", "-mindepth", "1", "!", "-name", "lost+found", "-print", "-quit"]
-            if not remotes[placement.host].run(find, repeat=True).stdout:
+            found = remotes[placement.host].run(find, repeat=True)
+            if not (found.code or found.stdout):  # the volume's marker covers a missing directory
                 store.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)
+                held.append(name)
+    return held

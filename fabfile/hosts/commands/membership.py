@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -297,6 +298,7 @@ def replace(
     from .. import replace as hosts_replace
     from ..checks import check_removal
     from ..drain import require_host
+    from ..lost_volumes import backed_up_volumes
     from ..remove import plan_removal
 
     cluster, services = _load_for_removal(inventory_)
@@ -328,7 +330,8 @@ def replace(
             confirm(f"Replace {name} with {new.ssh}?", yes)
             hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
     cluster, services = load_with_services(inventory_)
-    options = DeployOptions(command, yes=True, required_hosts=(cluster.host(name),), wait=False)
+    hold = partial(hosts_replace.hold_empty_volumes, host=name, volumes=backed_up_volumes(old, services))
+    options = DeployOptions(command, yes=True, required_hosts=(cluster.host(name),), wait=False, on_confirmed=hold)
     run_deploy(cluster, services, cluster.hosts, options)
     hosts_replace.finish_replacement(cluster, services, old)
     print_message(f"{name} is now {new.ssh} and in service")
