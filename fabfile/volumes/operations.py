@@ -252,7 +252,7 @@ def hold_volume(
     Args:
         remote: The volume's host, or None if it is dead.
     """
-    held = store.write(placement, placement.host, reason)
+    held = store.write(placement, placement.host, AWAITING_RESTORE if placement.hold == AWAITING_RESTORE else reason)
     try:
         if remote:
             wait_until_unused(remote, placement.name, users, report)
@@ -262,12 +262,10 @@ def hold_volume(
             if remote:
                 # The directory must be back in place before services start.
                 run_volume_script(remote, "clean", placement.name)
-            if placement.hold == AWAITING_RESTORE:
-                store.write(held, held.host, AWAITING_RESTORE)
-            elif placement.index:
-                release_hold(store, placement.name)
-            else:  # there was no placement before
+            if not placement.index:  # there was no placement before
                 store.delete(held)
+            elif placement.hold != AWAITING_RESTORE:
+                release_hold(store, placement.name)
         except NexusError as error:
             report(
                 f"{placement.name} is still held ({error.first_line}): "

@@ -46,7 +46,8 @@ def test_interrupted_restore_leaves_an_empty_directory_held(tmp_path: Path) -> N
         waiting = context.placements.write(Placement("data", "w1"), "w1", AWAITING_RESTORE)
         with (
             pytest.raises(KeyboardInterrupt),
-            hold_volume(context.placements, waiting, None, "restore", context.users("data"), print),
+            hold_volume(context.placements, waiting, None, "restore", context.users("data"), print) as held,
         ):
             raise KeyboardInterrupt
         assert context.placements.all()["data"].hold == AWAITING_RESTORE
+        assert held.hold == AWAITING_RESTORE  # what SIGKILL would have left
