@@ -28,7 +28,7 @@ from .host_runs import HostRunError, run_on_host
 from .model import Placement, named_volumes
 from .operations import VolumeContext
 from .repositories import list_backups, load_keyring
-from .restore_plan import Backup, can_resume, has_current_data, is_in_place, plan_restore, select_backup
+from .restore_plan import NEWEST, Backup, can_resume, has_current_data, is_in_place, plan_restore, select_backup
 from .store import read_message, write_message
 from .transfer import check_matching_uids, pull_missing_images, run_volume_script
 
@@ -99,7 +99,9 @@ def prepare_from_repository(
         if is_in_place(pending, context.survey, name):
             placement, request = context.survey.placements[name], StageRequest(copy_id="", kind=SnapshotKind.FILES)
             return Restore(placement=placement, host=pending.host, request=request, pending=pending, is_in_place=True)
-        at = pending.snapshot.id
+        # Without data to replace, a newer backup is better: its host or its repository has been back in the meantime.
+        if pending.had_data or at not in NEWEST:
+            at = pending.snapshot.id
     backup = select_backup(name, listing, at, now)
     snapshot = backup.snapshot
     # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.

@@ -21,6 +21,7 @@ from ..health.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
 
+NEWEST = ("", "now", "latest")  # values of --at
 _SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 # After these many seconds, the same command starts a new restore.
@@ -101,7 +102,7 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
 
 
 def _parse_time(text: str, now: float) -> float:
-    if text in ("", "now", "latest"):
+    if text in NEWEST:
         return now + CLOCK_TOLERANCE
     if re.fullmatch(r"([0-9]{1,6}[smhd])+", text):
         return now - sum(int(count) * _SECONDS_PER_UNIT[unit] for count, unit in re.findall(r"([0-9]+)(.)", text))

@@ -100,3 +100,24 @@ def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
     note.write_text("written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "newer")
+
+
+def test_abandoned_restore_of_lost_data_does_not_hide_newer_backups(
+    hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    arguments = ("volume.restore", "data", "--host", "w2", "--from", "nearby", "--yes")
+    data, away = hosts.volume_dir("w1", "data"), hosts.volume_dir("w1", ".away")
+
+    def disconnect(*_: object) -> None:
+        raise HostError("w2", "the connection was lost")
+
+    back_up("before the first outage")
+    data.rename(away)
+    with monkeypatch.context() as patch:
+        patch.setattr(operations, "wait_until_unused", disconnect)
+        assert "the connection was lost" in run_cli(*arguments)[2]
+    away.rename(data)
+    back_up("before the second outage")
+    data.rename(away)
+    assert run_cli(*arguments)[0] == 0
+    assert hosts.volume_dir("w2", "data/note").read_text() == "before the second outage"
