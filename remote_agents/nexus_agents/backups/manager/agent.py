@@ -18,10 +18,12 @@ from ...common.watch import watch_ticks
 from ...protocol import keys
 from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets, ManagerSettings
 from ...protocol.codec import decode, from_data
+from ..errors import BackupError
+from ..restic import Restic
 from . import consul_snapshots
 from .drills import plan_drills
 from .key_service import KeyServer
-from .repository import STALE_LOCK_AGE, RepositoryCheck
+from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, RepositoryCheck
 from .store import WATCHED_PATHS, State, Store
 
 # All in seconds.
@@ -74,11 +76,27 @@ class DestinationLoop:
         self._checks: dict[str, _LastCheck] = {}
 
     def run(self) -> None:
+        # If this host becomes the primary first, its checks remove the locks.
+        while not self._remove_own_locks() and not self.wake.wait(TICK):
+            pass
         while self.wake.wait():
             self.wake.clear()
             with contextlib.suppress(ConsulError):  # the connection status reports it if it persists
                 while self.step():
                     pass
+
+    def _remove_own_locks(self) -> bool:
+        """Unlock the repositories that this host was pruning when it died. Return False if that must be repeated.
+
+        Only this host can know that its prune has ended. The ledger still names it, so no successor prunes meanwhile.
+        """
+        try:
+            for volume in self._store.interrupted_prunes(self._name):
+                credentials = self._keyring.credentials(self._name, volume, admin=True)
+                Restic(credentials, binary=self._settings.restic).run("unlock", timeout=COMMAND_TIMEOUT)
+        except (BackupError, ConsulError):
+            return False
+        return True
 
     def next_due(self, state: State) -> str | None:
         """Return the volume that has waited longest for a check that is due."""

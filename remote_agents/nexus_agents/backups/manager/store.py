@@ -90,6 +90,12 @@ class Store:
         key = keys.repository_ledger_key(volume, destination)
         return read_values(self._consul, key).get(Ledger, key)
 
+    def interrupted_prunes(self, destination: str) -> list[str]:
+        """Return the volumes whose repository this host has started to prune, without recording the end."""
+        ledgers = read_values(self._consul, keys.REPOSITORY_LEDGERS).below(Ledger, keys.REPOSITORY_LEDGERS)
+        own = (name.partition("/") for name, ledger in ledgers.items() if ledger.locked_by == self._host)
+        return [volume for volume, _, target in own if target == destination]
+
     def write(self, changes: Mapping[str, object]) -> None:
         """Write up to 63 messages atomically, if this host is still the primary. None deletes a key."""
         fence = {"Verb": "check-session", "Key": keys.PRIMARY_LOCK, "Session": self.lock.session}

@@ -279,3 +279,21 @@ def test_a_successor_finishes_an_interrupted_prune(cluster: Cluster) -> None:
     cluster.put(keys.repository_ledger_key("data", "near"), replace(ledger, locked_by="m2", locked_at=cluster.now))
     waits = (0, PRUNE_DELAY + 1, STALE_LOCK_AGE, PRUNE_DELAY + 1)
     assert [(status.count, status.failure) for status in map(cluster.check, waits)] == [(3, None)] * 3 + [(2, None)]
+
+
+def test_a_former_primary_removes_its_lock_when_it_returns(cluster: Cluster) -> None:
+    cluster.check()
+    ledger = Store(cluster.client, "m1").ledger("data", "near")
+    assert ledger
+    cluster.put(keys.repository_ledger_key("data", "near"), replace(ledger, locked_by="m1", locked_at=cluster.now))
+    locks, credentials = cluster.storage / "volume-data/locks", cluster.keyring.credentials("near", "data", admin=True)
+    os.mkfifo(cluster.directory / "blocked")  # `key passwd` takes the same exclusive lock as a prune, and waits here
+    argv = [str(restic_binary()), "--no-cache", "key", "passwd", "--new-password-file=blocked"]
+    killed = cluster.spawn(argv, credentials.environment())
+    wait_for(lambda: list(locks.glob("?" * 64)))
+    killed.kill()
+    killed.wait()
+    cluster.elect("m2")
+    cluster.start("backup-manager", cluster.settings, cluster.token, cluster.settings.port)
+    wait_for(lambda: not list(locks.iterdir()))
+    cluster.back_up()
