@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import signal
 import threading
 import time
@@ -13,6 +14,8 @@ from typing import Any
 _SIGNAL_MESSAGES = {signal.SIGTERM: "terminated (SIGTERM)", signal.SIGHUP: "the terminal was closed"}
 _DEBOUNCE_SECONDS = 1.0  # repeated Ctrl-C within this time counts as one
 _DEFERRED_SIGNALS = (signal.SIGINT, *_SIGNAL_MESSAGES)
+_RESEND_SECONDS = 0.005
+_UNINTERRUPTIBLE_MODULES = ("importlib._bootstrap", "_frozen_importlib", "weakref", "_weakrefset")
 
 
 class TerminationInterrupt(KeyboardInterrupt):
@@ -30,7 +33,9 @@ def raise_on_termination() -> Iterator[None]:
     An ignored signal (nohup) stays ignored. Has no effect outside the main thread.
     """
 
-    def raise_once(number: int, _: FrameType | None) -> None:
+    def raise_once(number: int, frame: FrameType | None) -> None:
+        if _postpone(number, frame):
+            return
         for other in _SIGNAL_MESSAGES:
             if signal.getsignal(other) is raise_once:
                 signal.signal(other, lambda *_: None)  # a closed terminal sends more than one
@@ -61,9 +66,9 @@ def raise_on_ctrl_c() -> Iterator[None]:
     """
     raised_at = float("-inf")
 
-    def interrupt(*_: object) -> None:
+    def interrupt(number: int, frame: FrameType | None) -> None:
         nonlocal raised_at
-        if time.monotonic() - raised_at >= _DEBOUNCE_SECONDS:
+        if time.monotonic() - raised_at >= _DEBOUNCE_SECONDS and not _postpone(number, frame):
             raised_at = time.monotonic()
             raise KeyboardInterrupt
 
@@ -85,6 +90,26 @@ def defer_signals() -> Iterator[None]:
         _restore_handlers(previous)
         if received:
             signal.raise_signal(received[0])
+
+
+def _postpone(number: int, frame: FrameType | None) -> bool:
+    """Send the signal again shortly if it interrupted an import or a finalizer. Return whether it did.
+
+    Python discards an exception in a finalizer or a weak reference callback, which every import runs, so the command would
+    continue. During a class definition, Python 3.11 converts it to RuntimeError.
+    """
+
+    def resend(main_thread: int) -> None:
+        time.sleep(_RESEND_SECONDS)
+        signal.pthread_kill(main_thread, number)
+
+    while frame:
+        if frame.f_code.co_name == "__del__" or frame.f_globals.get("__name__") in _UNINTERRUPTIBLE_MODULES:
+            # Starting a threading.Thread takes locks that the interrupted code may hold.
+            _thread.start_new_thread(resend, (threading.get_ident(),))
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _current_handlers(*numbers: signal.Signals) -> dict[signal.Signals, Any]:

@@ -150,7 +150,7 @@ def press_again(*arguments):
     return original(*arguments)
 
 setattr(file_edits, step, press_again)
-signals.time = types.SimpleNamespace(monotonic=lambda: 0.0)
+signals.time = types.SimpleNamespace(monotonic=lambda: 0.0, sleep=signals.time.sleep)
 start.main()
 """
 
@@ -185,3 +185,33 @@ def test_ctrl_c_interrupts_again_after_one_second(monkeypatch: pytest.MonkeyPatc
 
     with signals.raise_on_ctrl_c():
         assert [at for at in (0.0, 0.2, 0.99, 1.0, 1.5) if interrupts(at)] == [0.0, 1.0]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "reference = weakref.ref(set(), interrupt)",
+        "class Field: __set_name__ = interrupt\nclass Model: field = Field()",
+        "class Resource:\n  def __del__(self): interrupt()\nuse = Resource",
+    ],
+    ids=["import-callback", "class-definition", "finalizer"],
+)
+def test_signal_is_not_lost_where_python_discards_exceptions(
+    source: str, number: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prelude = f"import signal, weakref\nuse = object\ndef interrupt(*_): signal.raise_signal({number.value})\n"
+    (tmp_path / "interrupted.py").write_text(prelude + source)
+    program = (
+        "import signal, time\n"
+        "from fabfile.console.signals import raise_on_ctrl_c, raise_on_termination\n"
+        "signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
+        "try:\n"
+        "    with raise_on_ctrl_c(), raise_on_termination():\n"
+        "        import interrupted; interrupted.use(); time.sleep(20)\n"
+        "except KeyboardInterrupt:\n"
+        "    print('stopped')"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    result = subprocess.run([sys.executable, "-c", program], cwd=RESOURCES_DIR, capture_output=True, check=False)
+    assert (result.stdout, result.stderr) == (b"stopped\n", b"")
