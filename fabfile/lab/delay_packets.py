@@ -22,6 +22,7 @@ import time
 
 # From linux/netlink.h, linux/netfilter.h and linux/netfilter/nfnetlink_queue.h.
 _NETLINK_NETFILTER, _SOL_NETLINK, _NETLINK_NO_ENOBUFS, _SO_RCVBUFFORCE = 12, 270, 5, 33
+_AF_NETLINK = 16  # the socket module defines it only on Linux
 _REQUEST, _ACK = 1, 4
 _MSG_PACKET, _MSG_VERDICT, _MSG_CONFIG = 0x300, 0x301, 0x302
 _CFG_CMD, _CFG_PARAMS, _CFG_QUEUE_MAXLEN, _VERDICT_HDR = 1, 2, 3, 2
@@ -40,7 +41,7 @@ def _message(kind: int, queue: int, attribute: int, value: bytes, flags: int = _
 
 def _open_queues(count: int) -> socket.socket:
     """Return a socket that receives the packets of queues 0 to `count` - 1. Raises OSError if the kernel refuses."""
-    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+    kernel = socket.socket(_AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
     kernel.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
     kernel.setsockopt(_SOL_NETLINK, _NETLINK_NO_ENOBUFS, 1)  # an overloaded router drops packets and continues
     settings = {
