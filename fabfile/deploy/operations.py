@@ -160,7 +160,8 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
 
     if options.show_endpoints:
         if any(route.domain != "*" for service in prepared.new_services for route in service.all_routes):
-            print_message("HTTPS was not checked: a new domain needs its DNS record and a certificate.")
+            needs = "a certificate" if cluster.dns else "its DNS record and a certificate"
+            print_message(f"HTTPS was not checked: a new domain needs {needs}.")
         _show_endpoints(prepared.plan)
     if needs_sync(cluster):
         print_message(
