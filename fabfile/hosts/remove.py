@@ -58,8 +58,8 @@ _AGENT_NAMES = (
     "nexus-metrics",
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
-# Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS, keys.BACKUP_REPORTS)
+# Each prefix is followed by HOST/.
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -320,7 +320,11 @@ def _removal_pending_reason(name: str, others: Sequence[Remote]) -> str:
 
 
 def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
-    """Delete the host's keys from the KV store, so that its name can be reused."""
+    """Delete the host's keys from the KV store, so that its name can be reused.
+
+    A volume that is left behind keeps its marker, so that a new machine with this name does not start it empty.
+    """
+    left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
 
     def delete(consul: Consul) -> bool:
         consul.request("DELETE", f"/v1/kv/{keys.drift_report_key(name)}")
@@ -328,6 +332,10 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
         for prefix in _HOST_KEY_PREFIXES:
             consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")
         consul.request("DELETE", f"/v1/kv/{keys.metrics_key(name)}")
+        for volume in left_behind:
+            consul.request("PUT", f"/v1/kv/{keys.volume_marker_key(name, volume)}", True)
+        # Last, because the drain marks the removal as unfinished.
+        consul.request("DELETE", f"/v1/kv/{keys.HOST_REQUESTS}{name}/?recurse")
         return True
 
     query_first_server(others, delete)

@@ -159,10 +159,14 @@ def roll_out(
             return
         # Try running managers first: a host may be reachable over SSH while its Consul is down.
         servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
+        workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
+        if plan.cluster.backups and plan.host_changes:
+            from .existing_backups import guard_joining_workers
+
+            guard_joining_workers(servers, workers, plan.services, partial(progress.notice, "backups"))
         if not plan.service_changes:
             _publish_only_hosts(servers, plan, progress)
         else:
-            workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
             try:
                 require_no_orphaned_workers(servers, workers)
                 before_publishing(servers)

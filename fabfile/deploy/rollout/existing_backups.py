@@ -18,6 +18,7 @@ from ...config.model.backups import backup_policies
 from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY, Services
 from ...consul_client.api import Consul, query_first_server
+from ...consul_client.published_hosts import read_published_hosts
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
 from ...volumes.model import AWAITING_RESTORE
@@ -59,6 +60,17 @@ def guard_existing_backups(
     if state.backups:
         hold_empty_directories(PlacementStore(servers), workers, policies)
     check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
+
+
+def guard_joining_workers(
+    servers: Sequence[Remote], workers: Sequence[Remote], services: Services, notice: Callable[[str], None]
+) -> None:
+    """Hold the empty disks of workers that take the name of a removed host. Call this before publishing the hosts."""
+    published = read_published_hosts(servers)
+    if published and (joining := [remote for remote in workers if remote.host.name not in published.hosts]):
+        volumes = [name for service in services for name, backup in service.volume_backups.items() if backup]
+        for name in hold_empty_directories(PlacementStore(servers), joining, volumes):
+            notice(f"{name} is empty on its new host, so its services wait for: inv volume.restore {name}")
 
 
 def check_no_earlier_cluster(state: RepositoryContents, *, has_run_before: bool) -> None:

@@ -7,15 +7,17 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster
+from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster, guard_joining_workers
 from fabfile.volumes.host_runs import HostRunError
 from fabfile.volumes.model import AWAITING_RESTORE, Placement
 from fabfile.volumes.operations import hold_volume
 from fabfile.volumes.repositories import RepositoryContents
 from fabfile.volumes.restore_plan import Backup
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
 from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.refusals import refused
+from tests.unit.config.test_backups import entry, services
 
 
 def failing(reason: FailureReason) -> RepositoryContents:
@@ -51,3 +53,17 @@ def test_interrupted_restore_leaves_an_empty_directory_held(tmp_path: Path) -> N
             raise KeyboardInterrupt
         assert context.placements.all()["data"].hold == AWAITING_RESTORE
         assert held.hold == AWAITING_RESTORE  # what SIGKILL would have left
+
+
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+def test_only_the_empty_disk_of_a_joining_worker_is_held(tmp_path: Path) -> None:
+    volumes = {"empty": ("w2", "lost+found"), "returned": ("w2", "rows"), "running": ("w1", "lost+found")}
+    with volume_hosts(tmp_path) as hosts:
+        members = {"w1": {"address": "198.19.1.1", "roles": ["worker"]}}
+        hosts.consul.put(keys.DESIRED_HOSTS, {"range": "198.19.0.0/16", "hosts": members})
+        for name, (host, content) in volumes.items():
+            hosts.volume_dir(host, f"{name}/{content}").mkdir(parents=True)
+            hosts.consul.put(keys.volume_key(name), {"host": host, "hold": None})
+        users = services(**{name: entry(source=name) for name in volumes})
+        guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], users, print)
+        assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]
