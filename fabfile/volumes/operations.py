@@ -22,7 +22,7 @@ from ..consul_client import lock
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import AWAITING_RESTORE, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
+from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
 from .store import PlacementStore, write_message
 from .transfer import TransferProgress, copy_volume, run_volume_script
 
@@ -245,32 +245,32 @@ def hold_volume(
     users: VolumeUsers,
     report: Callable[[str], None],
 ) -> Iterator[Placement]:
-    """Hold the volume while the block runs, and release the hold afterwards, even on failure.
+    """Hold the volume while the block runs, and release it afterwards. Only PERSISTENT_HOLDS outlast a failure.
 
     An existing hold is taken over. The caller has the cluster lock, so no other command can be relying on it.
 
     Args:
         remote: The volume's host, or None if it is dead.
     """
-    held = store.write(placement, placement.host, AWAITING_RESTORE if placement.hold == AWAITING_RESTORE else reason)
+    held = store.write(placement, placement.host, placement.hold if placement.hold in PERSISTENT_HOLDS else reason)
     try:
         if remote:
             wait_until_unused(remote, placement.name, users, report)
         yield held
     except BaseException:
+        release_hint = f"inv volume.move {placement.name} {placement.host} releases it"
         try:
             if remote:
                 # The directory must be back in place before services start.
                 run_volume_script(remote, "clean", placement.name)
-            if not placement.index:  # there was no placement before
+            if (current := store.get(placement.name)) and current.hold in PERSISTENT_HOLDS:
+                report(f"{placement.name} is still held until a restore finishes, or {release_hint}")
+            elif not placement.index:  # there was no placement before
                 store.delete(held)
-            elif placement.hold != AWAITING_RESTORE:
+            else:
                 release_hold(store, placement.name)
         except NexusError as error:
-            report(
-                f"{placement.name} is still held ({error.first_line}): "
-                f"inv volume.move {placement.name} {placement.host} releases it"
-            )
+            report(f"{placement.name} is still held ({error.first_line}): {release_hint}")
         raise
     release_hold(store, placement.name)
 

@@ -25,7 +25,7 @@ from .backup_file import BackupReader
 from .checks import VolumeChange, free_space_errors, require_single_host
 from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
 from .host_runs import HostRunError, run_on_host
-from .model import Placement, named_volumes
+from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement, named_volumes
 from .operations import VolumeContext
 from .repositories import list_backups, load_keyring
 from .restore_plan import NEWEST, Backup, can_resume, has_current_data, is_in_place, plan_restore, select_backup
@@ -189,6 +189,8 @@ def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -
         current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
         if restore.host != placement.host:  # it may still run the services on a copy from before it was fenced
             operations.wait_until_unused(target, name, context.users(name), context.report)
+        elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
+            current = context.placements.write(current, current.host, COMMITTING_RESTORE)
         for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
             copy = line.removeprefix("kept ")
             context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")

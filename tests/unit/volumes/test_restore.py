@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,7 +17,7 @@ from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.health import wait
 from fabfile.ssh import fleet
-from fabfile.volumes import operations, repositories, restore
+from fabfile.volumes import operations, repositories, restore, transfer
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
 from tests.support.cli_types import RunCli
@@ -100,6 +101,33 @@ def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
     note.write_text("written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "newer")
+
+
+def test_services_stay_stopped_until_a_commit_is_recorded(
+    hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the next run would replace what they write."""
+    arguments, note = ("volume.restore", "data", "--from", "nearby", "--yes"), hosts.volume_dir("w1", "data/note")
+
+    def disconnect(*_: object) -> None:
+        raise HostError("w1", "the connection was lost")
+
+    def lose_response(*args: Any) -> None:
+        transfer.run_volume_script(*args)
+        disconnect()
+
+    back_up("good")
+    note.write_text("bad")
+    for module, step, failure in (
+        (restore, "run_volume_script", lose_response),
+        (operations, "wait_until_unused", disconnect),
+    ):
+        with monkeypatch.context() as patch:
+            patch.setattr(module, step, failure)
+            code, _, err = run_cli(*arguments)
+        assert (code, note.read_text(), bool(hosts.placement("data")["hold"])) == (1, "good", True)
+        assert "data is still held" in err
+    assert (run_cli(*arguments)[0], hosts.placement("data")) == (0, {"host": "w1", "hold": None})
 
 
 def test_abandoned_restore_of_lost_data_does_not_hide_newer_backups(
