@@ -82,7 +82,8 @@ def _restore_and_check(workspace: Workspace, request: DrillRequest, host: str, p
         sleep(MIN_HEALTHY_TIME)
         problem = copy.wait_until_healthy()
     if problem:
-        raise BackupError(FailureReason.CHECK_FAILED, f"the copy of {request.spec.name}, which has no network, {problem}")
+        message = f"the copy of {request.spec.name}, which runs {copy.isolation}, {problem}"
+        raise BackupError(FailureReason.CHECK_FAILED, message)
     return healthy_at
 
 

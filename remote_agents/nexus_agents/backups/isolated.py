@@ -72,6 +72,13 @@ def isolated_mounts(spec: ServiceSpec, volume: str) -> list[VolumeMount]:
     return mounts
 
 
+def describe_isolation(spec: ServiceSpec, volume: str) -> str:
+    """Return what the copy lacks, such as `without the network and the data in wal`. It can fail for that reason alone."""
+    readable = {volume, *(mount.source for mount in isolated_mounts(spec, volume))}
+    missing = sorted({mount.source for mount in spec.volumes} - readable)
+    return "without the network" + (f" and the data in {', '.join(missing)}" if missing else "")
+
+
 def isolated_spec(spec: ServiceSpec, mounts: Sequence[VolumeMount], host: str) -> ServiceSpec:
     """Return the spec of the copy. In a container, the service's own names lead to the copy, as in `psql -h db`."""
     hostname = spec.hostname or container_hostname(spec.name, host)  # some programs store it with their data
@@ -112,6 +119,7 @@ class IsolatedCopy:
 
     def __init__(self, workspace: Workspace, spec: ServiceSpec, host: str) -> None:
         self.name, self._unit = workspace.copy_name, workspace.copy_unit
+        self.isolation = describe_isolation(spec, workspace.volume)
         self._workspace, self._host = workspace, host
         self._spec = isolated_spec(spec, isolated_mounts(spec, workspace.volume), host)
         self._target = build_check(replace(spec, address=_LOOPBACK), _LOOPBACK).target

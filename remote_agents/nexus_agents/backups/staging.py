@@ -163,7 +163,7 @@ def load_dump(
         )
     except BackupError as error:
         if problem and error.reason is FailureReason.LOAD_FAILED:
-            raise BackupError(error.reason, f"the isolated copy {problem}; {error}") from error
+            raise BackupError(error.reason, f"the copy, which runs {copy.isolation}, {problem}; {error}") from error
         raise
     if not copy.is_running():
         raise BackupError(FailureReason.LOAD_FAILED, f"the isolated copy {copy.describe_exit()}")

@@ -172,3 +172,11 @@ def test_the_copy_must_fit_in_the_memory_budget() -> None:
     require_memory(spec, [spec], 512)
     with pytest.raises(BackupError, match="only 255 MiB"):
         require_memory(spec, [spec], 511)
+
+
+def test_a_failed_copy_names_the_data_that_it_lacks() -> None:
+    readable = VolumeMount(source="/etc/passwd", target="/users", read_only=True)
+    others = VolumeMount(source="wal", target="/wal"), VolumeMount(source="/srv/media", target="/media")
+    assert isolated.describe_isolation(make_spec(volumes=(DATA, readable)), "data") == "without the network"
+    described = isolated.describe_isolation(make_spec(volumes=(DATA, *others)), "data")
+    assert described == "without the network and the data in /srv/media, wal"
