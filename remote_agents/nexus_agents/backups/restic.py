@@ -53,6 +53,7 @@ _MESSAGE_REASONS = {
     FailureReason.DUMP_FAILED: r"command failed|no data read",
     FailureReason.OTHER: r"\b(write|open|mkdir) /\S+: no space left",  # on this host, not in the repository
     FailureReason.FULL: r"\((507|413)\)|insufficient storage|no space left|quota (was )?exceeded|cap exceeded|free drive",
+    FailureReason.NO_BUCKET: r"bucket does not exist|NoSuchBucket",
     FailureReason.DENIED: r"\(40[13]\)|access denied|access key|signature we calculated",
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
     FailureReason.DAMAGED: r"verification failed|invalid data|not found in|damaged|too short|<data/\w+> does not exist",
@@ -253,7 +254,7 @@ class _Output:
         self.errors.extend(filter(None, line.splitlines()))
         if not line.startswith(_COMMAND_OUTPUT) and (retry := _RETRY.search(line)):
             error = classify(1, [line], default=FailureReason.UNREACHABLE)
-            is_permanent = error.reason in (FailureReason.FULL, FailureReason.DENIED)
+            is_permanent = error.reason in (FailureReason.FULL, FailureReason.DENIED, FailureReason.NO_BUCKET)
             if is_permanent or 60 * int(retry[1] or 0) + float(retry[2]) >= self._max_retry_delay:
                 raise error
 

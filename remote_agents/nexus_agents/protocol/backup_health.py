@@ -39,6 +39,7 @@ _REASONS = {
     FailureReason.DENIED: "the storage denied access",
     FailureReason.WRONG_KEY: "the repository has a different key",
     FailureReason.MISSING: "the repository does not exist",
+    FailureReason.NO_BUCKET: "the bucket does not exist",
     FailureReason.LOCKED: "the repository is locked",
     FailureReason.DAMAGED: "invalid data",
     FailureReason.INCOMPLETE: "the copy is incomplete",

@@ -241,6 +241,7 @@ class FailureReason(StrEnum):
     DENIED = "denied"  # the storage rejected the login
     WRONG_KEY = "wrong-key"
     MISSING = "missing"  # the repository does not exist
+    NO_BUCKET = "no-bucket"  # unlike MISSING, this does not show that there are no backups: the URL may be wrong
     LOCKED = "locked"
     DAMAGED = "damaged"
     LOST = "lost"  # snapshots have disappeared from the repository
@@ -248,7 +249,6 @@ class FailureReason(StrEnum):
     DUMP_FAILED = "dump-failed"
     INCOMPLETE = "incomplete"  # some files were unreadable
     INTERRUPTED = "interrupted"
-    NO_BACKUP = "no-backup"
     LOAD_FAILED = "load-failed"
     CHECK_FAILED = "check-failed"
     NO_SPACE = "no-space"  # on the host that restores

@@ -76,6 +76,20 @@ def test_everything_becomes_overdue_when_no_agent_writes() -> None:
     assert alerts(backup_values(NOW), NOW + 2 * DAY).keys() == {*repositories, "restore_drill:data"}
 
 
+@pytest.mark.parametrize("reporter", ["worker", "primary"])
+@pytest.mark.parametrize(("reason", "text"), [("unreachable", "is unreachable"), ("no-bucket", "bucket does not exist")])
+def test_unusable_repository_raises_an_alert_until_the_next_backup(reporter: str, reason: str, text: str) -> None:
+    failure = Failure(reason=FailureReason(reason))
+    reports: dict[str, dict[str, Any]] = {
+        "worker": {REPORT: failed_report(NOW, failure)},
+        "primary": {NEARBY: repository_status(NOW - 60, failure)},
+    }
+    values = backup_values(NOW) | reports[reporter]
+    (alert,) = alerts(values).values()
+    assert (alert.id, text in alert.text) == ("backup:data:nearby", True)
+    assert not alerts(values | {NEARBY: repository_status(NOW + 60)}, NOW + 60)
+
+
 def test_lasting_failure_is_sent_again_as_urgent() -> None:
     first, later = (alerts(failing_values(NOW), at)["backup:data:nearby"] for at in (NOW, NOW + 3600))
     assert (first.urgent, later.urgent, later.level > first.level) == (False, True, True)

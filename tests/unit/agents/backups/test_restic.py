@@ -33,6 +33,11 @@ def test_only_a_confirmed_snapshot_has_a_kind(fields: dict[str, Any], kind: Snap
     ("code", "errors", "reason"),
     [
         (12, ["Fatal: wrong password or no key found"], FailureReason.WRONG_KEY),
+        (
+            1,
+            ["Stat(<config/>) returned error, retrying after 1.3s: Stat: The specified bucket does not exist"],
+            FailureReason.NO_BUCKET,
+        ),
         (-9, [], FailureReason.INTERRUPTED),
         (1, ["Fatal: unable to open config file: unexpected HTTP response (401): 401 Unauthorized"], FailureReason.DENIED),
         (1, ["Fatal: write /var/cache/nexus-restic/restic-temp-pack-1: no space left on device"], FailureReason.OTHER),
