@@ -48,9 +48,9 @@ def _validate_s3_url(value: object) -> str:
 @validator(validators.STRING_JSON_SCHEMA, "an absolute path outside the system and home directories")
 def _validate_path(value: object) -> str:
     path = validators.validate_string(value).rstrip("/")
-    if len(path) > 255 or not re.fullmatch(f"({_COMPONENT})+", path):
+    if len(path) > 255 or not re.fullmatch(f"({_COMPONENT})*", path):
         raise Invalid("is not an absolute path (letters, digits, . _ - and /)")
-    if _RESERVED_PATH.fullmatch(path):
+    if not path or _RESERVED_PATH.fullmatch(path):
         raise Invalid("cannot hold backups; use a dedicated directory such as /srv/backups or /mnt/disk/backups")
     return path
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -47,9 +48,10 @@ _HOUR, _DAY = 3600, 86400
 )
 def _validate_repository_names(value: object) -> tuple[str, ...]:
     names = value if isinstance(value, list) else [value]
-    if not (names and all(isinstance(name, str) for name in names)):
-        raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
-    return tuple(dict.fromkeys(map(validators.validate_identifier, names)))
+    if names and all(isinstance(name, str) for name in names):
+        with suppress(Invalid):
+            return tuple(dict.fromkeys(map(validators.validate_identifier, names)))
+    raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
 
 
 _POLICY_KEYS = (
