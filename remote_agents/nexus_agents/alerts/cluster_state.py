@@ -11,7 +11,7 @@ from ..common.consul import Consul, KvSnapshot
 from ..protocol import keys, legacy
 from ..protocol.assignments import Assignment
 from ..protocol.leadership import PrimaryLock
-from ..protocol.reports import WorkerReport, stale_hosts
+from ..protocol.reports import WaitReason, WorkerReport, stale_hosts
 from ..protocol.spec import DesiredServices
 from .certificates import ServedCertificates
 
@@ -105,4 +105,22 @@ def _count_passing(values: KvSnapshot, checks: list[Mapping[str, Any]], alive: M
         for host, report in reports.items()
         for name in assigned_instances(values, host) & report.services.keys()
         if report.services[name].passing
+    )
+
+
+def assigned_hosts(cluster: ClusterState, name: str) -> list[str]:
+    """Return the hosts to which an instance of the service is assigned."""
+    return [host for host in sorted(cluster.alive) if name in map(keys.service_of, assigned_instances(cluster.values, host))]
+
+
+def is_stopped_for_backup(cluster: ClusterState, name: str) -> bool:
+    """Return whether a backup has stopped the service. One that had never started, or was crashing, still counts as down."""
+    reports = current_reports(cluster.values, cluster.alive)
+    return any(
+        keys.service_of(instance) == name
+        and report.wait_reason is WaitReason.BACKUP
+        and report.revision
+        and not report.failures
+        for host in reports.keys() & assigned_hosts(cluster, name)
+        for instance, report in reports[host].services.items()
     )

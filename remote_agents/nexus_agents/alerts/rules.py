@@ -19,12 +19,12 @@ from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import DriftReport
 from ..protocol.network import DesiredHosts
-from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
+from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
 from ..protocol.rollouts import Rollout, RolloutState, running_spec
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import format_duration
 from .certificates import Certificate
-from .cluster_state import ClusterState, assigned_instances, current_reports
+from .cluster_state import ClusterState, assigned_hosts, current_reports, is_stopped_for_backup
 from .incidents import Incidents
 from .messages import single_line
 
@@ -166,7 +166,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
         once_ready: The previous result of `once_ready_services`. Other services are new and may still be pulling images.
     """
     for name, (passing, desired) in _replica_counts(cluster).items():
-        if passing < desired and "service_short" in rules and not _is_stopped_for_backup(cluster, name):
+        if passing < desired and "service_short" in rules and not is_stopped_for_backup(cluster, name):
             down = f"service {name} is down: 0 of {desired} instances are healthy"
             is_new = name not in once_ready
             yield Condition(
@@ -285,7 +285,7 @@ def _desired_global_replicas(cluster: ClusterState, name: str) -> int:
 
     The result is at least 1, so that a service without instances counts as down, unless a drain removed the last one.
     """
-    hosts = _assigned_hosts(cluster, name)
+    hosts = assigned_hosts(cluster, name)
     is_draining = any(key.endswith(f"/{keys.DRAINED}") for key in cluster.values.names(keys.HOST_REQUESTS))
     return sum(cluster.alive.get(host, False) for host in hosts) or len(hosts) or int(not is_draining)
 
@@ -321,28 +321,11 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
     )
 
 
-def _assigned_hosts(cluster: ClusterState, name: str) -> list[str]:
-    return [host for host in sorted(cluster.alive) if name in map(keys.service_of, assigned_instances(cluster.values, host))]
-
-
-def _is_stopped_for_backup(cluster: ClusterState, name: str) -> bool:
-    """A service that had never started, or was crashing, still counts as down."""
-    reports = current_reports(cluster.values, cluster.alive)
-    return any(
-        keys.service_of(instance) == name
-        and report.wait_reason is WaitReason.BACKUP
-        and report.revision
-        and not report.failures
-        for host in reports.keys() & _assigned_hosts(cluster, name)
-        for instance, report in reports[host].services.items()
-    )
-
-
 def _shortage_action(cluster: ClusterState, name: str) -> str:
     if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
         return f"{name} {reason}"
     reports = current_reports(cluster.values, cluster.alive)
-    if hosts := [host for host in _assigned_hosts(cluster, name) if cluster.alive[host] and host not in reports]:
+    if hosts := [host for host in assigned_hosts(cluster, name) if cluster.alive[host] and host not in reports]:
         return f"no recent report from {', '.join(hosts)}; the instances there may still be serving"
     return "workers restart failed instances; the primary tries other hosts"
 
