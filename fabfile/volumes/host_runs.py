@@ -28,7 +28,7 @@ _EVENTS_TO_STDOUT = ("sh", "-c", 'exec "$@" 2>&1', "nexus")  # only stdout is re
 _RUN_LIMITS = CommandLimits(idle_timeout=300, total_timeout=math.inf, max_output_bytes=0)
 # Only data counts as output here, and reading a sparse file of a terabyte produces none for a long time.
 _EXPORT_LIMITS = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output_bytes=0)
-_EXIT_USAGE = 2  # of an older zipapp, and of Python if there is none
+_EXIT_USAGE = 2  # of an older zipapp, and of Python if the zipapp is missing
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long run
 
 
