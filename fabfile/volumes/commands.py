@@ -375,6 +375,8 @@ def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iter
     if not missing:
         _wait_for_services(context, name, stopped_at)
     finish_restore(context, name)
+    if plan.has_newer:
+        print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
     return {"name": name, "host": plan.host, "backup": plan.backup and plan.backup.json(), "waiting_for": missing}
 
 

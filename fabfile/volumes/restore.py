@@ -42,6 +42,7 @@ class Restore:
         request: What the target stages. Its `copy_id` is set later.
         pending: The record with which the same command resumes. None for a file.
         is_in_place: An interrupted command has already committed it.
+        has_newer: The backup's destination has a newer one, which a later restore would select.
     """
 
     placement: Placement
@@ -49,6 +50,7 @@ class Restore:
     request: StageRequest
     pending: PendingRestore | None = None
     is_in_place: bool = False
+    has_newer: bool = False
     warnings: tuple[str, ...] = ()
 
     @property
@@ -113,6 +115,7 @@ def prepare_from_repository(
     return replace(
         restore,
         request=replace(restore.request, source=source),
+        has_newer=any(b.destination == backup.destination and b.snapshot.at > snapshot.at for b in listing.backups),
         warnings=(*warnings, *_architecture_warnings(context, backup, restore.host), *restore.warnings),
         pending=PendingRestore(
             options=options,

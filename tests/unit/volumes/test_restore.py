@@ -81,6 +81,14 @@ def test_unreachable_repository_is_reported_and_skipped(hosts: VolumeHosts, back
     assert [name.partition("-")[0] for name in hosts.names("w1")] == ["data.moved"]
 
 
+def test_restore_of_an_older_backup_recommends_a_new_one(back_up: BackUp, run_cli: RunCli) -> None:
+    back_up("good")
+    back_up("bad")
+    listed = json.loads(run_cli("volume.backups", "data", "--from", "nearby", "--json")[1])["backups"]
+    results = [run_cli("volume.restore", "data", "--from", "nearby", "--at", entry["id"], "--yes") for entry in listed]
+    assert [(code, "volume.backup data" in err) for code, _, err in results] == [(0, True), (0, False)]
+
+
 def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
     hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
