@@ -213,7 +213,8 @@ def evaluate_health(
     units = {
         host.name: expected_units(
             host, cluster.firewall, cluster.alerts is not None, cluster.has_mesh, cluster.dns is not None
-        ) + backup_units(cluster, host)
+        )
+        + backup_units(cluster, host)
         for host in cluster.hosts
     }
     hosts = (

@@ -29,7 +29,10 @@ _STARTABLE_UNITS = tuple(
         "nexus-worker",
         "nexus-balancer",
         "nexus-alerts",
-        "nexus-records", "nexus-backup-server", "nexus-backup-manager", "nexus-backup-scheduler",
+        "nexus-records",
+        "nexus-backup-server",
+        "nexus-backup-manager",
+        "nexus-backup-scheduler",
         "nexus-metrics",
     )
 )
