@@ -83,7 +83,12 @@ class Capture:
         backups = [s for s in self._connect(restic) if s.kind is SnapshotKind.FILES and s.host == self._host]
         self._progress.step(f"uploading files to {restic.destination}")
         upload = restic.backup_directory(
-            directory, exclude=STORE, tags=tags, parent=backups[-1].id if backups else "", on_progress=self._progress.update
+            directory,
+            exclude=STORE,
+            tags=tags,
+            parent=backups[-1].id if backups else "",
+            live=True,
+            on_progress=self._progress.update,
         )
         if not os.path.samestat(identity, self._source.directory().stat()):
             raise BackupError(FailureReason.INCOMPLETE, "the volume was replaced during the backup")

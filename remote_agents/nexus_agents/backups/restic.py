@@ -42,8 +42,9 @@ _ENVIRONMENT = {
     "GOMAXPROCS": "2",  # each thread has its own compression buffers
     "GOGC": "50",
 }
+_EXIT_INCOMPLETE = 3
 _EXIT_REASONS = {
-    3: FailureReason.INCOMPLETE,
+    _EXIT_INCOMPLETE: FailureReason.INCOMPLETE,
     10: FailureReason.MISSING,
     11: FailureReason.LOCKED,
     12: FailureReason.WRONG_KEY,
@@ -125,6 +126,7 @@ class Restic:
         exclude: str,
         tags: Sequence[str] = (),
         parent: str = "",
+        live: bool = False,
         timeout: float | None = None,
         on_progress: OnProgress | None = None,
     ) -> Upload:
@@ -132,13 +134,14 @@ class Restic:
 
         Args:
             parent: The snapshot with which files are compared to skip unchanged ones. Without it, all are read.
+            live: Services are writing to the directory, so a file that disappears during the upload is not an error.
             timeout: In seconds. It makes the upload urgent: it has no rate limit, and waits only briefly for a lock.
         """
         pattern = re.sub(r"[][*?\\]", r"\\\g<0>", str(directory / exclude))
         args = [f"--host={PENDING_HOST}", f"--exclude={pattern}"]
         args += [f"--parent={parent}"] if parent else ["--force"]
         args += [_WAIT_FOR_PRUNE] if timeout is None else ["--retry-lock=10s", "--limit-upload=0"]
-        return self._backup([*args, "--", directory.name], tags, on_progress, source=directory, timeout=timeout)
+        return self._backup([*args, "--", directory.name], tags, on_progress, source=directory, live=live, timeout=timeout)
 
     def confirm(self, pending_id: str, host: str) -> SnapshotInfo:
         """Turn a pending snapshot into a backup, which has a new ID."""
@@ -165,6 +168,7 @@ class Restic:
         stdin: int | IO[bytes] = subprocess.DEVNULL,
         stdout: int | IO[bytes] = subprocess.PIPE,
         source: Path | None = None,
+        live: bool = False,
         on_progress: OnProgress | None = None,
         max_retry_delay: float = MAX_RETRY_DELAY,
     ) -> str:
@@ -173,6 +177,7 @@ class Restic:
         Args:
             timeout: In seconds.
             source: The directory to back up. restic runs in its parent, and cannot follow symlinks out of it.
+            live: Succeed if the only unreadable files of `source` are those that no longer exist.
         """
         cwd, confine = (source.parent, make_confine_hook(source)) if source else (None, None)
         argv, output = [*self._argv, *args], _Output(on_progress, max_retry_delay)
@@ -189,7 +194,7 @@ class Restic:
                 code = process.wait()
             finally:
                 _stop(process)
-        if code:
+        if code and not (live and code == _EXIT_INCOMPLETE and output.has_vanished and not output.has_unreadable):
             raise classify(code, output.errors)
         return "\n".join(output.lines)
 
@@ -200,6 +205,7 @@ class Restic:
         on_progress: OnProgress | None,
         *,
         source: Path | None = None,
+        live: bool = False,
         timeout: float | None = None,
     ) -> Upload:
         options = ["--json", "--cleanup-cache", *(f"--tag={tag}" for tag in tags)]
@@ -208,6 +214,7 @@ class Restic:
             *options,
             *args,
             source=source,
+            live=live,
             timeout=timeout,
             on_progress=on_progress,
             max_retry_delay=MAX_RETRY_DELAY if timeout is None else MAX_PROBE_RETRY_DELAY,
@@ -229,6 +236,7 @@ class _Output:
     def __init__(self, on_progress: OnProgress | None, max_retry_delay: float) -> None:
         self.lines: list[str] = []
         self.errors: deque[str] = deque(maxlen=20)
+        self.has_vanished = self.has_unreadable = False  # files of a backup
         self._on_progress, self._max_retry_delay = on_progress, max_retry_delay
         self._done, self._advanced_at = -1, now()
 
@@ -251,6 +259,10 @@ class _Output:
                 line = text
             case {"error": {"message": text}, **fields}:
                 line = f"{fields.get('item')}: {text}"
+                if line.endswith(": no such file or directory"):
+                    self.has_vanished = True
+                else:
+                    self.has_unreadable = True
         self.errors.extend(filter(None, line.splitlines()))
         if not line.startswith(_COMMAND_OUTPUT) and (retry := _RETRY.search(line)):
             error = classify(1, [line], default=FailureReason.UNREACHABLE)

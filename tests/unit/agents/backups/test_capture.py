@@ -160,6 +160,34 @@ def test_write_during_the_stop_leaves_no_backup(source: Source, servers: Servers
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("live", [False, True])
+def test_temporary_files_of_a_running_service_do_not_fail_the_backup(source: Source, servers: Servers, live: bool) -> None:
+    restic, stopping = servers.start(), threading.Event()
+    directories = [source.directory() / f"session-{n}" for n in range(100)]
+    for directory in directories:
+        directory.mkdir()
+
+    def serve() -> None:
+        while not stopping.is_set():
+            for directory in directories:
+                (directory / "tmp").mkdir()
+                (directory / "tmp/upload").write_text("partial")
+            for directory in reversed(directories):
+                shutil.rmtree(directory / "tmp")
+
+    def stop() -> None:
+        stopping.set()
+        service.join()
+
+    service = threading.Thread(target=serve)
+    service.start()
+    try:
+        assert back_up(source, restic, steps=Steps({STOPPING: stop}), live=live)["near"].failure is None
+    finally:
+        stop()
+
+
+@pytest.mark.slow
 def test_unreadable_file_leaves_no_backup(source: Source, servers: Servers) -> None:
     """restic saves a snapshot and exits with code 3. Not even root can open a path that is longer than PATH_MAX."""
     restic = servers.start()
