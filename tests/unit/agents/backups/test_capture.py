@@ -162,29 +162,21 @@ def test_write_during_the_stop_leaves_no_backup(source: Source, servers: Servers
 @pytest.mark.slow
 @pytest.mark.parametrize("live", [False, True])
 def test_temporary_files_of_a_running_service_do_not_fail_the_backup(source: Source, servers: Servers, live: bool) -> None:
-    restic, stopping = servers.start(), threading.Event()
-    directories = [source.directory() / f"session-{n}" for n in range(100)]
-    for directory in directories:
-        directory.mkdir()
+    """Two large files occupy restic's readers, so a third is deleted after it was opened and before it is read."""
+    *large, temporary = (source.directory() / name for name in "abc")
+    temporary.write_text("partial")
+    for path in large:
+        path.touch()
+        os.truncate(path, 1 << 36)
 
-    def serve() -> None:
-        while not stopping.is_set():
-            for directory in directories:
-                (directory / "tmp").mkdir()
-                (directory / "tmp/upload").write_text("partial")
-            for directory in reversed(directories):
-                shutil.rmtree(directory / "tmp")
+    class DeleteDuringUpload(Steps):
+        def update(self, done: int, total: int = 0) -> None:
+            if done and temporary.exists():
+                temporary.unlink()
+                for path in large:
+                    os.truncate(path, 0)
 
-    def stop() -> None:
-        stopping.set()
-        service.join()
-
-    service = threading.Thread(target=serve)
-    service.start()
-    try:
-        assert back_up(source, restic, steps=Steps({STOPPING: stop}), live=live)["near"].failure is None
-    finally:
-        stop()
+    assert back_up(source, servers.start(), steps=DeleteDuringUpload(), live=live)["near"].failure is None
 
 
 @pytest.mark.slow
