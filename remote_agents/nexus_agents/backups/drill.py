@@ -42,7 +42,8 @@ def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: f
     """Run a drill. Its duration ends when the restored service is first healthy, or at the failure."""
     source = request.source
     progress.step("preparing the drill")
-    with hold_lock(f"{RUNTIME_DIR}/drill.lock"):  # the memory check counts only one copy
+    # The memory check counts only one copy.
+    with hold_lock(f"{RUNTIME_DIR}/drill.lock", on_wait=lambda: progress.step("waiting for another drill on this host")):
         started = now()
         result = DrillResult(
             host=host_name(),

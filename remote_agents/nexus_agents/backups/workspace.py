@@ -17,7 +17,7 @@ import math
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
@@ -205,10 +205,12 @@ def open_workspace(volume: str, service: str, *, for_commit: bool, timeout: floa
 
 
 @contextlib.contextmanager
-def hold_lock(path: str, *, take_over: bool = False) -> Iterator[None]:
+def hold_lock(path: str, *, take_over: bool = False, on_wait: Callable[[], object] = lambda: None) -> Iterator[None]:
     """Wait for an exclusive lock, and hold it while the block runs. With `take_over`, kill the process that holds it."""
     os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
     with _open(path, os.O_RDWR | os.O_CREAT) as lock:
+        if not _try_lock(lock):
+            on_wait()
         while not _try_lock(lock):
             if take_over:
                 with contextlib.suppress(ValueError, OSError):

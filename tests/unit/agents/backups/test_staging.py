@@ -113,6 +113,16 @@ def test_a_restore_takes_over_the_lock(tmp_path: Path) -> None:
             assert holder.wait() == -9
 
 
+def test_only_a_held_lock_reports_a_wait(tmp_path: Path) -> None:
+    path = str(tmp_path / "lock")
+
+    def give_up() -> None:
+        raise TimeoutError
+
+    with hold_lock(path, on_wait=give_up), pytest.raises(TimeoutError), hold_lock(path, on_wait=give_up):
+        pass
+
+
 @pytest.mark.parametrize(
     ("source", "read_only", "expected"),
     [
