@@ -223,7 +223,7 @@ def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, y
 
 
 def _stop_note(seconds: float) -> str:
-    return f"; its services were stopped for {format_seconds(seconds)}" if seconds else ""
+    return f"; its services were down for {format_seconds(seconds)} plus a restart" if seconds else ""
 
 
 def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
