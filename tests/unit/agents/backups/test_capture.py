@@ -171,6 +171,7 @@ def test_temporary_files_of_a_running_service_do_not_fail_the_backup(source: Sou
 
     class DeleteDuringUpload(Steps):
         def update(self, done: int, total: int = 0) -> None:
+            super().update(done, total)
             if done and temporary.exists():
                 temporary.unlink()
                 for path in large:
