@@ -310,7 +310,12 @@ def test_a_body_never_enters_a_kept_connection(holding: Balancer, instance: Inst
     holding.publish([route()], instance)
     target = ["--resolve", f"web.test:{holding.https}:127.0.0.1", f"https://web.test:{holding.https}/"]
     argv = ["curl", "-ksS", "--noproxy", "*", version, "-H", "Expect:", "-X", "GET", "-T", "-", *target]
-    echoed = json.loads(subprocess.run(argv, input=b"abc", capture_output=True, check=True).stdout)
+    # A server that responds before the body ends resets the stream (RFC 9113, 8.1), and curl may then drop the response.
+    reset_codes = (18, 92) if version == "--http2" else ()
+    attempts = (subprocess.run(argv, input=b"abc", capture_output=True, check=False) for _ in range(10))
+    result = next(attempt for attempt in attempts if attempt.returncode not in reset_codes)
+    result.check_returncode()
+    echoed = json.loads(result.stdout)
     assert (echoed["size"], echoed["headers"].get("Connection")) == (size, "close" if size else None)
 
 
