@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
@@ -46,10 +46,11 @@ def _copy(source: Any, sink: Any) -> None:
     try:
         while data := source.recv(65536):
             sink.sendall(data)
-    except OSError:
+    except (OSError, EOFError):
         pass  # the other side closed it
     finally:
-        sink.close()
+        with suppress(EOFError):
+            sink.close()
 
 
 def _serve(transport: paramiko.Transport, port: int) -> None:
