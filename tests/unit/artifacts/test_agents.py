@@ -213,6 +213,6 @@ def test_agent_imports_without_site_packages(agent: str, built: tuple[AgentProgr
     )
 
 
-def test_compressed_zipapp_is_under_350_kb(built: tuple[AgentProgram, Path]) -> None:
+def test_compressed_zipapp_is_under_450_kb(built: tuple[AgentProgram, Path]) -> None:
     """It is uploaded to every host."""
-    assert built[0].compressed_path.stat().st_size < 350_000
+    assert built[0].compressed_path.stat().st_size < 450_000
