@@ -67,7 +67,7 @@ def list_(c: Context, drill: str = "", json: bool = False, inventory_: str = "",
     else:
         show_faults(faults, table, create_console())
         if not drill:
-            print_message("to test a backup: inv chaos.restore-volume NAME")
+            create_console().print("To test a backup: inv chaos.restore-volume NAME")
 
 
 @command(positional=["reason"], help={"reason": "shown to other operators by status and by every refused drill"})

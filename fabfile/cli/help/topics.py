@@ -201,7 +201,7 @@ _CHAOS = (
     ),
     Entry(
         "chaos.restore-volume",
-        "Prove that a volume's newest backup can be restored",
+        "Prove that a volume's backup can be restored",
         ["data", "data --from offsite --host w2"],
         DRILL_EXIT_CODES,
         values={"from": "DESTINATION"},
