@@ -17,7 +17,7 @@ from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.options import parse_comma_list
-from ..console.output import confirm, print_errors, print_json, print_message
+from ..console.output import confirm, print_errors, print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from . import operations, views
 from .faults.catalog import ALL_FAULTS
@@ -67,7 +67,7 @@ def list_(c: Context, drill: str = "", json: bool = False, inventory_: str = "",
     else:
         show_faults(faults, table, create_console())
         if not drill:
-            create_console().print("To test a backup: inv chaos.restore-volume NAME")
+            print(substitute_program_name("To test a backup: inv chaos.restore-volume NAME"))
 
 
 @command(positional=["reason"], help={"reason": "shown to other operators by status and by every refused drill"})
