@@ -64,6 +64,7 @@ class Refusal(Enum):
     HOST_ALIVE = auto()  # not dead according to Consul
     HOST_HAS_SERVICES = auto()
     HOST_HAS_VOLUMES = auto()
+    HOST_HAS_BACKUPS = auto()
 
     # Secrets and snapshots
     SECRETS_MISSING = auto()
@@ -92,6 +93,7 @@ class Refusal(Enum):
     AGENTS_OUTDATED = auto()
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
+    BACKUPS_EXIST = auto()
     ORPHANED_SERVICES = auto()
     ARCHITECTURE_MISMATCH = auto()
 
@@ -111,6 +113,7 @@ class Refusal(Enum):
     VOLUME_NOT_PLACED = auto()
     VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
     VOLUME_DATA_MISSING = auto()
+    VOLUME_BACKUP_NOT_FOUND = auto()
     VOLUME_SHARED = auto()
     VOLUME_PER_HOST = auto()
     VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore

@@ -281,6 +281,11 @@ def _prepare(
 
         workload = fetch_workload(fleet, plan, published)
         plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
+    if read_only or plan.service_changes or plan.backup_changes:
+        from ..config.services.warnings import find_backup_warnings
+
+        for warning in find_backup_warnings(services, cluster, (published or Published()).volume_hosts):
+            print_message(f"warning: {warning}")
     plan = replace(plan, record_changes=(*plan.record_changes, *fetch_adoptions(fleet, plan, published)))
     require_available(fleet, plan.packages)
     options.check(fleet, plan)
@@ -413,6 +418,10 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
 
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
         record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
+        if plan.cluster.backups:
+            from .rollout.existing_backups import guard_existing_backups
+
+            guard_existing_backups(servers, workers, plan.services, plan.secrets, partial(progress.notice, "backups"))
 
     return discover
 

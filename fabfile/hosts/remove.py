@@ -52,11 +52,14 @@ _AGENT_NAMES = (
     "nexus-router",
     "nexus-alerts",
     "nexus-records",
+    "nexus-backup-server",
+    "nexus-backup-manager",
+    "nexus-backup-scheduler",
     "nexus-metrics",
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
-# Each prefix is followed by HOST/. HOST_REQUESTS must be last, because its drain marks the removal as unfinished.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.HOST_REQUESTS)
+# Each prefix is followed by HOST/.
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -101,6 +104,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         command,
         tuple(sorted({name for spec in specs for name in named_volumes(spec, "each")})) if host.has_role("worker") else (),
         shortages=shortages_without(health.workload, host.name),
+        workload=health.workload,
     )
 
 
@@ -108,7 +112,7 @@ def show_removal(removal: Removal) -> None:
     """Print the effects of the removal."""
     host, source = removal.host, removal.cluster.source
     print_message(f"removing {host.name} ({host.ssh}: {', '.join(host.roles)}) from {removal.cluster.name}:")
-    tokens = token_names(host, removal.cluster.alerts is not None, removal.cluster.dns is not None)
+    tokens = token_names(host, removal.cluster)
     for topic, effect in describe_removal(removal, find_host_entry(read_config_text(source, ""), host.name), tokens):
         print_message(f"  {topic:<9} {effect}")
 
@@ -316,7 +320,11 @@ def _removal_pending_reason(name: str, others: Sequence[Remote]) -> str:
 
 
 def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
-    """Delete the host's keys from the KV store, so that its name can be reused."""
+    """Delete the host's keys from the KV store, so that its name can be reused.
+
+    A volume that is left behind keeps its marker, so that a new machine with this name does not start it empty.
+    """
+    left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
 
     def delete(consul: Consul) -> bool:
         consul.request("DELETE", f"/v1/kv/{keys.drift_report_key(name)}")
@@ -324,6 +332,10 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
         for prefix in _HOST_KEY_PREFIXES:
             consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")
         consul.request("DELETE", f"/v1/kv/{keys.metrics_key(name)}")
+        for volume in left_behind:
+            consul.request("PUT", f"/v1/kv/{keys.volume_marker_key(name, volume)}", True)
+        # Last, because the drain marks the removal as unfinished.
+        consul.request("DELETE", f"/v1/kv/{keys.HOST_REQUESTS}{name}/?recurse")
         return True
 
     query_first_server(others, delete)

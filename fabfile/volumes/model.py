@@ -19,6 +19,9 @@ from nexus_agents.protocol.volumes import VOLUME_NAME, VolumeHold, VolumePlaceme
 
 from ..common.formatting import format_local_time, sanitize_line
 
+AWAITING_RESTORE = "its directory is empty until its backup is restored"
+COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
+PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE)  # a failed command does not release these
 _OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 _STOPPED_STATES = ("inactive", "failed")  # the unit is not running; the worker's assignment determines whether it will start
 
@@ -32,9 +35,10 @@ class Placement:
         hold: Why the volume's services must not run now. None if they may.
         since: The Unix time at which the hold was set.
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
-        restoring: Set while a service's restore command is running, or after it was interrupted. The previous data is
-            in the copy NAME.RESTORING.
+        restoring: Set if an older release was interrupted while it loaded a dump into the volume itself. The previous data
+            is in the copy NAME.RESTORING.
         command: The command that set the hold.
+        fenced: The hosts that may still run its services on a stale copy; see `fence`.
     """
 
     name: str
@@ -44,18 +48,19 @@ class Placement:
     index: int = 0
     restoring: str = ""
     command: str = ""
+    fenced: tuple[str, ...] = ()
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
         hold = None if self.hold is None else VolumeHold(reason=self.hold, since=self.since, command=self.command)
-        return VolumePlacement(host=self.host, hold=hold, restoring=self.restoring)
+        return VolumePlacement(host=self.host, hold=hold, restoring=self.restoring, fenced=self.fenced)
 
     @property
     def incomplete_restore_hint(self) -> str:
         """How to finish or undo an incomplete restore. Empty otherwise."""
         return self.restoring and (
-            f"a restore is running or was interrupted: run it again, or revert to {self.name}.{self.restoring}: "
-            f"inv volume.move {self.name} {self.host}"
+            f"a restore was interrupted: run it again, or revert it: inv volume.backup {self.name}.{self.restoring} FILE, "
+            f"then inv volume.restore {self.name} FILE"
         )
 
 
@@ -211,7 +216,9 @@ def parse_placement(key: str, value: bytes | str | None, index: int) -> Placemen
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
     name = key.removeprefix(keys.VOLUMES)
-    return Placement(name, placement.host, reason, float(hold.since), index, placement.restoring, hold.command)
+    return Placement(
+        name, placement.host, reason, float(hold.since), index, placement.restoring, hold.command, fenced=placement.fenced
+    )
 
 
 def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[VolumeDirectory]]:

@@ -1,6 +1,6 @@
 """Store volume placements in Consul, and discover the volumes on the hosts.
 
-Every write is a check-and-set, so concurrent changes are detected. Discovery also finds data that has no placement yet,
+A placement is written with check-and-set, to detect concurrent changes. Discovery also finds data that has no placement yet,
 because `destroy` left it behind or an operator copied it to a worker.
 """
 
@@ -9,9 +9,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.codec import to_data, try_decode
 
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import sanitize_line
@@ -32,6 +33,8 @@ from .model import (
 )
 from .transfer import run_volume_script
 
+T = TypeVar("T")
+
 
 class PlacementStore:
     """The placements in Consul's KV store. Methods use the first reachable manager, and raise HostError without one."""
@@ -50,6 +53,8 @@ class PlacementStore:
     def write(self, before: Placement, host: str, hold: str | None) -> Placement:
         """Replace the entry, preserving `restoring` and `command`. Raises RefusedError if it changed since it was read."""
         after = replace(before, host=host, hold=hold, since=round(time.time(), 3) if hold is not None else 0)
+        if hold is None:  # the host's copy becomes the active one
+            after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
 
         def put(consul: Consul) -> Placement:
             consul.request("PUT", f"/v1/kv/{keys.volume_key(before.name)}?cas={before.index}", to_data(after.value()))
@@ -85,6 +90,18 @@ class PlacementStore:
 def _fetch_placements(consul: Consul) -> dict[str, Placement]:
     entries = consul.kv.get(keys.VOLUMES, recurse=True)[1] or ()
     return {(placement := parse_placement(e["Key"], e["Value"], int(e["ModifyIndex"]))).name: placement for e in entries}
+
+
+def read_message(servers: Sequence[Remote], key: str, message_type: type[T]) -> T | None:
+    """Return the value of a KV key, or None if it is missing or corrupt."""
+    (entry,) = query_first_server(servers, lambda consul: [consul.kv.get(key)[1]])
+    return try_decode(message_type, entry["Value"]) if entry else None
+
+
+def write_message(servers: Sequence[Remote], key: str, message: object) -> None:
+    """Set a KV key, or delete it if `message` is None."""
+    method = "DELETE" if message is None else "PUT"
+    query_first_server(servers, lambda consul: [consul.request(method, f"/v1/kv/{key}", to_data(message))])
 
 
 def survey_volumes(

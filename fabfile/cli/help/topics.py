@@ -139,8 +139,25 @@ _HOSTS = (
 
 _VOLUMES = (
     Entry("volume.list", "List volumes and their state", [""], {1: "a volume has a problem"}),
-    Entry("volume.backup", "Back up a volume to a file", ["pgdata pgdata.tar.gz", "uploads uploads.tar.gz --live"]),
-    Entry("volume.restore", "Restore a volume from a backup", ["pgdata pgdata.tar.gz"]),
+    Entry(
+        "volume.backup",
+        "Back up a volume now, to its repositories or a file",
+        ["pgdata", "pgdata pgdata.gz", "uploads uploads.tar.gz --live"],
+        values={"to": "DESTINATION"},
+    ),
+    Entry(
+        "volume.backups",
+        "List a volume's backups",
+        ["pgdata"],
+        {1: "a repository cannot be read"},
+        values={"from": "DESTINATION"},
+    ),
+    Entry(
+        "volume.restore",
+        "Restore a volume from a backup",
+        ["pgdata --at '2026-01-31 09:30'", "pgdata --host w2", "pgdata pgdata.gz"],
+        values={"at": "TIME", "from": "DESTINATION"},
+    ),
     Entry("volume.move", "Move a volume and its services to another host", ["pgdata w2"]),
     Entry("volume.remove", "Permanently delete a volume or an old copy", ["old-cache --host w1"]),
 )
@@ -166,7 +183,7 @@ _CLUSTER = (
     Entry("snapshot.save", "Save the cluster state to an encrypted file", ["prod.snap"]),
     Entry("snapshot.list", "List the stored snapshots", [""]),
     Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-scheduled.snap prod.snap"]),
-    Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap"]),
+    Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap", "latest"]),
     Entry("consul", "Run a Consul CLI command", ["-- members -detailed"], remainder="-- COMMAND..."),
     Entry("ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),
     Entry("destroy", "Remove Nexus Ops from the hosts", ["--dry-run", ""], values={"cluster": "NAME"}),
@@ -181,6 +198,13 @@ _CHAOS = (
         ["--dry-run", "--only kill-service,kill-primary --junit drills.xml"],
         DRILL_EXIT_CODES,
         values={"only": "DRILLS", "skip": "DRILLS", "each": "ROLE"},
+    ),
+    Entry(
+        "chaos.restore-volume",
+        "Prove that a volume's backup can be restored",
+        ["data", "data --from offsite --host w2"],
+        DRILL_EXIT_CODES,
+        values={"from": "DESTINATION"},
     ),
     Entry("chaos.report", "Show the results of past drills", ["--score", "--drill kill-primary --open"]),
     Entry("chaos.heal", "Undo leftover faults", [""]),
@@ -211,6 +235,7 @@ _DEVELOPMENT = (
         values={"only": "FAULTS"},
     ),
     Entry("bench.maintenance", "Measure draining, removing and replacing hosts", ["--runs 1"]),
+    Entry("bench.backup", "Measure backups, and the recovery of a lost database", ["--runs 1"]),
     Entry("bench.clouds", "Measure stability and failover across three clouds", ["--minutes 5"]),
     Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),
     Entry("bench.scale", "Measure no-op runs on many endpoints", ["--counts 10,100 --delays 20"]),

@@ -24,6 +24,7 @@ from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
+from ...consul_client.published_backups import publish_backup_policies
 from ...consul_client.published_hosts import publish_hosts, read_published_hosts
 from ...consul_client.published_services import publish_services
 from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
@@ -158,16 +159,20 @@ def roll_out(
             return
         # Try running managers first: a host may be reachable over SSH while its Consul is down.
         servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
+        workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
+        if plan.cluster.backups and plan.host_changes:
+            from .existing_backups import guard_joining_workers
+
+            guard_joining_workers(servers, workers, plan.services, partial(progress.notice, "backups"))
         if not plan.service_changes:
             _publish_only_hosts(servers, plan, progress)
         else:
-            workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
             try:
                 require_no_orphaned_workers(servers, workers)
+                before_publishing(servers)
             except RefusedError:
                 _publish_only_hosts(servers, plan, progress)  # the restore that must follow keeps the published hosts
                 raise
-            before_publishing(servers)
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             for change in plan.service_changes:
                 progress.step("services", change)
@@ -176,6 +181,10 @@ def roll_out(
             services = with_registry_architectures(fleet, plan.services, plan.facts, None, notice, plan.docker_installs)
             save_previous_versions(servers, services)
             publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
+        if plan.backup_changes:
+            for change in plan.backup_changes:
+                progress.step("backups", change)
+            publish_backup_policies(servers, plan.cluster, plan.services)
 
 
 def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:

@@ -26,6 +26,9 @@ _RESERVED_PORTS = {
     22: "SSH",
     80: "the load balancer (HTTP)",
     443: "the load balancer (HTTPS)",
+    870: "the key service for backups",
+    871: "the backup server",
+    872: "the backup server",
     2019: "Caddy (admin API)",
     8300: "Consul (server RPC)",
     8301: "Consul (gossip)",
@@ -99,7 +102,7 @@ def _validate_ports(value: object) -> tuple[PortMapping, ...]:
 @validator(
     {"type": "array", "items": {"anyOf": [_ENTRY_JSON_SCHEMA, schema.json_schema_for_keys(_PUBLISH_ENTRY_KEYS)]}},
     "each `[ADDRESS:]PORT[:TARGET][/udp]` or `{port, allow_from, via}`; ranges as in `ports`; one service per port; "
-    "not 22, 80, 443, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
+    "not 22, 80, 443, 870–872, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
 )
 def _validate_publish(value: object) -> tuple[PortMapping, ...]:
     return _validate_port_list(value, public=True)

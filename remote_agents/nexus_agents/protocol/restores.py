@@ -1,0 +1,61 @@
+"""Define the requests with which the operator stages a restore or runs a restore drill on a worker.
+
+They contain credentials, so they travel only on the standard input of `nexus-agents.pyz backups`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from .backups import Credentials, SnapshotInfo, SnapshotKind
+from .spec import ServiceSpec
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredBackup:
+    """A snapshot, and the repository that contains it."""
+
+    credentials: Credentials
+    snapshot: SnapshotInfo
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StageRequest:
+    """Prepare the incoming copy `copy_id` of a volume, for the `commit` of volume.sh."""
+
+    copy_id: str
+    kind: SnapshotKind
+    source: StoredBackup | None = None  # None: a gzipped tar archive or dump follows the request
+    # Only for a dump.
+    spec: ServiceSpec | None = None
+    load: tuple[str, ...] = ()  # the service's `restore` command
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StageResult:
+    """A complete incoming copy."""
+
+    warnings: tuple[str, ...] = ()  # for display
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrillRequest:
+    """Restore a backup into an isolated copy of a service, and check that. The response is a `DrillResult`."""
+
+    source: StoredBackup
+    spec: ServiceSpec
+    load: tuple[str, ...] = ()  # the service's `restore` command
+    own_host: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingRestore:
+    """An unfinished `volume.restore`, under `keys.pending_restore_key`. Only operators use it, and it has no secrets."""
+
+    options: tuple[str, ...]  # --at, --host and --from, as they were typed
+    at: float  # Unix seconds; when it was last written
+    host: str  # the target
+    destination: str
+    snapshot: SnapshotInfo
+    had_data: bool  # the volume's data was available when the restore began
+    committed: bool = False  # the target's directory has been replaced
