@@ -102,7 +102,7 @@ class _Program(Program):
             print(render_list(commands, self.binary, _help_width()))
 
     def execute(self) -> None:
-        """Run the commands, after prompting for the sudo password if requested."""
+        """Run the command, after prompting for the sudo password if requested."""
         with raise_on_ctrl_c():
             if self.args["ask-sudo-pass"].value:
                 inputs.prompt_sudo_password()

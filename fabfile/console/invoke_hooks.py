@@ -8,7 +8,7 @@ silently.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import wraps
 from itertools import pairwise
 from typing import Any
@@ -47,6 +47,9 @@ OPTIONAL_POSITIONALS = {
     "volume.restore": (1, "--file"),
 }
 
+# Commands that pass the words after `--` to another program.
+REMAINDER_COMMANDS = frozenset({"consul", "host.exec", "host.shell", "service.exec", "service.run"})
+
 # Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
 _COMMON_GUESSES = {
     "version": "--version",
@@ -72,19 +75,19 @@ def wrap_program_method(name: str, wrapper: Callable[[Method, Program], Any]) ->
     setattr(Program, name, wrapped)
 
 
-def named_contexts(program: Program) -> list[ParserContext]:
-    """Return the parser contexts of the commands whose name or alias occurs anywhere in the command line."""
-    line = " ".join(program.argv)
-    return [
-        ParserContext(name, aliases, program.collection[name].get_arguments())
-        for name, aliases in program.collection.task_names.items()
-        if any(spelling in line for spelling in (name, *aliases))
-    ]
+def _command_context(program: Program) -> ParserContext | None:
+    """Return the parser context of the command, which is the first word after the global options, or None if unknown."""
+    word = next(iter(program.core.unparsed), None)
+    for name, aliases in program.collection.task_names.items():
+        if word in (name, *aliases):
+            return ParserContext(name, aliases, program.collection[name].get_arguments())
+    return None
 
 
-def make_parser(_method: Method, program: Program) -> Parser:
-    """Build the parser from the named commands only. Invoke would build and deep-copy the options of all commands."""
-    return Parser(named_contexts(program), program.initial_context)
+def make_parser(method: Method, program: Program) -> Any:
+    """Build a parser that knows only the first command. Invoke would run any later word that names another one."""
+    context = _command_context(program)
+    return Parser([context], program.initial_context) if context else method(program)
 
 
 def explain_parse_errors(method: Method, program: Program, all_commands: Callable[[], Collection]) -> None:
@@ -93,13 +96,13 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
     Args:
         all_commands: Builds the complete command table. The program's own may contain only the commands that were named.
     """
-    _move_help_first(program)
-    _join_init_hosts(program)
-    _rewrite_optional_positional(program)
-    _complete_full_option(program)
+    if context := _command_context(program):
+        program.core.unparsed = _rewrite_arguments(program.core.unparsed, context)
+        _move_help_first(program, context)
     args = list(program.core.unparsed)
     try:
         method(program)
+        _reject_extra_words(program)
         _reject_invoke_options(program, args)
         _reject_unknown_topic(program, all_commands)
     except ParseError as error:
@@ -114,6 +117,18 @@ def explain_parse_errors(method: Method, program: Program, all_commands: Callabl
         if "--json" in args or "-j" in args:
             print_error_json(translated)
         raise Exit(code=1) from None
+
+
+def _reject_extra_words(program: Program) -> None:
+    """Reject a repeated command, and words after `--` that the command would ignore, as in `resume -- w1`."""
+    if not program.tasks:
+        return
+    command, *others = program.tasks
+    if others:
+        raise UnknownWordError(others[0].name, command)
+    if "--" in program.argv[:-1] and command.name not in REMAINDER_COMMANDS:
+        word = program.argv[program.argv.index("--") + 1]
+        raise ParseError(f"{quote_value(word)}: {command.name} takes no arguments after --", command)
 
 
 def _find_misread_argument(error: ParseError, args: list[str]) -> ParseError | None:
@@ -154,79 +169,39 @@ def _reject_invoke_options(program: Program, args: list[str]) -> None:
                 raise UnknownWordError(f"-{letter}", program.tasks[-1])
 
 
-def _move_help_first(program: Program) -> None:
+def _move_help_first(program: Program, command: ParserContext) -> None:
     """Turn `service.scale --help` into `--help service.scale`. Invoke would read --help as a positional argument."""
     args: list[str] = program.core.unparsed
-    args = args[: args.index("--")] if "--" in args else args  # the rest belongs to a remote program
-    if not {"--help", "-h"}.intersection(args):
-        return
-    contexts = {name: context for context in named_contexts(program) for name in (context.name, *context.aliases)}
-    command = None
-    for word in args:
-        if command and (word == "--help" or (word == "-h" and ("-h" not in command.flags or len(args) == 2))):
-            program.core[0].args["help"].set_value(command.name)
-            program.core.unparsed = []
-            return
-        command = contexts.get(word, command)
+    if "--help" in args or ("-h" in args and ("-h" not in command.flags or len(args) == 2)):
+        program.core[0].args["help"].set_value(command.name)
+        program.core.unparsed = []
 
 
-def _join_init_hosts(program: Program) -> None:
-    """Turn `init a --yes b` into `init "a b" --yes`. Invoke has no variadic positionals."""
-    args: list[str] = program.core.unparsed
-    if args[:1] != ["init"]:
-        return
-    flags = next(context.flags for context in named_contexts(program) if context.name == "init")
-    hosts: list[str] = []
-    options: list[str] = []
-    for previous, word in pairwise(args):
-        is_option = word.startswith("-") or (previous in flags and flags[previous].takes_value)
-        (options if is_option else hosts).append(word)
-    if hosts:
-        args[1:] = [" ".join(hosts), *options]
+def _rewrite_arguments(args: list[str], command: ParserContext) -> list[str]:
+    """Rewrite the forms that Invoke cannot parse. `args` starts with the command's name.
 
-
-def _rewrite_optional_positional(program: Program) -> None:
-    """Turn `host.replace w1 ADDRESS` into `host.replace w1 --address ADDRESS`. Invoke has no optional positionals."""
-    args: list[str] = program.core.unparsed
-    contexts = {context.name: context for context in named_contexts(program)}
-    for command, (required, option) in OPTIONAL_POSITIONALS.items():
-        if command not in args:
-            continue
-        if any(word in contexts and contexts[word].positional_args for word in args[: args.index(command)][-1:]):
-            continue  # a name, as in `service.scale resume 3`
-        if _is_option_value(args[: args.index(command)], contexts):
-            continue  # as in `test --full deploy`
-        if command == "logs" and args[0] != command:
-            continue  # a common name, as in `volume.backup --yes logs FILE`
-        # Another command may follow, but `logs dashboard` must not run the command that shares the service's name.
-        # Nor may a volume or a file be taken for a command, which would restore a different backup.
-        stop_words = ("--",) if command == "logs" or option == "--file" else ("--", *contexts)
-        flags, index, positionals = contexts[command].flags, args.index(command) + 1, 0
-        while index < len(args) and args[index] not in stop_words:
-            if args[index] == "-" or not args[index].startswith("-"):
-                positionals += 1
-                if positionals > required:
-                    args.insert(index, option)
-                    return
-            index += 2 if args[index] in flags and flags[args[index]].takes_value else 1
-
-
-def _is_option_value(preceding: list[str], contexts: Mapping[str | None, ParserContext]) -> bool:
-    """Return whether the word after `preceding` is the value of an option of the last command in `preceding`."""
-    commands = [contexts[word] for word in preceding if word in contexts]
-    return bool(commands) and preceding[-1] in commands[-1].flags and commands[-1].flags[preceding[-1]].takes_value
-
-
-def _complete_full_option(program: Program) -> None:
-    """Turn `test --full` into `test --full all`.
-
-    Invoke supports optional values, but rejects one that is also the name of a command, such as `--full deploy`.
+    - A variadic positional: `init a --yes b` becomes `init "a b" --yes`.
+    - An optional positional: `host.replace w1 ADDRESS` becomes `host.replace w1 --address ADDRESS`.
+    - An optional value: `test --full` becomes `test --full all`.
     """
-    args: list[str] = program.core.unparsed
-    if args[:1] == ["test"] and "--full" in args:
+    value_flags = {flag for flag in command.flag_names() if flag in command.flags and command.flags[flag].takes_value}
+    positions = [
+        index
+        for index, (previous, word) in enumerate(pairwise(args), start=1)
+        if (word == "-" or not word.startswith("-")) and previous not in value_flags
+    ]
+    if command.name == "init" and positions:
+        name, *options = (word for index, word in enumerate(args) if index not in positions)
+        return [name, " ".join(args[index] for index in positions), *options]
+    if command.name in OPTIONAL_POSITIONALS:
+        required, option = OPTIONAL_POSITIONALS[command.name]
+        if len(positions) > required:
+            return [*args[: positions[required]], option, *args[positions[required] :]]
+    if command.name == "test" and "--full" in args:
         after = args.index("--full") + 1
         if after == len(args) or args[after].startswith("-"):
-            args.insert(after, "all")
+            return [*args[:after], "all", *args[after:]]
+    return args
 
 
 def _translate_parse_error(error: ParseError, commands: Iterable[str], options: Iterable[str]) -> InputError:
@@ -247,11 +222,11 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
             return _error_with_suggestion(problem, suggest_option(word, options), hint)
         if command == "rollback":
             hint = f"to roll back a service: inv service.rollback {quote_value(word)}; for hosts, use --hosts"
-        problem = f"unknown command, or unexpected argument for {command}" if command else "unknown command"
-        suggestion = did_you_mean(word, commands)
-        if not command and (usual := _COMMON_GUESSES.get(word)):
-            suggestion = f"did you mean {usual}?"
-        return _error_with_suggestion(f"{quote_value(word)}: {problem}", suggestion, hint)
+        if command:
+            note = "run one command at a time" if word in commands else ""
+            return _error_with_suggestion(f"{quote_value(word)}: unexpected argument for {command}", note, hint)
+        suggestion = f"did you mean {_COMMON_GUESSES[word]}?" if word in _COMMON_GUESSES else did_you_mean(word, commands)
+        return _error_with_suggestion(f"{quote_value(word)}: unknown command", suggestion, hint)
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
         return InputError([f"{command or output.program_name} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):

@@ -13,6 +13,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 from invoke.program import Program
 
+from fabfile.cli.help.topics import TOPICS
 from fabfile.cli.namespace import namespace
 from fabfile.cluster.commands import secrets
 from fabfile.common.errors import ApplyError, HostError, InputError, MultipleErrors, RefusedError
@@ -21,6 +22,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import Host
 from fabfile.console.command import command
+from fabfile.console.invoke_hooks import OPTIONAL_POSITIONALS, REMAINDER_COMMANDS
 from fabfile.console.output import print_errors
 from fabfile.deploy import commands as deploy_commands
 from fabfile.facts.model import Facts, LockFact
@@ -200,7 +202,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ("restart web", "restart: unknown command; did you mean service.restart?", "inv --list"),
         (
             "rollback web",
-            "web: unknown command, or unexpected argument for rollback",
+            "web: unexpected argument for rollback",
             "to roll back a service: inv service.rollback web; for hosts, use --hosts",
         ),
         (
@@ -212,7 +214,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ("deploy --host all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),
         ("deploy --host=all", "deploy --host: unknown option; did you mean --hosts?", "inv --help deploy"),
         ("--lst", "inv --lst: unknown option; did you mean --list?", "inv --list"),
-        ("status w1", "w1: unknown command, or unexpected argument for status", "inv --help status"),
+        ("status w1", "w1: unexpected argument for status", "inv --help status"),
         ("events --lines", "events --lines: a value is required", "inv --help events"),
         (
             "add-worker --nmae w9 10.0.0.2",
@@ -250,17 +252,15 @@ def test_usage_error_has_a_suggestion_and_a_hint(
         "secrets.rotate --yes --help",
         "consul --help",
         "plan --help",
-        "plan service.stop --help",
+        "resume logs --help",
         "deploy --hosts w1 --help",
         "chaos.gameday --help",
     ],
 )
 def test_help_after_a_command_shows_its_help(run_command: Callable[..., tuple[int, list[str]]], command_line: str) -> None:
-    """Required arguments may be missing. With several commands, the help is for the last one."""
-    top_level = ("plan", "promote", "deploy", "consul", "add-worker")
-    last_command = [word for word in command_line.split() if word in top_level or "." in word][-1]
+    """Required arguments may be missing."""
     code, output = run_command(*command_line.split())
-    assert (code, output[0].split()[:4]) == (0, ["Usage:", "inv", "[--core-opts]", last_command])
+    assert (code, output[0].split()[:4]) == (0, ["Usage:", "inv", "[--core-opts]", command_line.split()[0]])
     assert any(line.endswith("the traceback of an error") for line in output)  # the options have descriptions
 
 
@@ -525,3 +525,39 @@ def test_scaling_a_job_is_refused(run_command: Callable[..., tuple[int, list[str
 def test_logs_takes_a_service_name(run_command: Callable[..., tuple[int, list[str]]], name: str) -> None:
     invalid = ("logs", "--since", "soon")  # fails after parsing, before any connection
     assert run_command(*invalid, name) == run_command(*invalid, "--service", name)
+
+
+@pytest.mark.parametrize(
+    ("command_line", "word"),
+    [
+        ("plan destroy", "destroy"),
+        ("status status", "status"),
+        ("plan --json=deploy", "deploy"),
+        ("service.scale web 3 deploy --yes", "deploy"),
+        ("resume m1 logs", "logs"),
+        ("resume --host m1 logs", "logs"),
+        ("deploy --hosts m1 --hosts status", "status"),
+        ("resume -- m1", "m1"),
+        ("destroy --cluster c --yes -- --dry-run", "--dry-run"),
+    ],
+)
+def test_extra_word_is_rejected_before_anything_runs(
+    run_command: Callable[..., tuple[int, list[str]]], command_line: str, word: str
+) -> None:
+    code, output = run_command(*command_line.split())
+    assert (code, output[0].split(": ")[1], output[1:]) == (1, word, [f"hint: inv --help {command_line.split()[0]}"])
+
+
+@pytest.mark.parametrize("word", ["logs", "status", "resume"])
+@pytest.mark.parametrize("name", OPTIONAL_POSITIONALS)
+def test_optional_argument_may_have_the_name_of_a_command(name: str, word: str) -> None:
+    required, option = OPTIONAL_POSITIONALS[name]
+    program = Program(namespace=namespace())
+    program.parse_core(["inv", name, *["deploy"] * required, word])
+    program.parse_collection()
+    program.parse_tasks()
+    assert [(task.name, task.flags[option].value) for task in program.tasks] == [(name, word)]
+
+
+def test_help_shows_a_remainder_for_the_commands_that_accept_one() -> None:
+    assert {entry.name for topic in TOPICS for entry in topic.entries if entry.remainder} == REMAINDER_COMMANDS
