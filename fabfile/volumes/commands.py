@@ -223,7 +223,7 @@ def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, y
 
 
 def _stop_note(seconds: float) -> str:
-    return f"; its services were down for {format_seconds(seconds)} plus a restart" if seconds else ""
+    return f"; its services were down for {format_seconds(seconds)}" if seconds else ""
 
 
 def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
@@ -249,7 +249,7 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
         record_backup(context.fleet.cluster.state, name)
         note = f" by the backup command of {service.name}" if service else _stop_note(result.stopped_for)
         print_message(f"{name}: {format_bytes(size)} saved{note}")
-    return {"file": file, "size": size}
+    return {"file": file, "size": size, "downtime": result.stopped_for}
 
 
 def _back_up_to_repositories(
@@ -271,7 +271,9 @@ def _back_up_to_repositories(
                 print_errors(NexusError(f"the backup of {name} to {target} failed: {error.reason}", error.hint))
             elif result.snapshot:
                 saved = Backup(target, result.snapshot)
-                records.append({**saved.json(), "uploaded": result.added, "duration": result.duration})
+                records.append(
+                    {**saved.json(), "uploaded": result.added, "duration": result.duration, "downtime": result.stopped_for}
+                )
                 print_message(
                     f"{name}: {format_bytes(saved.snapshot.size)} saved in {target} as {saved.short_id} "
                     f"({format_bytes(result.added)} uploaded, {format_seconds(result.duration)})"

@@ -9,11 +9,12 @@ from contextlib import closing, contextmanager
 
 from ..common.runtime import now, sleep, wall_time
 from ..protocol.backups import FailureReason
-from ..worker.volumes.backup_stops import StopRequest, writes_to
+from ..worker.volumes.backup_stops import StopRequest, StopState, writes_to
 from .errors import BackupError
 from .source import STORE, Source
 
 STOP_MARGIN = 120.0  # seconds, in addition to the services' own timeouts, in which a job or a start can finish
+RESUME_TIMEOUT = 60.0  # seconds; a service that does not become healthy must not block its backup
 SCAN_TIMEOUT = 120.0  # seconds to list the files
 # A write to a memory-mapped page updates the file's times only once per writeback, which takes about 30 seconds.
 WRITEBACK_MARGIN = 120.0
@@ -26,7 +27,8 @@ class ShortStop:
 
     Attributes:
         recent_bytes: The size of the files that such a pass may have missed.
-        duration: The seconds for which the backup kept the services stopped, without their own stop and start.
+        duration: The outage in seconds, from the services' withdrawal until they were healthy again, or 0 if there are
+            none. After a failure or RESUME_TIMEOUT it is a lower bound.
     """
 
     def __init__(self, source: Source) -> None:
@@ -42,8 +44,7 @@ class ShortStop:
         """
         self._request = StopRequest(self._source.runtime_dir, self._source.volume, _LEASE)
         with closing(self._request):
-            self._wait_until_stopped()
-            stopped_at = now()
+            withdrawn_at = self._wait_until_stopped()
             try:
                 # restic skips a file with the same ctime, although its content can have changed after the first pass.
                 self._find_recent("-type", "f", "-execdir", "touch", "-c", "-h", "-a", "{}", "+")
@@ -54,8 +55,10 @@ class ShortStop:
                     raise BackupError(
                         FailureReason.INCOMPLETE, "another process changed the volume while its services were stopped"
                     )
+                if withdrawn_at is not None:
+                    self._resume()
             finally:
-                self.duration = now() - stopped_at
+                self.duration = 0.0 if withdrawn_at is None else now() - withdrawn_at
 
     def renew(self, seconds: float) -> None:
         """Keep the services stopped for `seconds` from now. Raises BackupError if they may have started already."""
@@ -63,16 +66,28 @@ class ShortStop:
             raise BackupError(FailureReason.INTERRUPTED, "the backup stalled, so the services were started again")
         self._request.renew(seconds + _LEASE)
 
-    def _wait_until_stopped(self) -> None:
+    def _wait_until_stopped(self) -> float | None:
+        """Return when the outage began, or None if no service writes to the volume."""
         writers = [spec for spec in self._source.instances() if writes_to(spec, self._source.volume)]
-        deadline = now() + STOP_MARGIN + max((spec.drain_timeout + spec.stop_timeout for spec in writers), default=0)
-        while not self._request.is_confirmed:
+        deadline = now() + STOP_MARGIN + max((spec.stop_timeout for spec in writers), default=0)
+        withdrawn_at = now()
+        while (state := self._request.state) is not StopState.STOPPED:
+            if state is StopState.REQUESTED:
+                withdrawn_at = now()
             if now() >= deadline:
                 raise BackupError(
                     FailureReason.OTHER,
                     "cannot stop the volume's services: a job, a start or an update is in progress, or nexus-worker is down",
                 )
             self.renew(0)
+            sleep(_POLL_INTERVAL)
+        return withdrawn_at if writers else None
+
+    def _resume(self) -> None:
+        """End the stop, and wait until the services are healthy."""
+        self._request.renew(0)
+        deadline = now() + RESUME_TIMEOUT
+        while self._request.state is not StopState.RESUMED and now() < deadline:
             sleep(_POLL_INTERVAL)
 
     def _list_recent(self) -> list[bytes]:

@@ -273,7 +273,7 @@ class BackupResult:
     failure: Failure | None = field(default=None, metadata=OPTIONAL)
     snapshot: SnapshotInfo | None = field(default=None, metadata=OPTIONAL)  # of the last success, also after a failure
     added: int = field(default=0, metadata=OPTIONAL)  # uploaded
-    stopped_for: float = field(default=0, metadata=OPTIONAL)
+    stopped_for: float = field(default=0, metadata=OPTIONAL)  # the outage of a short stop, including the restart
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -217,6 +217,7 @@ class WorkerAgent:
         restart_requests = {path.stem for path in self._runtime_dir.glob(f"*{RESTART_SUFFIX}")}
         present = find_present(s for n, s in specs.items() if n not in pulls and _needs_start(s, units.get(n, _NO_UNIT)))
         evaluations = self._evaluate(assignments, units, {**present, **pulls}, restart_requests)
+        self._backup_stops.confirm_resumed(specs, lambda name: self._is_serving(name, units, evaluations[name]))
         self._is_launching = any(
             units.get(name, _NO_UNIT).queued or evaluation.wait_reason is WaitReason.NETWORK_NOT_READY
             for name, evaluation in evaluations.items()
@@ -306,6 +307,10 @@ class WorkerAgent:
     def _can_resume(self, spec: ServiceSpec) -> bool:
         has_started = spec.instance not in self._histories or self._histories[spec.instance].passed
         return has_started and not staging.start_blocker(spec, RUNTIME_DIR) and network.is_ready(spec)
+
+    def _is_serving(self, name: str, units: Mapping[str, Unit], evaluation: Evaluation) -> bool:
+        unit = units.get(name, _NO_UNIT)
+        return unit.is_running and _keeps_serving(evaluation) and bool(self._checks.is_passing(name, unit.revision))
 
     def _history(self, name: str, unit: Unit) -> InstanceHistory:
         """Return an instance's history. Restarts from before the agent started, and those by drills, are not failures."""

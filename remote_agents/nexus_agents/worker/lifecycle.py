@@ -17,6 +17,8 @@ START_GRACE = 60.0  # seconds allowed until the check first passes, unless start
 MIN_UPTIME = 5.0  # seconds that an instance without a check must stay up before it counts as running
 DRAIN_TIME = LAN.drain_time  # the default of `Drain.minimum`
 WITHDRAWAL_TIMEOUT = 5.0  # seconds to wait for Consul to store a withdrawal; a Raft election takes 3 to 5 s
+# Seconds that open requests get before a backup. No other instance serves meanwhile, and a stream would never finish.
+BACKUP_DRAIN_TIMEOUT = 2.0
 NOT_STARTED_NOTE = "failed to start; see systemctl status"
 Verb = Literal["pull", "start", "restart", "stop", "kill", "pause"]
 
@@ -215,7 +217,8 @@ def stop_for_backup(name: str, unit: Unit, history: InstanceHistory, now: float,
     """Drain and stop an instance, so that the next `evaluate` starts it without delay. A crash loop keeps its back-off."""
     step = None
     if not unit.is_stopped and unit.active != "deactivating":
-        draining = _drain_then(Step("pause", name, note), unit, history, now, drain)
+        brief = replace(drain, timeout=min(drain.timeout, BACKUP_DRAIN_TIMEOUT))
+        draining = _drain_then(Step("pause", name, note), unit, history, now, brief)
         if (step := draining.step) is None:
             return replace(draining, needs_pull=False)
     paused_until = max(now, history.paused_until or now)

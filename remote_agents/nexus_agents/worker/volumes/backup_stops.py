@@ -2,7 +2,7 @@
 
 A backup requests the stop with a file in the runtime directory, which a reboot clears. The request counts only while the
 backup holds a lock on the file and its deadline has not passed, so a killed or hung backup cannot keep a service stopped.
-The deadline is the file's mtime, on the clock of `now`. The worker confirms the stop by making the file read-only.
+The deadline is the file's mtime, on the clock of `now`. The worker reports its progress in the file's mode.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import fcntl
 import os
 import stat
 from collections.abc import Callable, Iterator, Mapping
+from enum import IntEnum
 from pathlib import Path
 
 from ...common.runtime import now
@@ -19,6 +20,15 @@ from ...protocol.spec import ServiceSpec
 from ..lifecycle import Unit
 
 _SUFFIX = ".backup-stop"
+
+
+class StopState(IntEnum):
+    """The progress of a request. The value is the file's mode, which can be set on a full file system."""
+
+    REQUESTED = 0o600
+    STOPPING = 0o500  # the services get no more traffic
+    STOPPED = 0o400
+    RESUMED = 0o700  # the deadline has passed, and the services are healthy again
 
 
 def writes_to(spec: ServiceSpec, volume: str) -> bool:
@@ -32,7 +42,7 @@ class StopRequest:
     def __init__(self, directory: Path, volume: str, seconds: float) -> None:
         self._path = directory / f"{volume}{_SUFFIX}"
         self._path.unlink(missing_ok=True)  # a killed backup leaves its confirmation behind
-        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, StopState.REQUESTED)
         self.renew(seconds)
         fcntl.flock(self._file, fcntl.LOCK_EX)
 
@@ -41,8 +51,8 @@ class StopRequest:
         os.utime(self._file, (0, now() + seconds))
 
     @property
-    def is_confirmed(self) -> bool:
-        return not os.fstat(self._file).st_mode & stat.S_IWUSR
+    def state(self) -> StopState:
+        return StopState(stat.S_IMODE(os.fstat(self._file).st_mode))
 
     @property
     def has_expired(self) -> bool:
@@ -77,27 +87,32 @@ class BackupStops:
             has_unassigned_user: Whether an instance without a spec may still use a volume.
         """
         self._volumes = []
-        for volume, file in self._requests():
+        for volume, file in self._requests(expired=False):
             writers = [(spec, units[name]) for name, spec in specs.items() if name in units and writes_to(spec, volume)]
             running = [(spec, unit) for spec, unit in writers if _has_process(spec, unit)]
             if has_unassigned_user(volume) or any(spec.is_job_run for spec, _ in running):
                 continue
             if all(not unit.is_running or (unit.matches(spec) and can_resume(spec)) for spec, unit in running):
                 self._volumes.append(volume)
-                if not running:
-                    os.fchmod(file, 0o400)
+                os.fchmod(file, StopState.STOPPING if running else StopState.STOPPED)
+
+    def confirm_resumed(self, specs: Mapping[str, ServiceSpec], is_healthy: Callable[[str], bool]) -> None:
+        """Report to each backup that has ended its stop when all writers are healthy. `is_healthy` takes an instance."""
+        for volume, file in self._requests(expired=True):
+            if all(is_healthy(name) for name, spec in specs.items() if writes_to(spec, volume) and not spec.is_job_run):
+                os.fchmod(file, StopState.RESUMED)
 
     def note(self, spec: ServiceSpec) -> str:
         """Return why the service must not run now, or an empty string."""
         return next((f"stopped for a backup of {volume}" for volume in self._volumes if writes_to(spec, volume)), "")
 
-    def _requests(self) -> Iterator[tuple[str, int]]:
+    def _requests(self, *, expired: bool) -> Iterator[tuple[str, int]]:
         for path in sorted(self._directory.glob(f"*{_SUFFIX}")):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 except BlockingIOError:
-                    if not _has_expired(file.fileno()):
+                    if _has_expired(file.fileno()) == expired:
                         yield path.stem, file.fileno()
 
 

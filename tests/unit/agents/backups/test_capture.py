@@ -76,6 +76,7 @@ def source(tmp_path: Path) -> Iterator[Source]:
     def confirm_stops() -> None:
         while not done.wait(0.02):
             BackupStops(tmp_path).update({}, {}, lambda _: True, lambda _: False)
+            BackupStops(tmp_path).confirm_resumed({}, lambda _: True)
 
     threading.Thread(target=confirm_stops).start()
     yield Source("data", tmp_path, tmp_path, tmp_path / "orders.json", (sys.executable, "-c", DUMP))

@@ -11,8 +11,8 @@ import pytest
 
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.spec import VolumeMount
-from nexus_agents.worker.lifecycle import Unit
-from nexus_agents.worker.volumes.backup_stops import BackupStops, StopRequest
+from nexus_agents.worker.lifecycle import BACKUP_DRAIN_TIMEOUT, Drain, InstanceHistory, Unit, stop_for_backup
+from nexus_agents.worker.volumes.backup_stops import BackupStops, StopRequest, StopState
 from nexus_agents.worker.volumes.guards import VolumeHistory
 from tests.support.platforms import skip_unless_linux
 from tests.unit.agents.worker.test_agent import Host, make_assignment, spec
@@ -40,14 +40,14 @@ def test_writers_stay_stopped_only_while_the_backup_is_alive(
     host.store_assignment(make_assignment(1, DB, READER, spec()))
     host.state_after_stop = "deactivating"
     host.run_for(host.agent(db=True, reader=True, web=True), 10)
-    assert (host.calls, stop.is_confirmed, set(host.listed())) == (["stop db"], False, {"reader", "web"})
+    assert (host.calls, stop.state, set(host.listed())) == (["stop db"], StopState.STOPPING, {"reader", "web"})
 
     host.units["db"] = Unit("r1", "inactive")
     restarted = host.agent()
     host.run_for(restarted, 1)
     report = restarted._reporter.last_report()
     assert report
-    assert (host.calls, stop.is_confirmed, report.services["db"].wait_reason) == (["stop db"], True, WaitReason.BACKUP)
+    assert (host.calls, stop.state, report.services["db"].wait_reason) == (["stop db"], StopState.STOPPED, WaitReason.BACKUP)
 
     if ending == "killed":
         fcntl.flock(stop._file, fcntl.LOCK_UN)
@@ -76,4 +76,20 @@ def test_nothing_stops_until_every_writer_can(
 ) -> None:
     stops = BackupStops(tmp_path)
     stops.update({"db": DB, "job": JOB}, {"db": RUNNING, **units}, lambda _: can_resume, lambda _: has_unassigned)
-    assert (bool(stops.note(DB)), stop.is_confirmed) == (accepted, False)
+    assert (bool(stops.note(DB)), stop.state) == (accepted, StopState.STOPPING if accepted else StopState.REQUESTED)
+
+
+@pytest.mark.parametrize(("elapsed", "stops"), [(BACKUP_DRAIN_TIMEOUT - 0.1, False), (BACKUP_DRAIN_TIMEOUT, True)])
+def test_stop_waits_for_a_request_but_not_for_a_stream(elapsed: float, stops: bool) -> None:
+    history, drain = InstanceHistory(passed=True, draining_since=0), Drain(timeout=3600, open_requests=lambda _: 1)
+    assert bool(stop_for_backup("db", RUNNING, history, elapsed, drain=drain, note="backup").step) == stops
+
+
+def test_outage_ends_when_the_writers_are_healthy_after_the_stop(stop: StopRequest, tmp_path: Path) -> None:
+    def state_with(*healthy: str) -> StopState:
+        BackupStops(tmp_path).confirm_resumed({"db": DB, "job": JOB, "reader": READER}, lambda name: name in healthy)
+        return stop.state
+
+    assert state_with("db") is StopState.REQUESTED
+    stop.renew(0)
+    assert (state_with("reader"), state_with("db")) == (StopState.REQUESTED, StopState.RESUMED)
