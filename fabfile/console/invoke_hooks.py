@@ -125,7 +125,7 @@ def _reject_extra_words(program: Program) -> None:
         return
     command, *others = program.tasks
     if others:
-        raise UnknownWordError(others[0].name, command)
+        raise UnknownWordError(str(others[0].name), command)
     if "--" in program.argv[:-1] and command.name not in REMAINDER_COMMANDS:
         word = program.argv[program.argv.index("--") + 1]
         raise ParseError(f"{quote_value(word)}: {command.name} takes no arguments after --", command)
