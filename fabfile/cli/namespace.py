@@ -85,6 +85,7 @@ _COMMANDS = {
     "volume.move": "volumes.commands:move",
     "volume.backup": "volumes.commands:backup",
     "volume.backups": "volumes.commands:backups",
+    "volume.check": "volumes.commands:check",
     "volume.restore": "volumes.commands:restore",
     "volume.remove": "volumes.commands:remove",
 }

@@ -22,7 +22,8 @@ def list_repository_snapshots(manager: Remote, log: Callable[[str], None]) -> di
     contents = read_repositories(manager, load_keyring(manager.cluster), [CONSUL])[CONSUL]
     for name, error in contents.errors.items():
         log(f"warning: cannot read {name}: {error.first_line}")
-    return {f"{format_file_timestamp(b.snapshot.at)}-{b.destination}{REPOSITORY_SUFFIX}": b for b in contents.backups}
+    complete = (b for b in contents.backups if not b.snapshot.is_incomplete)
+    return {f"{format_file_timestamp(b.snapshot.at)}-{b.destination}{REPOSITORY_SUFFIX}": b for b in complete}
 
 
 def download_repository_snapshot(managers: Sequence[Remote], name: str, log: Callable[[str], None]) -> bytes:

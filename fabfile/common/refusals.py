@@ -114,6 +114,7 @@ class Refusal(Enum):
     VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
     VOLUME_DATA_MISSING = auto()
     VOLUME_BACKUP_NOT_FOUND = auto()
+    VOLUME_BACKUP_SUSPECT = auto()  # the operator must choose a backup
     VOLUME_SHARED = auto()
     VOLUME_PER_HOST = auto()
     VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore

@@ -38,19 +38,29 @@ def parse_backup_health(entries: Iterable[Mapping[str, Any]], now: float) -> Bac
 
 
 def backup_problems(health: BackupHealth) -> Iterator[Problem]:
-    """Yield a problem for each failed or overdue backup and scheduled drill."""
+    """Yield a problem for each finding, and each failed or overdue backup and drill."""
+    for repository in health.repositories:
+        yield from finding_problems(repository)
     for volume in health.volumes.values():
-        yield from (_problem(ProblemKind.BACKUP, r, health.at) for r in volume.repositories if r.state.is_problem)
+        yield from (_problem(ProblemKind.BACKUP, r, health.at) for r in volume.repositories if r.is_failing)
         if volume.drill.is_problem:
             yield _problem(ProblemKind.RESTORE_DRILL, volume.drill, health.at)
-    yield from (_problem(ProblemKind.SNAPSHOT_UPLOAD, r, health.at) for r in health.cluster_state if r.state.is_problem)
+    yield from (_problem(ProblemKind.SNAPSHOT_UPLOAD, r, health.at) for r in health.cluster_state if r.is_failing)
 
 
-def backup_notes(health: BackupHealth) -> Iterator[Problem]:
-    """Yield a note for each volume without scheduled drills whose last manual drill failed."""
-    for volume in health.volumes.values():
-        if volume.drill.failure and not volume.drill.is_problem:
-            yield _problem(ProblemKind.RESTORE_DRILL, volume.drill, health.at)
+def finding_problems(repository: RepositoryHealth) -> Iterator[Problem]:
+    """Yield a problem for each finding. Its value `command` is the next step."""
+    for finding in repository.findings:
+        text = sanitize_line(repository.describe_finding(finding))
+        yield Problem(ProblemKind.BACKUP_FINDING, text, {"what": text, "command": repository.next_command(finding)})
+
+
+def findings_json(repository: RepositoryHealth) -> list[dict[str, Any]]:
+    """Return the stable `--json` representation of a repository's findings."""
+    return [
+        {"kind": f.kind.value, "at": f.at, "text": repository.describe_finding(f), "retained": [s.id for s in f.retained]}
+        for f in repository.findings
+    ]
 
 
 def _problem(kind: ProblemKind, source: RepositoryHealth | DrillHealth, now: float) -> Problem:
@@ -62,7 +72,7 @@ def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[
     """Return a row of BACKUP_COLUMNS for each repository, and for each of `volumes` that has no schedule."""
 
     def cells(r: RepositoryHealth) -> list[str]:
-        return [r.destination, r.state.value, format_age(r.newest.at if r.newest else None, health.at)]
+        return [r.destination, ", ".join(f.kind for f in r.findings) or r.state.value, r.describe_last_good(health.at)]
 
     rows = [
         [name, *cells(repository), "" if n else _describe_drill(volume.drill, health.at)]
@@ -105,6 +115,7 @@ def _destinations_json(repositories: Iterable[RepositoryHealth]) -> dict[str, An
             "state": r.state.value,
             "last_backup": r.newest.at if r.newest else None,
             "snapshot": r.newest.id if r.newest else None,
+            "findings": findings_json(r),
             **_failure_json(r.failure),
         }
         for r in repositories

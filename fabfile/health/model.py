@@ -137,8 +137,6 @@ class ClusterHealth:
     @property
     def typed_notes(self) -> tuple[Problem, ...]:
         """The notes with their kinds and fields."""
-        from .backups import backup_notes
-
         services = self.consul.services_health
         reports = {
             host.host.name: services.drift_reports[host.host.name]
@@ -152,7 +150,6 @@ class ClusterHealth:
             *(Problem.plain(ProblemKind.OTHER, line) for line in drift_report_lines(reports)),
             *(note for host in self.hosts for note in _drill_notes(host)),
             *(note for host in self.hosts for note in _firewall_notes(host)),
-            *(backup_notes(self.consul.backups) if self.consul.backups else ()),
         )
 
     def json(self) -> dict[str, object]:

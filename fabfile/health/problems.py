@@ -24,6 +24,7 @@ class ProblemKind(Enum):
     JOB_FAILED = auto()
     RESTORE_INCOMPLETE = auto()
     BACKUP = auto()
+    BACKUP_FINDING = auto()
     RESTORE_DRILL = auto()
     SNAPSHOT_UPLOAD = auto()
     MEMBER_DOWN = auto()

@@ -91,6 +91,8 @@ def next_command(problem: Problem, health: ClusterHealth) -> str:
         if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs
             return _DOCTOR
         hosts = {instance.host for instance in service.instances if instance.host_down}
+    if problem.kind is ProblemKind.BACKUP_FINDING:
+        return f"inv {problem.values['command']}"
     if problem.kind is ProblemKind.BACKUP:
         hosts = {health.consul.services_health.workload.volume_hosts.get(problem.values["name"], "")}
     unreachable = [host.host.name for host in health.hosts if not host.reachable]

@@ -69,7 +69,7 @@ def _downtime_note(services: Sequence[str]) -> str:
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List volumes with their host, size, services and state, their last good backup and last proven restore."""
-    from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
+    from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
     from ..health.queries import fetch_backup_health
     from .model import list_volume_states
 
@@ -98,7 +98,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         if health:
             print()
             print_table(BACKUP_COLUMNS, backup_rows(health, context.survey.placements))
-            for problem in (*backup_problems(health), *backup_notes(health)):
+            for problem in backup_problems(health):
                 print_message(problem.line)
         for host, reason in context.survey.unreachable.items():
             print_message(f"{host} is unreachable: {reason}")
@@ -313,6 +313,7 @@ def backups(
         "file": "read this file, written by volume.backup, instead of the repositories; - for stdin",
         "at": "the last backup up to this local time ('2026-01-31 09:30') or age (2h), or a backup's ID (default: latest)",
         "host": "the target host (default: the volume's host)",
+        "partial": "restore the intact files of a damaged backup",
         "from_": _FROM_HELP,
     },
 )
@@ -323,6 +324,7 @@ def restore(
     at: str = "",
     host: str = "",
     from_: str = "",
+    partial: bool = False,
     inventory_: str = "",
     yes: bool = False,
     json: bool = False,
@@ -333,14 +335,15 @@ def restore(
     from .restore import prepare_from_repository, prepare_restore
 
     if file:
-        _reject_with_file({"--at": at, "--from": from_}, file)
+        _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
         size, kind = verify_backup(file)
     with open_context(inventory_, f"volume.restore {name}", name) as context:
         if file:
             with open_backup_for_reading(file) as content:
                 result = _run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
         else:
-            result = _run_restore(context, prepare_from_repository(context, name, at=at, host=host, destination=from_), yes)
+            plan = prepare_from_repository(context, name, at=at, host=host, destination=from_, partial=partial)
+            result = _run_restore(context, plan, yes)
     if json:
         print_json(result)
 
@@ -380,6 +383,54 @@ def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iter
     if plan.has_newer:
         print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
     return {"name": name, "host": plan.host, "backup": plan.backup and plan.backup.json(), "waiting_for": missing}
+
+
+@command(
+    positional=["name"],
+    help={
+        "name": f"{_NAME_HELP}, or _consul for the snapshots of the cluster state",
+        "repair": "remove damaged data, back up again, and mark the backups that remain incomplete",
+        "accept": "accept a shrunk or lost backup, a held prune or a failed drill, without reading the data",
+        "from_": _FROM_HELP,
+    },
+)
+def check(
+    c: Context,
+    name: str,
+    repair: bool = False,
+    accept: bool = False,
+    from_: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Read all data of a volume's backups, and list the open findings. The primary also reads it in rotation."""
+    from nexus_agents.protocol.backups import CONSUL
+
+    from . import integrity
+
+    if repair and accept:
+        raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
+    with open_context(inventory_, f"volume.check {name}", "" if name == CONSUL else name) as context:
+        destinations, errors = integrity.maintained_destinations(context, name, from_), {}
+        if accept:
+            integrity.accept(context, integrity.fetch_review(context, name, destinations), yes=yes)
+        for destination in () if accept else destinations:
+            try:
+                integrity.check(context, name, destination, repair=repair, yes=yes)
+            except integrity.RequestError as error:
+                print_errors(error)
+                errors[destination] = error.message
+        review = integrity.fetch_review(context, name, destinations)
+    if json:
+        print_json({**review.json(), "errors": errors})
+    elif review.lines or not errors:
+        print("\n".join(review.lines) or f"{name}: no findings in {', '.join(destinations)}")
+    if review.lines:
+        print_message("hint: see docs/runbook/backup-findings.md for --repair and --accept")
+    if review.lines or errors:
+        raise Exit(code=1)
 
 
 @command(

@@ -25,10 +25,21 @@ from .backup_file import BackupReader
 from .checks import VolumeChange, free_space_errors, require_single_host
 from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
 from .host_runs import HostRunError, run_on_host
+from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement, named_volumes
 from .operations import VolumeContext
 from .repositories import list_backups, load_keyring
-from .restore_plan import NEWEST, Backup, can_resume, has_current_data, is_in_place, plan_restore, select_backup
+from .restore_plan import (
+    NEWEST,
+    Backup,
+    can_resume,
+    check_partial,
+    has_current_data,
+    is_in_place,
+    plan_restore,
+    require_good_default,
+    select_backup,
+)
 from .store import read_message, write_message
 from .transfer import check_matching_uids, pull_missing_images, run_volume_script
 
@@ -84,7 +95,7 @@ def _dump_loader(context: VolumeContext, workload: Workload, name: str) -> tuple
 
 
 def prepare_from_repository(
-    context: VolumeContext, name: str, *, at: str = "", host: str = "", destination: str = ""
+    context: VolumeContext, name: str, *, at: str = "", host: str = "", destination: str = "", partial: bool = False
 ) -> Restore:
     """Select a backup, and check it like `prepare_restore`. The arguments are the options of `volume.restore`.
 
@@ -104,14 +115,18 @@ def prepare_from_repository(
         # Without data to replace, a newer backup is better: its host or its repository has been back in the meantime.
         if pending.had_data or at not in NEWEST:
             at = pending.snapshot.id
+    if not at:
+        statuses = {other: fetch_status(context, name, other) for other in keyring.destinations}
+        require_good_default(name, listing, statuses, fetch_drills(context, name), now)
     backup = select_backup(name, listing, at, now)
+    warnings += check_partial(backup, partial=partial)
     snapshot = backup.snapshot
     # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
     kind, size = (SnapshotKind.DUMP, snapshot.size) if snapshot.kind is SnapshotKind.DUMP else (SnapshotKind.FILES, 0)
     restore = prepare_restore(context, name, kind, host=host, size=size)
     shortages = free_space_errors(context.survey.free_space(name, restore.host), restore.host, snapshot.size)
     warnings += [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
-    source = StoredBackup(credentials=keyring.credentials(backup.destination, name), snapshot=snapshot)
+    source = StoredBackup(credentials=keyring.credentials(backup.destination, name), snapshot=snapshot, partial=partial)
     return replace(
         restore,
         request=replace(restore.request, source=source),
@@ -161,6 +176,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             stopped_at = time.monotonic()
             _commit(context, restore, holder)
         _retire_old_copy(context, restore)
+    report_restore(context, name)
     return stopped_at
 
 
@@ -174,6 +190,8 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
             raise InputError([f"the backup cannot be unpacked: {error.message}"], hint) from error
         if error.failure.reason is FailureReason.DAMAGED:  # resuming with this backup cannot succeed
             finish_restore(context, name)
+            can_omit = request.kind is SnapshotKind.FILES and request.source and not request.source.partial
+            error.hint = "--partial restores the intact files" if can_omit else f"inv volume.check {name} --repair"
         others = f"; inv volume.backups {name} lists other backups for --at" if request.source else ""
         error.hint = f"{name} is unchanged; {error.hint}{others}"
         raise

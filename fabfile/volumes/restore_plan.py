@@ -9,7 +9,16 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
-from nexus_agents.protocol.backups import CLOCK_TOLERANCE, SnapshotInfo
+from nexus_agents.protocol.backup_sizes import find_shrinks
+from nexus_agents.protocol.backups import (
+    CLOCK_TOLERANCE,
+    DrillRecord,
+    FailureReason,
+    FindingKind,
+    RepositoryStatus,
+    SnapshotInfo,
+    SnapshotKind,
+)
 from nexus_agents.protocol.restores import PendingRestore
 from nexus_agents.protocol.timing import format_duration
 
@@ -23,6 +32,7 @@ from .model import Placement, VolumeSurvey, colocated_volumes
 
 NEWEST = ("", "now", "latest")  # values of --at
 _SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
+_FAILURES_OF_THE_BACKUP = (FailureReason.DAMAGED, FailureReason.LOAD_FAILED, FailureReason.CHECK_FAILED)
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 # After these many seconds, the same command starts a new restore.
 _RESUME_WINDOW = 86400.0
@@ -49,6 +59,7 @@ class Backup:
     def row(self) -> list[str]:
         """Return the cells for `volume.backups`."""
         taken, size = format_local_time(self.snapshot.at), format_bytes(self.snapshot.size)
+        size = "incomplete" if self.snapshot.is_incomplete else size
         return [self.short_id, taken, self.destination, str(self.snapshot.kind), size, sanitize_line(self.snapshot.host)]
 
     def json(self) -> dict[str, Any]:
@@ -60,6 +71,7 @@ class Backup:
             "kind": self.snapshot.kind,
             "size": self.snapshot.size,
             "host": self.snapshot.host,
+            "incomplete": self.snapshot.is_incomplete,
         }
 
 
@@ -74,7 +86,8 @@ class BackupListing:
 def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Backup:
     """Return the backup with the ID `at`, or the newest one at or before the time `at`. Empty means now.
 
-    A backup that is dated in the future must be requested explicitly, or a wrong clock would hide all later ones.
+    A backup that is dated in the future must be requested explicitly, or a wrong clock would hide all later ones. So
+    must an incomplete one.
 
     Raises:
         InputError: `at` is invalid.
@@ -85,7 +98,7 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
     else:
         limit = _parse_time(at, now)
         # Whole seconds, so that a time that is copied from the list selects that backup.
-        matches = [backup for backup in listing.backups if int(backup.snapshot.at) <= limit]
+        matches = [b for b in listing.backups if int(b.snapshot.at) <= limit and not b.snapshot.is_incomplete]
         which = f"at or before {format_local_time(min(limit, now))}"
     if matches:
         return matches[-1]
@@ -99,6 +112,47 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
         "\n".join([problem, *unreadable]),
         "see docs/runbook/backup-errors.md" if unreadable else hint,
     )
+
+
+def require_good_default(
+    name: str, listing: BackupListing, statuses: Mapping[str, RepositoryStatus], drills: DrillRecord, now: float
+) -> None:
+    """Raise RefusedError if the newest backup may be bad, so that the operator chooses. `statuses` are by destination."""
+    past = [backup for backup in listing.backups if backup.snapshot.at <= now + CLOCK_TOLERANCE]
+    if not past:
+        return
+    newest, doubts, choices = past[-1], [], []
+    # A shrink concerns the volume, so it also counts if only another destination has the backups from before.
+    for destination, status in statuses.items():
+        own, finding = [b.snapshot for b in past if b.destination == destination], status.finding(FindingKind.SHRUNK)
+        unseen = find_shrinks(own, baseline=status.size_baseline, after=status.newest.at if status.newest else 0)
+        earlier = [*(finding.retained if finding else ()), *(shrink.last_good for shrink in unseen)]
+        choices += [f"before: {Backup(destination, snapshot).describe(now)}" for snapshot in earlier[:3]]
+        if finding or earlier:
+            doubts = ["the backups have shrunk"]
+    if newest.snapshot.is_incomplete:
+        doubts.append("it is incomplete")
+    if statuses[newest.destination].finding(FindingKind.DAMAGED):
+        doubts.append(f"the repository in {newest.destination} is damaged")
+    if (failure := drills.failure([newest.destination])) and failure.reason in _FAILURES_OF_THE_BACKUP:
+        doubts.append(f"a restore drill from {newest.destination} has failed")
+    if doubts:
+        lines = [f"the newest backup of {name} may be bad: {'; '.join(doubts)}", f"newest: {newest.describe(now)}", *choices]
+        hint = f"choose one: inv volume.restore {name} --at ID; inv volume.backups {name} lists all"
+        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, "\n".join(lines), hint)
+
+
+def check_partial(backup: Backup, *, partial: bool) -> list[str]:
+    """Return the warnings about --partial. Raises RefusedError if the backup requires it, or does not allow it."""
+    if backup.snapshot.kind is SnapshotKind.DUMP and (partial or backup.snapshot.is_incomplete):
+        problem = f"backup {backup.short_id} is a dump, which cannot be restored in part"
+        raise RefusedError(Refusal.OPTION_UNSUPPORTED, problem, "choose a complete backup with --at, and omit --partial")
+    if not backup.snapshot.is_incomplete:
+        return ["damaged files will be missing"] if partial else []
+    problem = f"backup {backup.short_id} is incomplete: since a repair, some files are missing or lack parts"
+    if not partial:
+        raise RefusedError(Refusal.OPTION_REQUIRED, problem, "add --partial to restore what remains")
+    return [problem]
 
 
 def _parse_time(text: str, now: float) -> float:

@@ -153,6 +153,13 @@ _VOLUMES = (
         values={"from": "DESTINATION"},
     ),
     Entry(
+        "volume.check",
+        "Check or repair a volume's backups, or accept a finding",
+        ["pgdata", "pgdata --repair", "pgdata --accept"],
+        {1: "a finding or a failed drill remains, or a repository cannot be read"},
+        values={"from": "DESTINATION"},
+    ),
+    Entry(
         "volume.restore",
         "Restore a volume from a backup",
         ["pgdata --at '2026-01-31 09:30'", "pgdata --host w2", "pgdata pgdata.gz"],

@@ -266,7 +266,7 @@ _RULE_KEYS = (
     _boolean_rule("drift", "a host has drifted from its deployed state"),
     _boolean_rule("drill", "a scheduled drill has failed"),
     _duration_rule("backup", "a backup or its repository has been failing, or a backup has been overdue,", "10 s"),
-    _boolean_rule("restore_drill", "a volume's scheduled restore drill has failed or is overdue"),
+    _boolean_rule("restore_drill", "a volume's restore drill has failed or is overdue"),
 )
 RULE_NAMES = tuple(key.name for key in _RULE_KEYS)
 _ALERT_KEYS = (

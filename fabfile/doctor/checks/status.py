@@ -143,6 +143,14 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.BACKUP,
     ),
     Check(
+        "stored backups",
+        "no backup is damaged, has shrunk or has disappeared, and no prune is held",
+        Severity.BROKEN,
+        "{what}",
+        "inv {command}\ndocs/runbook/backup-findings.md",
+        kind=ProblemKind.BACKUP_FINDING,
+    ),
+    Check(
         "restore drill",
         "no volume's restore drill has failed or is overdue",
         Severity.BROKEN,

@@ -6,16 +6,23 @@ from collections.abc import Iterator
 
 from ..protocol.alerts import Condition
 from ..protocol.backup_health import evaluate_backups
+from ..protocol.backups import FindingKind
 from .cluster_state import ClusterState
 from .messages import single_line
 from .rules import Rules
 
 _NEXT_COMMAND = "nexus volume.list; docs/runbook/backup-errors.md"
 _MAX_TEXT = 400  # characters
+_CONSEQUENCES = {
+    FindingKind.DAMAGED: "old and new backups may not be restorable until the repository is repaired",
+    FindingKind.SHRUNK: "the volume may have lost data; a restore requires choosing a backup",
+    FindingKind.LOST: "new backups continue, but the lost ones cannot be restored",
+    FindingKind.PRUNE_HELD: "new backups continue, but none is deleted, so the repository grows",
+}
 
 
 def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterator[Condition]:
-    """Yield a condition for each failed or overdue backup and scheduled drill.
+    """Yield a condition for each finding, and each failed or overdue backup and drill.
 
     They name no host: the data is also at risk while its host is drained, dead or removed.
     """
@@ -23,18 +30,18 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
     if health is None:
         return
     for repository in health.repositories if "backup" in rules else ():
-        # A loss is its own incident: it often follows an outage, and must not hide the failures of the next day.
-        if repository.loss:
+        # A finding is its own incident: it can stay open for days, and must not hide the failures in that time.
+        for finding in repository.findings:
             yield Condition(
-                id=f"backup:{repository.volume}:{repository.destination}:lost",
+                id=f"backup:{repository.volume}:{repository.destination}:{finding.kind}",
                 rule="backup",
-                text=single_line(f"{repository.subject} has lost data: {repository.loss.detail}", _MAX_TEXT),
-                resolved_text=f"{repository.subject} reports no new loss",
-                action="new backups continue, but the lost ones cannot be restored",
-                next_command=_NEXT_COMMAND,
-                urgent=True,
+                text=single_line(repository.describe_finding(finding), _MAX_TEXT),
+                resolved_text=f"{repository.subject}: the finding `{finding.kind}` was repaired or accepted",
+                action=_CONSEQUENCES[finding.kind],
+                next_command="nexus volume.list; docs/runbook/backup-findings.md",
+                urgent=finding.kind is not FindingKind.PRUNE_HELD,
             )
-        if repository.is_overdue or repository.failure != repository.loss:
+        if repository.is_failing:
             yield Condition(
                 id=f"backup:{repository.volume}:{repository.destination}",
                 rule="backup",

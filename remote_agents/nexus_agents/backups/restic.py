@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from ..common.runtime import now
-from ..protocol.backups import Credentials, FailureReason, SnapshotInfo, SnapshotKind, tag_value
+from ..protocol.backups import INCOMPLETE_TAG, Credentials, FailureReason, SnapshotInfo, SnapshotKind, tag_value
 from ..protocol.codec import ProtocolError, parse_json, try_from_data
 from .confinement import make_confine_hook
 from .errors import BackupError
@@ -57,10 +57,15 @@ _MESSAGE_REASONS = {
     FailureReason.NO_BUCKET: r"bucket does not exist|NoSuchBucket",
     FailureReason.DENIED: r"\(40[13]\)|access denied|access key|signature we calculated",
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
-    FailureReason.DAMAGED: r"verification failed|invalid data|not found in|damaged|too short|<data/\w+> does not exist",
+    FailureReason.DAMAGED: (
+        r"verification failed|invalid data|not found in|unknown blob|damaged|too short|<data/\w+>.* does not exist"
+        r"|\(416\)|partial out of bounds read"
+    ),
 }
 _RETRY = re.compile(r"returned error, retrying after (?:(\d{1,4})m)?(\d{1,4}(?:\.\d+)?)s: ")
 _TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-])(\d\d):(\d\d))")
+# A backup is complete despite these errors: the file is gone, or was read again because a repair has removed its data.
+_HARMLESS = re.compile(r"(: no such file or directory|; storing the file again|run `repair index` to try to repair it)$")
 _COMMAND_OUTPUT = "subprocess "  # restic's prefix for the stderr of --stdin-from-command
 
 OnProgress = Callable[[int, int], None]  # bytes done, and the total or 0
@@ -151,11 +156,23 @@ class Restic:
             raise BackupError(FailureReason.LOST, f"the new snapshot {pending_id[:8]} is not in the repository")
         return snapshots[0]
 
-    def restore(self, snapshot_id: str, target: str | Path, on_progress: OnProgress | None = None) -> None:
-        """Restore a snapshot into a directory. Like volume.sh, it omits extended attributes such as `trusted.*`."""
+    def restore(
+        self, snapshot_id: str, target: str | Path, on_progress: OnProgress | None = None, *, partial: bool = False
+    ) -> list[str]:
+        """Restore a snapshot into a directory. Like volume.sh, it omits extended attributes such as `trusted.*`.
+
+        With `partial`, damaged data is no error. The affected paths are returned, and can exist with wrong contents.
+        """
         attributes = [f"--include-xattr={name}" for name in ("user.*", "security.capability", "system.posix_acl_*")]
         args = ["restore", "--json", "--no-lock", "--sparse", *attributes, f"--target={target}", "--", snapshot_id]
-        self.run(*args, on_progress=on_progress)
+        messages: list[Mapping[str, Any]] = []
+        try:
+            self.run(*args, on_progress=on_progress, on_message=messages.append if partial else None)
+        except BackupError:
+            if damaged := _damaged_paths(messages):
+                return damaged
+            raise
+        return []
 
     def dump(self, snapshot_id: str, path: str, stdout: int | IO[bytes]) -> None:
         """Write one file of a snapshot. After an error, the output is incomplete."""
@@ -170,6 +187,8 @@ class Restic:
         source: Path | None = None,
         live: bool = False,
         on_progress: OnProgress | None = None,
+        on_message: Callable[[Mapping[str, Any]], None] | None = None,
+        cwd: str | Path | None = None,
         max_retry_delay: float = MAX_RETRY_DELAY,
     ) -> str:
         """Run a restic command and return its output without the progress messages.
@@ -178,8 +197,9 @@ class Restic:
             timeout: In seconds.
             source: The directory to back up. restic runs in its parent, and cannot follow symlinks out of it.
             live: Succeed if the only unreadable files of `source` are those that no longer exist.
+            on_message: Receives each JSON object on stdout or stderr, also if the command then fails.
         """
-        cwd, confine = (source.parent, make_confine_hook(source)) if source else (None, None)
+        cwd, confine = (source.parent, make_confine_hook(source)) if source else (cwd, None)
         argv, output = [*self._argv, *args], _Output(on_progress, max_retry_delay)
         try:
             process = subprocess.Popen(
@@ -191,6 +211,8 @@ class Restic:
             try:
                 for pipe, line in _read_lines(process, timeout):
                     (output.add_error if pipe is process.stderr else output.add)(line)
+                    if on_message and isinstance(message := _json(line), dict):
+                        on_message(message)
                 code = process.wait()
             finally:
                 _stop(process)
@@ -259,7 +281,7 @@ class _Output:
                 line = text
             case {"error": {"message": text}, **fields}:
                 line = f"{fields.get('item')}: {text}"
-                if line.endswith(": no such file or directory"):
+                if _HARMLESS.search(line):
                     self.has_vanished = True
                 else:
                     self.has_unreadable = True
@@ -269,6 +291,15 @@ class _Output:
             is_permanent = error.reason in (FailureReason.FULL, FailureReason.DENIED, FailureReason.NO_BUCKET)
             if is_permanent or 60 * int(retry[1] or 0) + float(retry[2]) >= self._max_retry_delay:
                 raise error
+
+
+def _damaged_paths(messages: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the paths that a restore could not write, if it ran to its end and damage was the only cause."""
+    errors = [(m["item"], m["error"]["message"]) for m in messages if m.get("message_type") == "error"]
+    # restic also fails to set the owner of a file that it has not created.
+    causes = {classify(1, [text]).reason for _, text in errors if not _HARMLESS.search(text)}
+    has_finished = any(message.get("message_type") == "summary" for message in messages)
+    return sorted({path for path, _ in errors}) if has_finished and causes == {FailureReason.DAMAGED} else []
 
 
 def classify(code: int, errors: Sequence[str], default: FailureReason = FailureReason.OTHER) -> BackupError:
@@ -294,6 +325,7 @@ def parse_snapshot(entry: Mapping[str, Any]) -> SnapshotInfo | None:
     kind, size = tag_value(tags, "kind"), (entry.get("summary") or {}).get("total_bytes_processed", 0)
     is_backup = host != PENDING_HOST and (size or kind == SnapshotKind.FILES)
     data = {"id": entry.get("id"), "at": _parse_time(entry.get("time", "")), "host": host, "size": size}
+    tags = sorted(tags, key=lambda tag: tag != INCOMPLETE_TAG)  # it must survive the limit
     return try_from_data(SnapshotInfo, {**data, "kind": kind if is_backup else None, "tags": [t[:100] for t in tags[:20]]})
 
 

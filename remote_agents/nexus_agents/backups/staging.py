@@ -11,18 +11,19 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, cast
 
 from ..common.runtime import Thread
 from ..protocol.backup_runs import RunEvent
 from ..protocol.backups import DUMP_FILE, Failure, FailureReason, SnapshotKind
-from ..protocol.codec import decode, encode, try_decode
+from ..protocol.codec import decode, encode, from_data, try_decode
 from ..protocol.restores import StageRequest, StageResult, StoredBackup
 from ..worker.exec_command import SETTINGS_FILE
 from ..worker.files.secret_masking import make_masker
@@ -35,6 +36,7 @@ from .workspace import Workspace, open_workspace
 
 _CHUNK_SIZE = 1 << 20  # bytes
 _MAX_ERRORS = 1 << 13  # bytes retained from the end of the restore command's stderr
+_MAX_OMITTED = 100  # damaged files that are reported by name
 _TAR = (  # as in volume.sh
     *("tar", "--extract", "--file=-", "--gzip", "--numeric-owner", "--same-owner", "--same-permissions", "--acls"),
     *("--xattrs", "--xattrs-include=user.*", "--xattrs-include=security.capability"),
@@ -63,7 +65,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
     spec = staged.spec
     with open_workspace(volume, spec.name if spec else "none", for_commit=True) as workspace:
         if staged.kind is not SnapshotKind.DUMP:
-            restore_files(workspace, staged.source, progress)
+            warnings = restore_files(workspace, staged.source, progress)
         elif spec is None:
             raise BackupError(FailureReason.LOAD_FAILED, f"the backup is a dump, but no service of {volume} can load it")
         else:
@@ -87,8 +89,8 @@ def sandbox_settings(directory: str) -> list[str]:
     return [*_SANDBOX, f"ReadWritePaths={directory}"]
 
 
-def restore_files(workspace: Workspace, source: StoredBackup | None, progress: Progress) -> None:
-    """Extract a snapshot, or the archive on stdin. Raises BackupError."""
+def restore_files(workspace: Workspace, source: StoredBackup | None, progress: Progress) -> list[str]:
+    """Extract a snapshot, or the archive on stdin, and return the warnings. Raises BackupError."""
     progress.step("restoring the files")
     workspace.require_space(0)
     directory = str(workspace.directory)
@@ -99,27 +101,36 @@ def restore_files(workspace: Workspace, source: StoredBackup | None, progress: P
     if source and process.stdin:
         with process.stdin:
             process.stdin.write(encode(source))
-    error = None
+    error, warnings = None, []
     for line in process.stdout or ():
         if (event := try_decode(RunEvent, line)) and event.error:
             error = BackupError(event.error.reason, event.error.detail)
+        elif event and event.result:
+            warnings = list(from_data(StageResult, event.result).warnings)
         elif event:
             progress.update(event.done, event.total)
         elif not error and (text := line.decode(errors="replace").strip()):
             error = BackupError(FailureReason.OTHER if source else FailureReason.DAMAGED, text)
     if process.wait():
         raise error or BackupError(FailureReason.INTERRUPTED, f"{workspace.task_unit} was killed or did not start")
+    return warnings
 
 
-def download(restic: Restic, snapshot_id: str, directory: Path, progress: Progress) -> None:
-    """Make the empty `directory` a copy of the snapshot's only top-level directory. Raises BackupError or OSError."""
+def download(restic: Restic, snapshot_id: str, directory: Path, progress: Progress, *, partial: bool = False) -> list[str]:
+    """Make the empty `directory` a copy of the snapshot's only top-level directory. Raises BackupError or OSError.
+
+    With `partial`, damaged files are omitted, and their paths are returned.
+    """
 
     def report(done: int, total: int) -> None:
         progress.update(done, total)
         progress.send()
 
     target = directory / f".download-{os.urandom(8).hex()}"
-    restic.restore(snapshot_id, target, report)
+    if omitted := restic.restore(snapshot_id, target, report, partial=partial):
+        omitted = _remove_damaged(target, omitted)
+    if partial and not has_data(target):
+        raise BackupError(FailureReason.DAMAGED, f"snapshot {snapshot_id[:8]} has no intact file")
     roots = list(target.iterdir())
     if len(roots) != 1 or not stat.S_ISDIR((info := roots[0].lstat()).st_mode):
         raise BackupError(FailureReason.DAMAGED, f"snapshot {snapshot_id[:8]} does not contain a volume")
@@ -131,6 +142,25 @@ def download(restic: Restic, snapshot_id: str, directory: Path, progress: Progre
     roots[0].rmdir()
     target.rmdir()
     os.utime(directory, ns=(info.st_atime_ns, info.st_mtime_ns))
+    return omitted
+
+
+def _remove_damaged(target: Path, damaged: Sequence[str]) -> list[str]:
+    """Delete the files at restic's paths, and their hard links. Return all of them, relative to the volume."""
+
+    def files() -> Iterator[tuple[str, Path]]:
+        for parent, _, names in os.walk(target):
+            for path in (Path(parent, name) for name in names):
+                # restic's JSON replaces each byte that is not UTF-8.
+                yield re.sub("[\udc80-\udcff]", "\ufffd", f"/{path.relative_to(target)}"), path
+
+    omitted = set(damaged)
+    inodes = {path.lstat().st_ino for item, path in files() if item in omitted}
+    for item, path in files():
+        if path.lstat().st_ino in inodes:
+            path.unlink()
+            omitted.add(item)
+    return sorted(item.split("/", 2)[-1] for item in omitted)
 
 
 def load_dump(
@@ -251,10 +281,13 @@ def main(argv: Sequence[str]) -> int:
     else:
         source, progress = decode(StoredBackup, sys.stdin.buffer.read()), Progress()
         try:
-            download(Restic(source.credentials), source.snapshot.id, Path(*args), progress)
+            omitted = download(Restic(source.credentials), source.snapshot.id, Path(*args), progress, partial=source.partial)
         except (BackupError, OSError) as error:
             progress.finish(error=failure_of(error))
             return 1
+        warnings = [f"damaged and not restored: {path}" for path in omitted[:_MAX_OMITTED]]
+        warnings += [f"{len(omitted) - _MAX_OMITTED} more are damaged"] if len(omitted) > _MAX_OMITTED else []
+        progress.finish(StageResult(warnings=tuple(warnings)))
     return 0
 
 

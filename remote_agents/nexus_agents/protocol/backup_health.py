@@ -1,8 +1,8 @@
 """Evaluate the health of backups. The commands, the dashboard, the alerts and the metrics all show this one result.
 
-A backup is good once the primary has seen it in the repository. A worker's report can only add a failure, and only for a
-volume that it holds. Deadlines depend on the reader's clock alone, so they also expire if every backup agent is dead.
-Times are Unix seconds. This module does no I/O.
+A backup is good once the primary has seen it in the repository, unless a finding casts doubt on it. A worker's report can
+only add a failure, and only for a volume that it holds. Deadlines depend on the reader's clock alone, so they also expire
+if every backup agent is dead. Times are Unix seconds. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from .backups import (
     DrillResult,
     Failure,
     FailureReason,
+    Finding,
+    FindingKind,
     RepositoryStatus,
     SnapshotInfo,
 )
@@ -74,11 +76,18 @@ class RepositoryHealth:
     newest: SnapshotInfo | None = None  # the last good backup
     failure: Failure | None = None
     is_overdue: bool = False  # also set after a failure, once the deadline has passed
-    loss: Failure | None = None  # backups have disappeared; it is also the `failure` unless there is another one
+    findings: tuple[Finding, ...] = ()
 
     @property
     def state(self) -> BackupState:
+        if self.findings:
+            return BackupState.FAILED
         return _state(self.failure, self.is_overdue, has_succeeded=self.newest is not None)
+
+    @property
+    def is_failing(self) -> bool:
+        """New backups fail or are overdue."""
+        return self.failure is not None or self.is_overdue
 
     @property
     def subject(self) -> str:
@@ -87,8 +96,31 @@ class RepositoryHealth:
 
     def describe_problem(self, now: float) -> str:
         """Describe a failed or overdue backup. The text may quote a host, and is not sanitized."""
-        last = f"last good backup: {format_age(self.newest.at if self.newest else None, now)}"
-        return _describe_problem(self.subject, last, self.failure)
+        return _describe_problem(self.subject, f"last good backup: {self.describe_last_good(now)}", self.failure)
+
+    def describe_last_good(self, now: float) -> str:
+        return format_age(self.newest.at, now) if self.newest else "unknown" if self.findings else "never"
+
+    def describe_finding(self, finding: Finding) -> str:
+        """Describe one of the `findings`. The text may quote a host, and is not sanitized."""
+        retained = (
+            f"; backup {finding.retained[0].id[:8]} is retained until `volume.check --accept`" if finding.retained else ""
+        )
+        texts = {
+            FindingKind.DAMAGED: f"is damaged: {finding.detail}",
+            FindingKind.SHRUNK: f"shrank from {finding.total:,} to {finding.count:,} bytes{retained}",
+            FindingKind.LOST: f"has lost data: {finding.count} of its backups disappeared",
+            FindingKind.PRUNE_HELD: (
+                f"would lose most of its history: a prune of {finding.count} of {finding.total} backups is held"
+            ),
+        }
+        return f"{self.subject} {texts[finding.kind]}"
+
+    def next_command(self, finding: Finding) -> str:
+        """Return the next command for a finding, without the program's name."""
+        if finding.kind is FindingKind.SHRUNK:  # accepting it without a look could delete the only copy of the data
+            return f"volume.backups {self.volume}"
+        return f"volume.check {self.volume} {'--repair' if finding.kind is FindingKind.DAMAGED else '--accept'}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,7 +130,7 @@ class DrillHealth:
     volume: str
     is_scheduled: bool = False
     passed: DrillResult | None = None  # the last proven restore
-    failure: Failure | None = None  # of the last drill
+    failure: Failure | None = None  # of a scheduled or manual drill
     is_overdue: bool = False
 
     @property
@@ -107,8 +139,7 @@ class DrillHealth:
 
     @property
     def is_problem(self) -> bool:
-        """A failed drill without a schedule is only a note: no later run would clear it."""
-        return self.is_scheduled and self.state.is_problem
+        return self.state.is_problem
 
     @property
     def subject(self) -> str:
@@ -186,9 +217,9 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
             RepositoryHealth(
                 volume=volume,
                 destination=destination,
-                newest=newest,
+                newest=status.last_good,
                 failure=(result.failure if result else None) or status.failure,
-                loss=_loss(status),
+                findings=status.findings,
                 is_overdue=has_data and age > _max_age(policy.every, _MIN_BACKUP_GRACE),
             )
         )
@@ -199,7 +230,7 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
         volume=volume,
         is_scheduled=policy.drill_every is not None,
         passed=record.passed,
-        failure=record.last.failure if record.last else None,
+        failure=record.failure(policy.destinations),
         is_overdue=has_backup and policy.drill_every is not None and age > _max_age(policy.drill_every, _MIN_DRILL_GRACE),
     )
     return VolumeBackups(repositories=tuple(repositories), drill=drill)
@@ -209,7 +240,7 @@ def _without_policy(read: MessageReader, volume: str, policies: BackupPolicies) 
     """Report an unreadable policy as a failure, because the volume's host cannot follow it either."""
     failure = Failure(detail="its schedule in Consul is invalid; deploy the services again")
     repositories = tuple(
-        RepositoryHealth(volume=volume, destination=name, newest=_status(read, volume, name).newest, failure=failure)
+        RepositoryHealth(volume=volume, destination=name, newest=_status(read, volume, name).last_good, failure=failure)
         for name in policies.destinations
     )
     return VolumeBackups(repositories=repositories, drill=DrillHealth(volume=volume))
@@ -222,19 +253,15 @@ def _consul_uploads(read: MessageReader, destination: str, since: float, now: fl
     return RepositoryHealth(
         volume=CONSUL,
         destination=destination,
-        newest=status.newest,
+        newest=status.last_good,
         failure=status.failure,
-        loss=_loss(status),
+        findings=status.findings,
         is_overdue=now - (succeeded_at or since) > _max_age(_CONSUL_INTERVAL, _MIN_BACKUP_GRACE),
     )
 
 
 def _status(read: MessageReader, volume: str, destination: str) -> RepositoryStatus:
     return read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
-
-
-def _loss(status: RepositoryStatus) -> Failure | None:
-    return status.failure if status.failure and status.failure.reason is FailureReason.LOST else None
 
 
 def _max_age(interval: float, min_grace: float) -> float:

@@ -7,7 +7,7 @@ are seconds and sizes are bytes. Messages that contain secrets are never stored 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, TracksRejected, short_text, wire
@@ -22,6 +22,7 @@ ADMIN_USER = "manager"
 CONSUL = "_consul"  # in place of a volume's name for Consul's snapshots; no volume can have this name
 CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
 DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
+INCOMPLETE_TAG = "incomplete"  # of a snapshot from which a repair has removed damaged data
 CLOCK_TOLERANCE = 300.0  # how far the clocks of two hosts may differ
 
 _TEXT = wire(omit=True, lenient=True, clean=short_text)
@@ -232,6 +233,10 @@ class SnapshotInfo:
     size: int = 0  # when restored
     tags: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
+    @property
+    def is_incomplete(self) -> bool:
+        return INCOMPLETE_TAG in self.tags
+
 
 class FailureReason(StrEnum):
     """Why a backup, a drill or the maintenance of a repository failed."""
@@ -317,9 +322,64 @@ class DrillRecord:
 
     last: DrillResult | None = None
     passed: DrillResult | None = None  # the last proven restore
+    # By destination, the first failure since the last pass there. A pass in another destination proves nothing about it.
+    failed: Mapping[str, DrillResult] = field(default_factory=dict, metadata=OPTIONAL)
 
     def with_result(self, result: DrillResult) -> DrillRecord:
-        return DrillRecord(last=result, passed=self.passed if result.failure else result)
+        if result.failure:
+            return DrillRecord(last=result, passed=self.passed, failed={result.destination: result, **self.failed})
+        return DrillRecord(last=result, passed=result, failed=self.without_failures([result.destination]).failed)
+
+    def without_failures(self, destinations: Collection[str]) -> DrillRecord:
+        failed = {name: result for name, result in self.failed.items() if name not in destinations}
+        return DrillRecord(last=self.last, passed=self.passed, failed=failed)
+
+    def failure(self, destinations: Collection[str]) -> Failure | None:
+        """Return a failure in these destinations that no pass has followed and no operator has accepted."""
+        names = [name for name in destinations if name in self.failed]
+        if self.last and self.last.destination in names:
+            return self.last.failure
+        return self.failed[names[0]].failure if names else None
+
+
+class FindingKind(StrEnum):
+    """What is wrong with the contents of a repository."""
+
+    DAMAGED = "damaged"  # `detail` is restic's error
+    SHRUNK = "shrunk"  # from `total` to `count` bytes
+    LOST = "lost"  # `count` backups have disappeared
+    PRUNE_HELD = "prune-held"  # a prune would delete `count` of `total` backups
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A problem that later backups do not clear. It stays open until it is repaired or accepted."""
+
+    kind: FindingKind
+    at: float  # when it was found; for SHRUNK, the time of the smaller backup
+    count: int = field(default=0, metadata=OPTIONAL)
+    total: int = field(default=0, metadata=OPTIONAL)
+    detail: str = field(default="", metadata=_TEXT)
+    retained: tuple[SnapshotInfo, ...] = field(default=(), metadata=OPTIONAL)  # from before; the last good one is first
+
+
+class RepositoryAction(StrEnum):
+    """What an operator requests from the primary."""
+
+    CHECK = "check"  # read all data
+    REPAIR_DATA = "repair-data"  # remove damaged data, so that the next backup uploads it again
+    REPAIR_SNAPSHOTS = "repair-snapshots"  # reduce the backups that still lack data to what is intact
+    ACCEPT = "accept"
+    RESTORED = "restored"  # close a shrink once the data is back; it gets no answer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryRequest:
+    """The operator writes it to `keys.repository_request_key`. The primary answers in the `RepositoryStatus`."""
+
+    id: str
+    action: RepositoryAction
+    findings: tuple[Finding, ...] = ()  # those that the operator has seen
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -327,7 +387,23 @@ class RepositoryStatus:
     """What the primary has observed in a repository, under `keys.repository_status_key`."""
 
     checked_at: float = field(default=0, metadata=TIMESTAMP)  # the last attempt; they are at most an hour apart
-    newest: SnapshotInfo | None = None  # the last good backup; a failure does not clear it
+    newest: SnapshotInfo | None = None  # the last complete backup; a failure does not clear it
     count: int = 0  # of backups
     failure: Failure | None = field(default=None, metadata=OPTIONAL)
     failing_since: float | None = field(default=None, metadata=OPTIONAL)
+    findings: tuple[Finding, ...] = field(default=(), metadata=OPTIONAL)  # at most one of each kind
+    incomplete: int = field(default=0, metadata=OPTIONAL)  # how many of the backups
+    size_baseline: float = field(default=0, metadata=OPTIONAL)  # for `find_shrinks`
+    answered: str = field(default="", metadata=OPTIONAL)  # the ID of the last finished `RepositoryRequest`
+    request_failure: Failure | None = field(default=None, metadata=OPTIONAL)
+
+    def finding(self, kind: FindingKind) -> Finding | None:
+        return next((finding for finding in self.findings if finding.kind is kind), None)
+
+    @property
+    def last_good(self) -> SnapshotInfo | None:
+        """The newest backup that no finding casts doubt on. Backups share data, so damage can affect any of them."""
+        if self.finding(FindingKind.DAMAGED):
+            return None
+        shrunk = self.finding(FindingKind.SHRUNK)
+        return next(iter(shrunk.retained), None) if shrunk else self.newest

@@ -57,6 +57,7 @@ BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResul
 REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
 DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
 DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
+REPOSITORY_REQUESTS = "nexus/backups/requests/"  # backups.RepositoryRequest
 PENDING_RESTORES = "nexus/restores/"  # restores.PendingRestore
 REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
 BACKUP_HEALTH_INPUTS = (BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
@@ -240,6 +241,11 @@ def pending_restore_key(volume: str) -> str:
 def repository_status_key(volume: str, destination: str) -> str:
     """Return the key of a `RepositoryStatus`. The volume can be `backups.CONSUL`."""
     return f"{REPOSITORY_STATUS}{volume}/{destination}"
+
+
+def repository_request_key(volume: str, destination: str) -> str:
+    """Return the key of a `RepositoryRequest`."""
+    return f"{REPOSITORY_REQUESTS}{volume}/{destination}"
 
 
 def repository_ledger_key(volume: str, destination: str) -> str:

@@ -17,6 +17,7 @@ class StoredBackup:
 
     credentials: Credentials
     snapshot: SnapshotInfo
+    partial: bool = False  # omit damaged files instead of failing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

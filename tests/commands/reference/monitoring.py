@@ -31,7 +31,10 @@ _ALERT_RESPONSES = {
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "drift": ("no", "see [Drift](../runbook/drift.md)"),
     "drill": ("no", "read `nexus chaos.report`"),
-    "backup": ("once it is overdue, or if backups are lost", "see [Backup errors](../runbook/backup-errors.md)"),
+    "backup": (
+        "once it is overdue, or if backups are damaged, shrunk or lost",
+        "see [Backup errors](../runbook/backup-errors.md)",
+    ),
     "restore_drill": ("no", "see [Backup errors](../runbook/backup-errors.md)"),
 }
 

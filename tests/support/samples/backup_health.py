@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from fabfile.health.backups import parse_backup_health
@@ -19,6 +20,8 @@ from nexus_agents.protocol.backups import (
     DrillResult,
     Failure,
     FailureReason,
+    Finding,
+    FindingKind,
     RepositoryStatus,
     SnapshotInfo,
     SnapshotKind,
@@ -62,8 +65,14 @@ def failing_values(now: float) -> dict[str, Any]:
     return values | {
         keys.backup_report_key("w1", "data"): failed_report(now),
         keys.repository_status_key(CONSUL, "nearby"): repository_status(now - 240, FULL),
-        record: values[record].with_result(DrillResult(host="w2", at=now, failure=LOAD_FAILED)),
+        record: values[record].with_result(DrillResult(host="w2", at=now, destination="nearby", failure=LOAD_FAILED)),
     }
+
+
+def damaged_values(now: float) -> dict[str, Any]:
+    """Like `backup_values`, but a check has found damage in `nearby`."""
+    status = replace(repository_status(now - 240), findings=(Finding(kind=FindingKind.DAMAGED, at=now),))
+    return backup_values(now) | {keys.repository_status_key("data", "nearby"): status}
 
 
 def kv_entries(values: Mapping[str, Any]) -> list[dict[str, Any]]:

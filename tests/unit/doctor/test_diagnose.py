@@ -28,7 +28,7 @@ from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from tests.support.messages import make_spec
-from tests.support.samples.backup_health import backup_health, backup_values, failing_values, policies
+from tests.support.samples.backup_health import backup_health, backup_values, damaged_values, failing_values, policies
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.support.samples.diagnostics import (
     CLUSTER,
@@ -468,6 +468,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "volumes not backed up",
     ),
     (backups(failing_values(NOW)), "scheduled backup", "broken", "the backup of volume data to nearby failed"),
+    (backups(damaged_values(NOW)), "stored backups", "broken", "the backup of volume data to nearby is damaged"),
     (backups(failing_values(NOW)), "restore drill", "broken", "the restore drill of volume data failed"),
     (backups(failing_values(NOW)), "snapshot upload", "broken", "the backup of the cluster state to nearby failed"),
     (

@@ -15,7 +15,17 @@ from nexus_agents.alerts.cluster_state import ClusterState
 from nexus_agents.common.consul import KvSnapshot
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Condition
-from nexus_agents.protocol.backups import CONSUL, BackupReport, BackupResult, Failure, FailureReason, RepositoryStatus
+from nexus_agents.protocol.backups import (
+    CONSUL,
+    BackupReport,
+    BackupResult,
+    DrillResult,
+    Failure,
+    FailureReason,
+    Finding,
+    FindingKind,
+    RepositoryStatus,
+)
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import (
@@ -95,10 +105,15 @@ def test_lasting_failure_is_sent_again_as_urgent() -> None:
     assert (first.urgent, later.urgent, later.level > first.level) == (False, True, True)
 
 
-def test_lost_backups_and_a_failure_do_not_hide_each_other() -> None:
-    values = backup_values(NOW) | {NEARBY: repository_status(NOW - 60, Failure(reason=FailureReason.LOST))}
-    assert list(alerts(values)) == ["backup:data:nearby:lost"]
-    assert list(alerts(values | {REPORT: failed_report(NOW)})) == ["backup:data:nearby:lost", "backup:data:nearby"]
+@pytest.mark.parametrize("kind", FindingKind)
+def test_a_finding_is_unhealthy_and_hides_no_failure(kind: FindingKind) -> None:
+    values = backup_values(NOW) | {NEARBY: replace(repository_status(NOW - 60), findings=(Finding(kind=kind, at=0),))}
+    report: Any = diagnostics(values).health.json()
+    has_good = report["backups"]["volumes"]["data"]["destinations"]["nearby"]["last_backup"] is not None
+    assert (report["healthy"], has_good) == (False, kind in (FindingKind.LOST, FindingKind.PRUNE_HELD))
+    assert [finding.check for finding in diagnose(diagnostics(values)).problems] == ["stored backups"]
+    assert list(alerts(values)) == [f"backup:data:nearby:{kind}"]
+    assert list(alerts(values | {REPORT: failed_report(NOW)})) == [f"backup:data:nearby:{kind}", "backup:data:nearby"]
 
 
 def test_failures_do_not_hide_the_last_successes() -> None:
@@ -107,11 +122,13 @@ def test_failures_do_not_hide_the_last_successes() -> None:
     assert {name: d["reason"] for name, d in record["destinations"].items()} == {"nearby": "full", "offsite": None}
 
 
-def test_failed_manual_drill_is_only_a_note() -> None:
+def test_failed_manual_drill_is_a_problem_until_one_passes_in_the_same_destination() -> None:
     record = keys.drill_record_key("data")
     values = backup_values(NOW) | {keys.BACKUP_POLICIES: policies(NOW, None), record: failing_values(NOW)[record]}
-    health = diagnostics(values).health
-    assert (health.problems, len(health.notes), alerts(values)) == ((), 1, {})
+    for destination in ("offsite", "nearby"):
+        assert (len(diagnostics(values).health.problems), list(alerts(values))) == (1, ["restore_drill:data"])
+        values[record] = values[record].with_result(DrillResult(host="w2", at=NOW, destination=destination))
+    assert not alerts(values)
 
 
 def test_cluster_without_services_needs_no_snapshot() -> None:

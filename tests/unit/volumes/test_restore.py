@@ -89,6 +89,17 @@ def test_restore_of_an_older_backup_recommends_a_new_one(back_up: BackUp, run_cl
     assert [(code, "volume.backup data" in err) for code, _, err in results] == [(0, True), (0, False)]
 
 
+def test_restore_after_a_shrink_requires_a_choice(hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli) -> None:
+    """No primary has seen these backups, as in the seconds after one, or in a recovered cluster."""
+    for text in ("x" * 9_000_000, "", ""):
+        back_up(text)
+    good = json.loads(run_cli("volume.backups", "data", "--from", "nearby", "--json")[1])["backups"][0]["id"][:8]
+    code, _, err = run_cli("volume.restore", "data", "--from", "nearby", "--yes")
+    assert (code != 0, good in err, hosts.names("w1")) == (True, True, ["data"]), err
+    assert run_cli("volume.restore", "data", "--from", "nearby", "--at", good, "--yes")[0] == 0
+    assert hosts.volume_dir("w1", "data/note").stat().st_size == 9_000_000
+
+
 def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
     hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,12 +18,25 @@ from fabfile.volumes.restore_plan import (
     Backup,
     BackupListing,
     can_resume,
+    check_partial,
     is_in_place,
     missing_companions,
     plan_restore,
+    require_good_default,
     select_backup,
 )
-from nexus_agents.protocol.backups import SnapshotInfo
+from nexus_agents.protocol.backups import (
+    INCOMPLETE_TAG,
+    DrillRecord,
+    DrillResult,
+    Failure,
+    FailureReason,
+    Finding,
+    FindingKind,
+    RepositoryStatus,
+    SnapshotInfo,
+    SnapshotKind,
+)
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.restores import PendingRestore
 from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
@@ -153,3 +166,21 @@ def test_restore_is_in_place_only_when_its_hold_is_released() -> None:
     assert not is_in_place(PENDING, HEALTHY, "data")
     assert not is_in_place(replace(committed, host="w2"), HEALTHY, "data")
     assert not is_in_place(committed, replace(HEALTHY, placements={"data": Placement("data", "w1", "restore")}), "data")
+
+
+@pytest.mark.parametrize("doubt", ["damaged", "shrunk", "drill", "incomplete"])
+def test_a_doubtful_backup_is_not_restored_by_default(doubt: str) -> None:
+    backup = Backup("near", SnapshotInfo(id="a" * 64, at=NOW, kind=SnapshotKind.FILES))
+    status, drills = RepositoryStatus(), DrillRecord()
+    require_good_default("data", BackupListing((backup,)), {"near": status}, drills, NOW)
+    if doubt == "drill":
+        failure = Failure(reason=FailureReason.CHECK_FAILED)
+        drills = drills.with_result(DrillResult(host="w2", at=NOW, destination="near", failure=failure))
+    elif doubt == "incomplete":
+        backup = Backup("near", replace(backup.snapshot, tags=(INCOMPLETE_TAG,)))
+        with refused(Refusal.OPTION_REQUIRED):
+            check_partial(backup, partial=False)
+    else:
+        status = RepositoryStatus(findings=(Finding(kind=FindingKind(doubt), at=NOW),))
+    with refused(Refusal.VOLUME_BACKUP_SUSPECT):
+        require_good_default("data", BackupListing((backup,)), {"near": status}, drills, NOW)

@@ -22,6 +22,7 @@ from ..errors import BackupError
 from ..restic import Restic
 from . import consul_snapshots
 from .drills import plan_drills
+from .integrity import Jobs
 from .key_service import KeyServer
 from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, RepositoryCheck
 from .store import WATCHED_PATHS, State, Store
@@ -71,6 +72,7 @@ class DestinationLoop:
         clock: Callable[[], float] = wall_time,
     ) -> None:
         self.wake = Event()
+        self.jobs = Jobs(self.wake.set)
         self._store, self._name = Store(consul, settings.host), name
         self._keyring, self._settings, self._clock = keyring, settings, clock
         self._checks: dict[str, _LastCheck] = {}
@@ -110,7 +112,7 @@ class DestinationLoop:
             return False
         credentials = self._keyring.credentials(self._name, volume, admin=True)
         check = RepositoryCheck(
-            self._store, state, volume, credentials=credentials, settings=self._settings, clock=self._clock
+            self._store, state, volume, credentials=credentials, settings=self._settings, clock=self._clock, jobs=self.jobs
         )
         retry_after = min(2 * self._last(volume).retry_after or MIN_CHECK_INTERVAL, MAX_RETRY_INTERVAL)
         try:
@@ -126,13 +128,17 @@ class DestinationLoop:
     def _is_due(self, state: State, volume: str) -> bool:
         last = self._last(volume)
         is_current = last.trigger == self._trigger(state, volume) and state.status(volume, self._name).checked_at
+        if self.jobs.finished(volume):
+            return True
         return abs(self._clock() - last.at) >= ((last.retry_after or CHECK_INTERVAL) if is_current else MIN_CHECK_INTERVAL)
 
     def _trigger(self, state: State, volume: str) -> object:
         """Return a value whose change calls for a check."""
+        common = state.values.primary(), state.request(volume, self._name)
         if volume == CONSUL:
-            return state.values.primary(), consul_snapshots.fingerprint(state)
-        return state.values.primary(), state.report(volume).results.get(self._name)
+            return common, consul_snapshots.fingerprint(state)
+        failed_drill = state.drill_record(volume).failed.get(self._name)
+        return common, state.report(volume).results.get(self._name), state.policies.volumes[volume].keep, failed_drill
 
 
 def reconcile(store: Store, now: float) -> State | None:

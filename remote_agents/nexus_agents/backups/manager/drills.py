@@ -90,7 +90,7 @@ def _assign(state: State, volume: str, alive: Collection[str], now: float) -> Ma
 
 
 def _next_destination(state: State, volume: str, policy: BackupPolicy) -> str:
-    """Take the destinations in turn, but repeat one that failed: a pass elsewhere would clear its alert."""
+    """Take the destinations in turn, but repeat one that failed: only a pass there clears its alert."""
     filled = [name for name in policy.destinations if state.status(volume, name).newest]
     names = [name for name in filled if not state.status(volume, name).failure] or filled
     last = state.drill_record(volume).last

@@ -1,4 +1,4 @@
-"""Maintain one repository: create it, confirm its backups, remove stale locks, and prune.
+"""Maintain one repository: create it, confirm and check its backups, remove stale locks, and prune.
 
 Each step is recorded in the ledger first, in a transaction that requires the primary's lock. A successor can therefore
 continue at any point.
@@ -8,21 +8,34 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from ...common.notify import log
 from ...common.runtime import format_utc
 from ...protocol import keys
-from ...protocol.backups import CONSUL, Credentials, Failure, FailureReason, ManagerSettings, SnapshotInfo
+from ...protocol.backups import (
+    CONSUL,
+    Credentials,
+    Failure,
+    FailureReason,
+    Finding,
+    FindingKind,
+    ManagerSettings,
+    RepositoryAction,
+    SnapshotInfo,
+)
 from ..errors import BackupError
 from ..restic import PENDING_HOST, Restic
-from . import consul_snapshots, retention
+from . import consul_snapshots, findings, integrity, retention
+from .integrity import Job, Jobs, Outcome
 from .retention import DAY, HOUR, Ledger
 from .store import State, Store
 
 # All in seconds.
-PRUNE_INTERVAL = 6 * HOUR  # or the retention period, if that is shorter
+PRUNE_INTERVAL = 6 * HOUR  # or a third of the retention period, so that a regular prune is never held
 PRUNE_TIMEOUT = 20 * 60
 COMMAND_TIMEOUT = 120
+CHECK_GRACE = 2 * HOUR  # for which checks of the data may fail to finish before that is reported
 STALE_LOCK_AGE = 31 * 60  # restic's limit is 30 minutes
 # `restic unlock` also removes a running backup's lock if it has this host's name but another user or machine. The backup
 # renews its lock every 5 minutes, and a prune before that would delete its data.
@@ -44,6 +57,7 @@ class RepositoryCheck:
         credentials: Credentials,
         settings: ManagerSettings,
         clock: Callable[[], float],
+        jobs: Jobs,
     ) -> None:
         self._store, self._state, self._volume, self._settings, self._clock = store, state, volume, settings, clock
         self._restic = Restic(credentials, binary=settings.restic, cache_dir=settings.cache)
@@ -53,20 +67,33 @@ class RepositoryCheck:
         self._ledger_key = keys.repository_ledger_key(volume, self._destination)
         self._ledger = Ledger(url="", latest=0)
         self._snapshots: list[SnapshotInfo] = []
+        self._expired: list[SnapshotInfo] = []
         self._is_postponed = False
+        self._jobs, request = jobs, state.request(volume, self._destination)
+        self._request = request if request and request.id != self._status.answered else None
 
     def run(self) -> bool:
         """Update the repository's status, and return False if the check should be repeated soon. Raises ConsulError."""
+        if job := self._jobs.finished(self._volume):
+            del self._jobs.by_volume[self._volume]
         self._ledger = self._store.ledger(self._volume, self._destination) or self._ledger
         if self._ledger.url not in ("", self._url):  # the destination now points elsewhere
-            self._status = replace(self._status, newest=None, count=0)
+            self._status = replace(self._status, newest=None, count=0, findings=(), size_baseline=0)
+        if (running := self._jobs.by_volume.get(self._volume)) and running.action is RepositoryAction.REPAIR_SNAPSHOTS:
+            self._publish(None)  # without a listing, in which the snapshots that it is replacing would count as lost
+            return False
         try:
             self._list()
+            if job and job.outcome and job.session == self._store.lock.session:
+                self._record_outcome(job.outcome, job.request_id)
+            self._close_findings()
             failure = self._upload() if self._volume == CONSUL else None
             self._publish(failure)  # before a prune, which can take minutes
             if self._maintain(failure or self._backup_failure()):
                 self._publish(failure)
+            self._start_job()
         except BackupError as error:
+            self._answer(error.failure)
             self._publish(failure := error.failure)
         return not (failure or self._ledger.locked_by or self._is_postponed)
 
@@ -86,9 +113,73 @@ class RepositoryCheck:
 
     def _record(self, snapshots: list[SnapshotInfo]) -> None:
         self._snapshots, now = snapshots, self._clock()
-        ledger = self._ledger if self._ledger.url == self._url else retention.new_ledger(self._url, self._backups, now)
-        self._save(retention.record(ledger, self._backups, self._keep, now))
-        self._status = replace(self._status, newest=retention.newest(self._backups, now), count=len(self._backups))
+        ledger, backups = self._ledger, self._backups
+        if ledger.url != self._url:
+            ledger = retention.new_ledger(self._url, backups, now)
+            ledger = replace(ledger, findings=self._status.findings, size_baseline=self._status.size_baseline)
+        ledger = findings.compare_sizes(retention.record(ledger, backups, self._keep, now), backups, now)
+        # The prune deletes exactly what was guarded, even if the clock jumps in between.
+        expired = retention.expired(ledger, backups, self._keep, now)
+        self._expired = findings.unprotected(ledger, expired, backups, self._state.drill_record(self._volume))
+        self._save(findings.guard_prune(ledger, backups, self._expired, now))
+        incomplete = sum(backup.is_incomplete for backup in backups)
+        self._status = replace(
+            self._status, newest=retention.newest(backups, now), count=len(backups), incomplete=incomplete
+        )
+
+    def _close_findings(self) -> None:
+        request = self._request
+        if request and request.action is RepositoryAction.RESTORED:
+            self._save(findings.after_restore(self._ledger, request.findings, self._status.newest))
+        elif request and request.action is RepositoryAction.ACCEPT:
+            self._save(findings.accept(self._ledger, request.findings, set(self._backups) - set(self._expired)))
+            self._answer(None)
+
+    def _answer(self, failure: Failure | None) -> None:
+        if self._request and self._request.action is not RepositoryAction.RESTORED:
+            self._status = replace(self._status, answered=self._request.id, request_failure=failure)
+            self._request = None
+
+    def _start_job(self) -> None:
+        """Start the check or the repair step that is requested or due."""
+        now, newest, rotation = self._clock(), self._status.newest, self._ledger.rotation
+        job, drill = (
+            Job(session=self._store.lock.session),
+            self._state.drill_record(self._volume).failed.get(self._destination),
+        )
+        rotation = replace(rotation, checked_at=now, newest_id=newest.id if newest else "")
+        if (request := self._request) and request.action is not RepositoryAction.RESTORED:
+            job = replace(job, request_id=request.id, action=request.action)
+            work = partial(integrity.run_action, self._restic, request.action, self._settings.cache)
+        elif self._ledger.finding(FindingKind.DAMAGED):
+            return
+        elif drill and drill.failure and drill.failure.reason is FailureReason.DAMAGED and drill.at != rotation.drill_at:
+            rotation, work = replace(rotation, drill_at=drill.at), partial(integrity.check, self._restic)
+        elif newest and self._ledger.rotation.is_due(newest, now):
+            work = partial(integrity.check_next_part, self._restic, rotation, len(self._snapshots), now)
+        else:
+            return
+        must_wait = bool(self._jobs.is_busy or self._volume in self._jobs.by_volume or self._ledger.locked_by)
+        self._is_postponed |= must_wait or bool(job.request_id)  # each repetition shows the operator that the agent is alive
+        if not must_wait:
+            self._save(replace(self._ledger, rotation=rotation))
+            self._jobs.start(self._volume, job, work)
+
+    def _record_outcome(self, outcome: Outcome, request_id: str) -> None:
+        ledger, now = self._ledger, self._clock()
+        if outcome.damage:
+            ledger = ledger.with_finding(Finding(kind=FindingKind.DAMAGED, at=now, detail=outcome.damage))
+        elif outcome.is_intact:
+            ledger = ledger.without_finding(FindingKind.DAMAGED)
+        rotation = outcome.rotation or ledger.rotation
+        since = rotation.failing_since if rotation.failure else now
+        self._save(replace(ledger, rotation=replace(rotation, failure=outcome.failure, failing_since=since)))
+        if self._request and self._request.id == request_id:
+            self._answer(outcome.failure)
+        if outcome.failure:
+            self._log(f"cannot check or repair the data: {outcome.failure.detail}")
+            if outcome.failure.reason is FailureReason.LOCKED:
+                self._unlock()
 
     def _upload(self) -> Failure | None:
         if consul_snapshots.is_due(self._state, self._status.newest, self._clock()):
@@ -111,12 +202,14 @@ class RepositoryCheck:
             if ledger.locked_by in ("", self._settings.host) or abs(now - ledger.locked_at) > STALE_LOCK_AGE:
                 self._unlock()
             return False
+        if ledger.finding(FindingKind.DAMAGED):  # any backup may be the last intact one
+            return False
         is_full = reason is FailureReason.FULL
         # Only a new backup makes a prune due, so none disturbs the restore of a volume whose host is dead.
-        is_due = is_full or ledger.prune_failure or ledger.latest - ledger.pruned_at >= min(PRUNE_INTERVAL, self._keep)
-        if not is_due or now < ledger.prune_after < now + DAY:
+        is_due = is_full or ledger.prune_failure or ledger.latest - ledger.pruned_at >= min(PRUNE_INTERVAL, self._keep / 3)
+        if not (is_due or ledger.is_prune_accepted) or now < ledger.prune_after < now + DAY:
             return False
-        if self._is_in_use():
+        if self._volume in self._jobs.by_volume or self._is_in_use():
             self._is_postponed = True
             return False
         self._prune(self._deletable(), is_full=is_full)
@@ -134,11 +227,9 @@ class RepositoryCheck:
         return self._clock() - self._ledger.pruned_at > DAY + (policy.every if policy else 0)
 
     def _deletable(self) -> list[SnapshotInfo]:
-        now, passed = self._clock(), self._state.drill_record(self._volume).passed
-        proven = passed.snapshot.id if passed and passed.snapshot else None
-        expired = [s for s in retention.expired(self._ledger, self._backups, self._keep, now) if s.id != proven]
+        expired = [] if self._ledger.finding(FindingKind.PRUNE_HELD) else self._expired
         pending = [snapshot for snapshot in self._snapshots if snapshot.host == PENDING_HOST]
-        return [*expired, *retention.abandoned(pending, self._status.newest, now)][:MAX_FORGET]
+        return [*expired, *retention.abandoned(pending, self._status.newest, self._clock())][:MAX_FORGET]
 
     def _prune(self, deletable: Sequence[SnapshotInfo], *, is_full: bool) -> None:
         now = self._clock()
@@ -146,7 +237,7 @@ class RepositoryCheck:
         try:
             if deletable:
                 self._restic.run("forget", "--quiet", *(snapshot.id for snapshot in deletable), timeout=4 * COMMAND_TIMEOUT)
-                self._save(retention.without(self._ledger, deletable))
+                self._save(retention.after_prune(self._ledger, set(self._backups) - set(deletable)))
             # Repacking needs free space.
             self._restic.run("prune", "--quiet", f"--max-repack-size={0 if is_full else MAX_REPACK}", timeout=PRUNE_TIMEOUT)
         except BackupError as error:
@@ -176,6 +267,10 @@ class RepositoryCheck:
         failure = failure or _lasting_failure(self._ledger, self._backups, now)
         if failure != self._status.failure:
             self._log(f"{failure.reason}: {failure.detail}" if failure else "healthy again")
+        if self._ledger.url == self._url:
+            if (kinds := [f.kind for f in self._ledger.findings]) != [f.kind for f in self._status.findings]:
+                self._log(f"findings: {', '.join(kinds) or 'none'}")
+            self._status = replace(self._status, findings=self._ledger.findings, size_baseline=self._ledger.size_baseline)
         since = (self._status.failing_since or now) if failure else None
         self._status = replace(self._status, checked_at=now, failure=failure, failing_since=since)
         self._store.write({keys.repository_status_key(self._volume, self._destination): self._status})
@@ -186,9 +281,8 @@ class RepositoryCheck:
 
 def _lasting_failure(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -> Failure | None:
     """Return what the operator must learn about a repository that responds. Events are reported for a day."""
-    if ledger.lost and now - ledger.lost_at < DAY:
-        backups_lost = "1 backup" if ledger.lost == 1 else f"{ledger.lost} backups"
-        return Failure(reason=FailureReason.LOST, detail=f"{backups_lost} disappeared before {format_utc(ledger.lost_at)}")
+    if (failure := ledger.rotation.failure) and ledger.rotation.checked_at - ledger.rotation.failing_since >= CHECK_GRACE:
+        return BackupError(failure.reason, f"cannot check the stored data: {failure.detail}").failure
     if snapshot := retention.recently_postdated(ledger, backups, now):
         return Failure(detail=f"backup {snapshot.id[:8]} is dated {format_utc(snapshot.at)}; check the hosts' clocks")
     return ledger.prune_failure

@@ -14,15 +14,32 @@ Ages are measured from the newest snapshot in sequence, so nothing expires while
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 
-from ...protocol.backups import CLOCK_TOLERANCE, Failure, SnapshotInfo
+from ...protocol.backups import CLOCK_TOLERANCE, Failure, Finding, FindingKind, SnapshotInfo
+from .integrity import Rotation
 
 HOUR, DAY = 3600, 86400
 KEEP_ALL = DAY
 KEEP_HOURLY = 7 * DAY  # after that, one backup per day is retained
 MAX_ENTRIES = 4000  # of each kind, which keeps a ledger below Consul's 512 KiB; further snapshots wait unrecorded
 _ID_LENGTH = 20  # hex digits; too many to forge a collision
+
+
+@dataclass(frozen=True, slots=True)
+class Extent:
+    """The size of a history. Most backups are recent, so their number alone would miss the loss of the older weeks."""
+
+    backups: int = 0
+    days: int = 0  # that have a backup
+    days_in_sequence: int = 0  # forged dates cannot add to these
+
+    def union(self, other: Extent) -> Extent:
+        return Extent(*map(max, astuple(self), astuple(other)))
+
+    def is_under_half_of(self, other: Extent) -> bool:
+        # The shortest history has two backups, which are sometimes from two days.
+        return any(2 * max(own, 2) < before for own, before in zip(astuple(self), astuple(other), strict=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,13 +50,27 @@ class Ledger:
     latest: float  # a new snapshot is in sequence if it is dated after this
     in_sequence: Mapping[str, float] = field(default_factory=dict)  # short ID -> its date
     found: Mapping[str, float] = field(default_factory=dict)  # the others: short ID -> when it was first listed
-    lost: int = 0  # how many backups disappeared at `lost_at`
-    lost_at: float = 0
+    findings: tuple[Finding, ...] = ()
+    rotation: Rotation = field(default_factory=Rotation)
+    size_baseline: float = 0  # for `find_shrinks`, like the next
+    compared_until: float = 0
+    peak: Extent = field(default_factory=Extent)  # the most that a prune has left since the operator last accepted one
+    is_prune_accepted: bool = False
     pruned_at: float = 0  # the last success
     prune_after: float = 0
     prune_failure: Failure | None = None
     locked_by: str = ""  # the manager whose prune may have left a lock
     locked_at: float = 0
+
+    def finding(self, kind: FindingKind) -> Finding | None:
+        return next((finding for finding in self.findings if finding.kind is kind), None)
+
+    def with_finding(self, finding: Finding) -> Ledger:
+        """Open a finding, or replace the one of its kind."""
+        return replace(self, findings=tuple({f.kind: f for f in (*self.findings, finding)}.values()))
+
+    def without_finding(self, kind: FindingKind) -> Ledger:
+        return replace(self, findings=tuple(finding for finding in self.findings if finding.kind is not kind))
 
 
 def new_ledger(url: str, snapshots: Sequence[SnapshotInfo], now: float) -> Ledger:
@@ -51,10 +82,12 @@ def new_ledger(url: str, snapshots: Sequence[SnapshotInfo], now: float) -> Ledge
 def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: float) -> Ledger:
     """Return the ledger after a complete listing of the repository's backups. `keep` is the retention in seconds."""
     in_sequence, found, latest = dict(ledger.in_sequence), dict(ledger.found), ledger.latest
+    rewritten = 0  # by a repair, which changes their IDs
     for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.at):
         name = _short_id(snapshot)
         if name in in_sequence or name in found:
             continue
+        rewritten += snapshot.is_incomplete and ledger.finding(FindingKind.DAMAGED) is not None
         if latest < snapshot.at <= now + CLOCK_TOLERANCE:
             latest = snapshot.at
             if len(in_sequence) < MAX_ENTRIES:
@@ -64,19 +97,38 @@ def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: 
     ledger = replace(ledger, in_sequence=in_sequence, found=found, latest=latest)
     present = set(map(_short_id, snapshots))
     # An expired backup is no loss: the ledger can be older than a prune, for example after `snapshot.restore`.
-    if lost := _retained(ledger, keep, now) - present:
-        ledger = replace(ledger, lost=len(lost), lost_at=now)
+    lost = _retained(ledger, keep, now) - present
+    if shrunk := ledger.finding(FindingKind.SHRUNK):
+        lost |= set(map(_short_id, shrunk.retained)) - present
+        ledger = ledger.with_finding(replace(shrunk, retained=tuple(s for s in shrunk.retained if _short_id(s) in present)))
+    if (count := len(lost) - rewritten) > 0:
+        earlier = ledger.finding(FindingKind.LOST)
+        ledger = ledger.with_finding(Finding(kind=FindingKind.LOST, at=now, count=count + (earlier.count if earlier else 0)))
     return _restricted(ledger, present)
 
 
-def without(ledger: Ledger, deleted: Iterable[SnapshotInfo]) -> Ledger:
-    """Return the ledger after a prune."""
-    return _restricted(ledger, {*ledger.in_sequence, *ledger.found} - set(map(_short_id, deleted)))
+def after_prune(ledger: Ledger, remaining: Collection[SnapshotInfo]) -> Ledger:
+    """Return the ledger after a prune that left these backups."""
+    # An accepted prune can take several rounds, and its `peak` is already what the last one leaves.
+    peak = ledger.peak if ledger.is_prune_accepted else ledger.peak.union(extent(ledger, remaining))
+    return replace(_restricted(ledger, set(map(_short_id, remaining))), peak=peak)
+
+
+def in_sequence(ledger: Ledger, snapshots: Iterable[SnapshotInfo]) -> list[SnapshotInfo]:
+    """Return the snapshots whose dates are reliable."""
+    return [snapshot for snapshot in snapshots if _short_id(snapshot) in ledger.in_sequence]
+
+
+def extent(ledger: Ledger, backups: Collection[SnapshotInfo]) -> Extent:
+    """Measure a history."""
+    days, reliable = ({backup.at // DAY for backup in group} for group in (backups, in_sequence(ledger, backups)))
+    return Extent(len(backups), len(days), len(reliable))
 
 
 def newest(snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:
-    """Return the newest snapshot that is not dated in the future."""
-    return max((s for s in snapshots if s.at <= now + CLOCK_TOLERANCE), key=lambda s: s.at, default=None)
+    """Return the newest complete snapshot that is not dated in the future."""
+    usable = (s for s in snapshots if s.at <= now + CLOCK_TOLERANCE and not s.is_incomplete)
+    return max(usable, key=lambda s: s.at, default=None)
 
 
 def recently_postdated(ledger: Ledger, snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:

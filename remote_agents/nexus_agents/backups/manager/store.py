@@ -7,7 +7,14 @@ from dataclasses import dataclass
 
 from ...common.consul import Consul, KvSnapshot, set_operation
 from ...protocol import keys
-from ...protocol.backups import BackupPolicies, BackupReport, DrillAssignment, DrillRecord, RepositoryStatus
+from ...protocol.backups import (
+    BackupPolicies,
+    BackupReport,
+    DrillAssignment,
+    DrillRecord,
+    RepositoryRequest,
+    RepositoryStatus,
+)
 from ...protocol.codec import to_data
 from ...protocol.leadership import PrimaryLock
 from ...protocol.network import ClusterHost, DesiredHosts
@@ -55,6 +62,9 @@ class State:
 
     def status(self, volume: str, destination: str) -> RepositoryStatus:
         return self.values.get(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+
+    def request(self, volume: str, destination: str) -> RepositoryRequest | None:
+        return self.values.get(RepositoryRequest, keys.repository_request_key(volume, destination))
 
     def drill_record(self, volume: str) -> DrillRecord:
         return self.values.get(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()

@@ -22,6 +22,7 @@ from fabfile.consul_client.acl_policies import token_rules
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from nexus_agents.backups.key_client import KeyRefused, KeyServiceError, fetch_credentials
 from nexus_agents.backups.manager.agent import DestinationLoop, reconcile
+from nexus_agents.backups.manager.integrity import Jobs
 from nexus_agents.backups.manager.repository import PRUNE_DELAY, STALE_LOCK_AGE, RepositoryCheck
 from nexus_agents.backups.manager.retention import DAY, HOUR
 from nexus_agents.backups.manager.store import State, Store, read_values
@@ -39,9 +40,12 @@ from nexus_agents.protocol.backups import (
     DrillRecord,
     DrillResult,
     FailureReason,
+    FindingKind,
     Keyring,
     ManagerSecrets,
     ManagerSettings,
+    RepositoryAction,
+    RepositoryRequest,
     RepositoryStatus,
     ServerSettings,
     SnapshotKind,
@@ -151,10 +155,33 @@ class Cluster:
     def check(self, after: float = 0) -> RepositoryStatus:
         """Check the volume's repository like an agent that has just started."""
         self.now += after
-        assert DestinationLoop(
-            self.client, "near", keyring=self.keyring, settings=self.settings, clock=lambda: self.now
-        ).step()
+        loop = self.loop()
+        assert loop.step()
+        return self.finish(loop)
+
+    def loop(self) -> DestinationLoop:
+        return DestinationLoop(self.client, "near", keyring=self.keyring, settings=self.settings, clock=lambda: self.now)
+
+    def finish(self, loop: DestinationLoop) -> RepositoryStatus:
+        """Wait for the background jobs, and record their outcomes."""
+        while loop.jobs.by_volume:
+            assert loop.wake.wait(300)
+            loop.wake.clear()
+            loop.step()
         return self.state.status("data", "near")
+
+    def request(self, action: RepositoryAction) -> RepositoryStatus:
+        request = RepositoryRequest(
+            id=os.urandom(8).hex(), action=action, findings=self.state.status("data", "near").findings
+        )
+        self.put(keys.repository_request_key("data", "near"), request)
+        status = self.check()
+        assert (status.answered, status.request_failure) == (request.id, None)
+        return status
+
+
+def kinds(status: RepositoryStatus) -> list[FindingKind]:
+    return [finding.kind for finding in status.findings]
 
 
 def _is_listening(port: int) -> bool:
@@ -243,10 +270,10 @@ def test_a_vanished_repository_is_recreated_and_reported(cluster: Cluster) -> No
     assert cluster.check().newest
     shutil.rmtree(cluster.storage / "volume-data")
     status = cluster.check()
-    assert (reason(status), status.newest) == (FailureReason.LOST, None)
+    assert (kinds(status), status.newest) == ([FindingKind.LOST], None)
     cluster.back_up(60)
-    assert reason(cluster.check()) is FailureReason.LOST
-    assert reason(cluster.check(DAY)) is None
+    assert kinds(cluster.check(2 * DAY)) == [FindingKind.LOST]
+    assert kinds(cluster.request(RepositoryAction.ACCEPT)) == []
 
     cluster.keyring = replace(cluster.keyring, destinations={"near": cluster.keyring.destinations["down"]})
     assert cluster.check().newest is None  # the backups are not where the destination now points
@@ -264,7 +291,9 @@ def test_a_deposed_primary_changes_nothing(cluster: Cluster) -> None:
     cluster.elect("m2")
     credentials = cluster.keyring.credentials("near", "data", admin=True)
     with pytest.raises(ConsulError):
-        RepositoryCheck(store, state, "data", credentials=credentials, settings=cluster.settings, clock=time.time).run()
+        RepositoryCheck(
+            store, state, "data", credentials=credentials, settings=cluster.settings, clock=time.time, jobs=Jobs(print)
+        ).run()
     assert not (cluster.storage / "volume-data").exists()
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from nexus_agents.backups.manager import retention
 from nexus_agents.backups.manager.retention import DAY, HOUR
-from nexus_agents.protocol.backups import SnapshotInfo
+from nexus_agents.protocol.backups import FindingKind, SnapshotInfo
 from nexus_agents.protocol.codec import encode
 
 START = 20000 * DAY
@@ -47,7 +47,7 @@ def test_backups_are_thinned_and_cover_the_whole_period() -> None:
     assert {gap for age, gap in gaps.items() if age < DAY} == {1800}
     assert {gap for age, gap in gaps.items() if DAY <= age < 7 * DAY} == {HOUR}
     assert {gap for age, gap in gaps.items() if age > 7 * DAY} == {DAY}
-    assert (ages[0], ages[-1], history.ledger.lost) == (0, 10.5 * DAY, 0)
+    assert (ages[0], ages[-1], history.ledger.findings) == (0, 10.5 * DAY, ())
 
 
 def test_nothing_expires_during_an_outage_and_its_last_backup_outlives_it() -> None:
@@ -97,7 +97,7 @@ def test_backups_that_vanish_are_a_loss_and_are_retained_when_they_return() -> N
     unmounted, history.snapshots = history.snapshots, []
     history.add()
     history.run(DAY)
-    assert history.ledger.lost == len(unmounted)
+    assert [(f.kind, f.count) for f in history.ledger.findings] == [(FindingKind.LOST, len(unmounted))]
     history.add(*unmounted)
     history.run(3 * DAY)
     assert set(unmounted) <= set(history.snapshots)
@@ -111,7 +111,7 @@ def test_a_ledger_from_an_old_consul_snapshot_reports_no_loss(keep: float) -> No
     history.run(3 * DAY)
     before, history.ledger = list(history.snapshots), old
     history.add()
-    assert (history.ledger.lost, history.snapshots) == (0, before)
+    assert (history.ledger.findings, history.snapshots) == ((), before)
 
 
 def test_a_flood_of_snapshots_does_not_overflow_the_ledger() -> None:
