@@ -31,6 +31,7 @@ _COMMANDS = {
     "demo": "cli.demo:demo",
     "pause": "hosts.commands.maintenance:pause",
     "resume": "hosts.commands.maintenance:resume",
+    "takeover": "cluster.commands.snapshot:takeover",
     "destroy": "hosts.commands.destroy:destroy",
     "doctor": "doctor.commands:doctor",
     "upgrade": "cluster.commands.upgrade:upgrade",

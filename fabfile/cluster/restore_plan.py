@@ -2,6 +2,7 @@
 
 Desired state comes from the snapshot: the published services.yml and all keys that Nexus Ops does not manage.
 Observed state stays current: the hosts, what runs where, addresses, volume placement, past epochs and revoked credentials.
+So does the ownership of the repositories and the DNS records.
 
 Workers and load balancers are not trusted. Their disks can keep what already runs on them and can show that the snapshot is
 outdated, but they never supply a specification or a route for another host.
@@ -18,21 +19,21 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, ReleaseRecord, ReleaseState
-from nexus_agents.protocol.codec import encode, try_decode
+from nexus_agents.protocol.codec import encode, try_decode, try_from_data
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
 from nexus_agents.protocol.legacy import without_check_path
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
-from ..consul_client.acl_policies import MANAGED_PREFIX
+from ..consul_client.acl_policies import DNS_POLICY, MANAGED_PREFIX
 from ..consul_client.snapshot_format import (
     INDEX,
     KEY,
-    NODE,
     POLICY,
     ROLE,
     SESSION,
@@ -262,7 +263,7 @@ def desired_services(values: KeyValues) -> Specs:
 def build_restore_archive(current: Snapshot, old: Snapshot | None, hosts: HostDiskStates) -> bytes:
     """Build the archive to give to Consul. If `old` is None, recover only from the state on the hosts' disks."""
     before, restored = snapshot_values(current), snapshot_values(old or current)
-    after = merge_keys(before, restored, hosts) | _user_locks(current)
+    after = merge_keys(before, restored, hosts) | _user_locks(current) | _restored_ownership(current, old or current)
     # New managers start their indexes at 1. Offset them, so that their changes sort after those in the snapshot.
     offset = old.index if old and DESIRED_SERVICES not in before else 0
     index, sessions = current.index + offset, _user_sessions(current)
@@ -275,6 +276,18 @@ def build_restore_archive(current: Snapshot, old: Snapshot | None, hosts: HostDi
     meta = {**current.meta, "Index": current.meta.get("Index", 0) + offset}  # Consul continues from this index
     # Consul expects the table indexes last.
     return serialize_snapshot(meta, index, sorted(records, key=lambda r: r.kind == INDEX))
+
+
+def _restored_ownership(current: Snapshot, old: Snapshot) -> dict[str, bytes]:
+    """Return the ownership record if the current one was deleted. Another copy's snapshot never grants ownership."""
+    saved, present = (try_from_data(Ownership, s.read_json(keys.OWNERSHIP)) for s in (old, current))
+    if saved is None or present:
+        return {}
+    # Policy IDs are random, and neither a rotation nor a restore changes them.
+    own, other = (
+        {r.value["ID"] for r in s.records_of_kind(POLICY) if r.value["Name"] == DNS_POLICY.encode()} for s in (current, old)
+    )
+    return {keys.OWNERSHIP: encode(saved if own == other else replace(saved, state=OwnershipState.RECOVERED))}
 
 
 def _merge_events(current: Snapshot, old: Snapshot, offset: int) -> dict[str, SnapshotRecord]:
@@ -359,14 +372,12 @@ class SnapshotSummary:
     """A summary of a snapshot's contents.
 
     Attributes:
-        cluster: The cluster IDs in its nodes' metadata.
         at: The Unix time of the newest worker report, or 0 without reports.
         epoch: The newest epoch.
         services: The revision of each service, by name.
         keys: The number of keys that Nexus Ops does not manage.
     """
 
-    cluster: frozenset[str] = frozenset()
     at: float = 0.0
     epoch: int = 0
     services: Mapping[str, str] = field(default_factory=dict)
@@ -374,12 +385,10 @@ class SnapshotSummary:
 
 
 def summarize_snapshot(snapshot: Snapshot) -> SnapshotSummary:
-    """Summarize a snapshot from its KV entries and node records."""
+    """Summarize a snapshot from its KV entries."""
     values = snapshot_values(snapshot)
     reports = [try_decode(WorkerReport, value) for key, value in values.items() if key.startswith(REPORTS)]
-    ids = {(r.value.get("NodeMeta") or {}).get("nexus_cluster") for r in snapshot.records_of_kind(NODE)}
     return SnapshotSummary(
-        frozenset(cluster_id.decode("utf-8", "replace") for cluster_id in ids if cluster_id),
         max((float(report.at) for report in reports if report), default=0.0),
         stored_epoch(values),
         {name: spec.revision for name, spec in desired_services(values).items()},

@@ -94,6 +94,7 @@ class Refusal(Enum):
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
     BACKUPS_EXIST = auto()
+    NOT_OWNER = auto()
     ORPHANED_SERVICES = auto()
     ARCHITECTURE_MISMATCH = auto()
 

@@ -21,7 +21,7 @@ program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
 _SUGGESTED_COMMAND = re.compile(
     r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
     r"|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|promote|resume|rollback|secrets|service"
-    r"|snapshot|status|test|trust|ui|unlock|upgrade|verify|volume)(?![\w-]))"
+    r"|snapshot|status|takeover|test|trust|ui|unlock|upgrade|verify|volume)(?![\w-]))"
 )
 _MAX_WORD_WIDTH = 50  # characters; longer words wrap inside their table cell
 

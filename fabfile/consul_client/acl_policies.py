@@ -130,7 +130,9 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         prefixes = {keys.ALERT_OUTBOX: _WRITE, keys.SILENCES: _READ, keys.HOST_REQUESTS: _READ}
         return {**_READ_NODES, "key_prefix": prefixes, "key": own_keys}
     if kind == "records":  # follows the primary, the domains and the load balancers, and reports the public DNS records
-        inputs = dict.fromkeys((keys.PRIMARY_LOCK, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS), _READ)
+        inputs = dict.fromkeys(
+            (keys.PRIMARY_LOCK, keys.OWNERSHIP, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS), _READ
+        )
         return {**_READ_NODES, "key_prefix": inputs, "key": {keys.DNS_STATUS: _WRITE}}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
         backup_health = {"key_prefix": dict.fromkeys((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES), _READ)}
@@ -138,10 +140,10 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         return {**own, **backup_health} if host in managers else own
     if kind == "backup":  # reads what to back up and to drill, and reports the results
         sources = (keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, keys.drill_assignments_prefix(host))
-        return {"key_prefix": {**dict.fromkeys(sources, _READ), keys.backup_reports_prefix(host): _WRITE}}
+        return {"key_prefix": {**dict.fromkeys((keys.OWNERSHIP, *sources), _READ), keys.backup_reports_prefix(host): _WRITE}}
     if kind == "backup-manager":  # follows the primary and the volumes, reports on the repositories and assigns drills
         outputs = (keys.REPOSITORY_STATUS, keys.DRILL_ASSIGNMENTS, keys.DRILL_RECORDS, keys.REPOSITORY_LEDGERS)
-        return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys(outputs, _WRITE)}}
+        return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys((keys.OWNERSHIP, *outputs), _WRITE)}}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one
         return {"acl": "write"}
     raise KeyError(name)

@@ -10,6 +10,8 @@ from dataclasses import replace
 from itertools import cycle
 from typing import Any, TypeVar
 
+from nexus_agents.protocol.ownership import OwnershipState
+
 from ..common.deadline import ProgressDeadline
 from ..common.errors import ApplyError, NexusError, parsing_host_data
 from ..config.model.cluster import Cluster
@@ -18,6 +20,7 @@ from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from . import acl_policies
 from .api import Consul, ConsulApiError
+from .ownership import create_ownership
 from .unknown_credentials import UnknownCredential, select_unknown_credentials
 
 # Seconds to wait for the servers' ACL system after startup; 1 to 5 s was measured. Before 1.11, a Consul server that finds
@@ -47,6 +50,7 @@ def sync_acls(servers: Sequence[Remote], cluster: Cluster, secrets: Secrets) -> 
     desired = acl_policies.desired_acls(cluster, secrets)
     with parsing_host_data(server.host.name, _RESPONSE_LABEL):
         changes, existing = _fetch_changes(server, desired)
+    create_ownership(Consul(server), secrets, OwnershipState.OWNER)  # in case it was deleted: it identifies snapshots
     _request_all(server, [_policy_call(policy, policy_id) for policy, policy_id in changes.put_policies])
     anonymous_token = (
         "PUT",
@@ -111,6 +115,9 @@ def _ensure_management_token(servers: Sequence[Remote], cluster: Cluster, secret
     if secrets.management and _is_token_valid(servers, secrets.management):
         return secrets
     management = _bootstrap(servers)
+    # An earlier token shows that these secrets have run another Consul. Record that before the token is replaced.
+    state = OwnershipState.RECOVERED if secrets.management else OwnershipState.OWNER
+    _retry_until_ready(servers, lambda server: create_ownership(Consul(server, management), secrets, state))
     Vault(cluster.state).update(lambda current: replace(current, management=management))
     return replace(secrets, management=management)
 

@@ -16,6 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol.ownership import Ownership
+
 from ..common.atomic_write import write_atomically
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
@@ -29,6 +33,7 @@ from ..ssh.remote import Remote
 from ..workspace.state import ENCRYPTED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
 from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.store import Vault
+from .ownership import cluster_fingerprint
 from .snapshot_format import parse_snapshot
 from .stored_state import is_desired_state_key
 
@@ -105,6 +110,21 @@ def open_snapshot(secrets: Secrets | None, content: bytes, name: str) -> Snapsho
         return parse_snapshot(content)
     except ValueError as error:
         raise NexusError(f"{name} {error}", "choose another snapshot: inv snapshot.list") from None
+
+
+def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
+    """Like `open_snapshot`, but also raise RefusedError unless it is from this cluster or a recovered copy of it."""
+    snapshot = open_snapshot(secrets, content, name)
+    ownership = try_from_data(Ownership, snapshot.read_json(keys.OWNERSHIP))
+    origin = ownership.cluster if ownership else ""
+    # If the record had been deleted, only the encryption shows where the snapshot is from.
+    if origin == cluster_fingerprint(secrets) or (not origin and content.startswith(_AGE_HEADER)):
+        return snapshot
+    raise RefusedError(
+        Refusal.OTHER_CLUSTER,
+        f"{name} is not a snapshot of this cluster",
+        "choose one from inv snapshot.list; to recover the other cluster, see docs/runbook/whole-cluster-lost.md",
+    )
 
 
 def save_local_snapshot(state: Path, name: str, encrypted: bytes) -> None:

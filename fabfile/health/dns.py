@@ -27,6 +27,9 @@ def balancer_addresses(health: ServicesHealth) -> dict[str, tuple[str, ...]]:
 
 def record_problems(health: ServicesHealth, expected: Collection[str] = ()) -> Iterator[Problem]:
     """Yield a problem for each reason why records are not up to date. Unreported `expected` domains are pending."""
+    if not health.ownership.is_owner:
+        yield Problem.plain(ProblemKind.NOT_OWNER, f"no DNS updates: {health.ownership.describe()}")
+        return
     if (status := current_status(health)) is None:
         yield Problem.plain(ProblemKind.DNS_RECORDS, _NO_REPORT)
         return
@@ -54,6 +57,8 @@ def describe_adoptions(health: ServicesHealth, settings: DnsSettings, domains: C
 
 def is_settled(health: ServicesHealth, settings: DnsSettings, expected: Collection[str]) -> bool:
     """Return whether every domain, including the `expected` ones, is up to date or has records that stay foreign."""
+    if not health.ownership.is_owner:
+        return True
     status = current_status(health)
     return status is not None and all(
         domain.state.is_ok or (domain.state.is_foreign and not awaits_adoption(settings, name, domain))

@@ -42,13 +42,13 @@ def wait_until_withdrawn(
 ) -> None:
     """Wait until the records no longer contain the load balancers, and then `ttl` seconds for cached ones to expire.
 
-    Returns at once if there is no service or no other load balancer.
+    Returns at once if there is no service or no other load balancer, or if the cluster does not own the records.
 
     Raises:
         RefusedError: They are still in DNS after `timeout` seconds. With `allow_downtime`, this is only a warning.
     """
     health, names = next(readings), ", ".join(hosts)
-    if not (health.services and addresses_without(health, hosts)):
+    if not (health.ownership.is_owner and health.services and addresses_without(health, hosts)):
         return
     report(f"withdrawing {names} from DNS")
     health = _read_until(readings, lambda health: not withdrawal_blocker(health, hosts), timeout)

@@ -19,6 +19,7 @@ from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTE
 from ..network.timing import deployed_profile
 from .dns import dns_problems
 from .drift import detect_drift, drift_report_lines
+from .ownership import ownership_problems
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
 
@@ -99,7 +100,7 @@ class ClusterHealth:
         """The problems with their kinds and fields; empty when the cluster is healthy."""
         from .backups import backup_problems
 
-        consul = self.consul
+        consul, ownership = self.consul, self.consul.services_health.ownership
         return (
             *_quorum_problems(consul, self.cluster),
             *(problem for host in self.hosts for problem in _host_problems(host)),
@@ -107,7 +108,8 @@ class ClusterHealth:
             *(problem for host in self.hosts if consul.leader for problem in _agent_problems(host)),
             *_registration_problems(consul),
             *_primary_problems(consul),
-            *(dns_problems(consul.services_health) if self.cluster.dns else ()),
+            *ownership_problems(self.cluster, ownership),
+            *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
             *(problem for service in consul.services_health.services for problem in _service_problems(service)),
             *(
                 Problem(
@@ -122,7 +124,7 @@ class ClusterHealth:
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
                 if passing < instances
             ),
-            *(backup_problems(consul.backups) if consul.backups else ()),
+            *(backup_problems(consul.backups) if consul.backups and ownership.is_owner else ()),
         )
 
     @property
@@ -162,6 +164,7 @@ class ClusterHealth:
             "healthy": not self.problems,
             "primary": consul.services_health.primary,
             "epoch": consul.services_health.epoch,
+            "ownership": consul.services_health.ownership.state.value if consul.leader else None,
             "timing": self.timing.name if self.timing else None,
             "raft_leader": consul.leader,
             "raft_voters": list(consul.voters),

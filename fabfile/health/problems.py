@@ -22,6 +22,7 @@ class ProblemKind(Enum):
     NO_CAPACITY = auto()
     ROLLOUT_FAILED = auto()
     JOB_FAILED = auto()
+    NOT_OWNER = auto()
     RESTORE_INCOMPLETE = auto()
     BACKUP = auto()
     BACKUP_FINDING = auto()

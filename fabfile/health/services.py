@@ -16,6 +16,7 @@ from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
+from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
@@ -57,6 +58,7 @@ KV_PREFIXES = (
     keys.NETWORK,
     keys.CONFIRMATIONS,
     keys.DNS_STATUS,
+    keys.OWNERSHIP,
     keys.ADDRESS_LEDGER,
 )
 HOST_DOWN_LABEL = "host-down"
@@ -468,6 +470,7 @@ class ServicesHealth:
     drift_reports: Mapping[str, DriftReport] = field(default_factory=dict)
     network: NetworkHealth = field(default_factory=NetworkHealth)
     dns: DnsStatus | None = None
+    ownership: Ownership = ORIGINAL
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 
@@ -593,6 +596,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         drift_reports,
         network,
         dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
+        ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
         workload=Workload(
             hosts=hosts,
             specs=desired.services,

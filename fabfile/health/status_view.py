@@ -39,6 +39,7 @@ _NEXT_COMMANDS = {
     ProblemKind.BACKUP: "inv volume.backup {name}",
     ProblemKind.RESTORE_DRILL: "inv chaos.restore-volume {name}",
     ProblemKind.SNAPSHOT_UPLOAD: "inv host.logs managers --unit nexus-backup-manager",
+    ProblemKind.NOT_OWNER: "inv takeover, only if these hosts are to replace production",
     ProblemKind.VOLUME_LOCKED: "inv volume.list",
     ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
 }

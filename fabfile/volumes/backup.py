@@ -11,6 +11,7 @@ from nexus_agents.protocol.backups import BackupReport, BackupResult, SnapshotKi
 
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
+from ..consul_client.ownership import require_owner
 from .backup_file import BackupWriter
 from .checks import LayoutFeature
 from .host_runs import OutdatedAgentsError, export_volume, run_on_host
@@ -30,6 +31,7 @@ def prepare_backup(context: VolumeContext, name: str, *, destination: str, live:
             f"{name} has no deployed `backup` setting, so it has no repository",
             f"add one to the volume in services.yml and deploy, or back up to a file: inv volume.backup {name} FILE",
         )
+    require_owner(context.servers)
     destinations = select_destinations(known, destination, "--to")
     return BackupRequest(
         policy=replace(policy, destinations=destinations, live=live or policy.live, dump=() if files else policy.dump),

@@ -27,6 +27,7 @@ from nexus_agents.protocol.backups import (
 from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..console.output import confirm
+from ..consul_client.ownership import require_owner
 from ..health.backups import finding_problems, findings_json
 from .backup import back_up_to_repositories, prepare_backup
 from .checks import plan_backup
@@ -86,6 +87,7 @@ def fetch_review(context: VolumeContext, name: str, destinations: Sequence[str])
 
 def maintained_destinations(context: VolumeContext, name: str, only: str) -> tuple[str, ...]:
     """Return the destinations of a volume or of CONSUL, or `only` that one. Raises RefusedError or InputError."""
+    require_owner(context.servers)  # otherwise the primary ignores requests
     policies = read_message(context.servers, keys.BACKUP_POLICIES, BackupPolicies)
     policy = policies.volumes.get(name) if policies and name != CONSUL else policies
     if policy is None:

@@ -96,6 +96,7 @@ MANUAL_RECOVERY_FAULTS = (
         commands=(
             ("-deploy", "--hosts", "all", "--yes"),
             ("snapshot.restore", "{file}", "--yes"),
+            ("takeover", "--yes"),
             ("deploy", "--hosts", "all", "--yes"),
         ),
         losses=frozenset({"instances", "quorum", "balancer"}),

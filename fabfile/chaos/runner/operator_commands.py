@@ -13,6 +13,8 @@ from ...common.errors import NexusError, RefusedError
 from ...common.formatting import pluralize, sanitize
 from ...common.refusals import Refusal
 from ...consul_client import snapshots
+from ...consul_client.ownership import read_ownership
+from ...health.ownership import owner_duties
 from ...ssh import sudo
 from ...ssh.fleet import Fleet
 from .state import DrillRun
@@ -41,6 +43,10 @@ class OperatorCommands:
 
     def run_before_fault(self) -> None:
         """Run the commands that precede the fault. Raises RefusedError if one fails."""
+        if any(command[0] == "takeover" for command in self.run.plan.fault.commands) and owner_duties(self.fleet.cluster):
+            ownership = read_ownership(self.fleet.select(self.fleet.cluster.hosts_with_role("manager")))
+            if not ownership.is_owner:
+                raise RefusedError(Refusal.NOT_OWNER, f"the drill ends with a takeover, but {ownership.describe()}")
         for command in self.run.plan.fault.commands_before:
             if failure := self._run(command):
                 raise RefusedError(Refusal.PREPARATION_FAILED, f"{failure}; nothing was injected")

@@ -1,4 +1,4 @@
-"""The `snapshot.*` commands: save, list, download and restore snapshots."""
+"""The `snapshot.*` commands: save, list, download and restore snapshots. `takeover` completes a recovery."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
+
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
@@ -20,8 +22,10 @@ from ...config.model.secrets import Secrets
 from ...console.command import command
 from ...console.inputs import load_inventory
 from ...console.output import confirm_by_name, print_json, print_message, print_table
-from ...consul_client import snapshots
+from ...consul_client import lock, snapshots
+from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
 from ...consul_client.snapshots import SavedSnapshot
+from ...health.ownership import owner_duties, ownership_problems
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 
@@ -185,7 +189,6 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
 )
 def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
-    from ...consul_client import lock
     from ...consul_client.secrets_version import check_vault_current
     from ..restore import restore_snapshot, volumes_to_restore
 
@@ -196,12 +199,15 @@ def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, 
         if snapshot != NO_SNAPSHOT:
             path = Path(snapshot).expanduser()
             content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, managers, secrets, snapshot)
-            old = snapshots.open_snapshot(secrets, content, snapshot)
+            old = snapshots.open_own_snapshot(secrets, content, snapshot)
         _show_restore_plan(cluster, managers, old, snapshot)
         confirm_by_name(f"Restore cluster {cluster.name}?", cluster.name, yes)
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}"):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
         print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
+        for problem in ownership_problems(cluster, read_ownership(managers)):
+            print_message(f"warning: {problem.line}")
+            print_message("hint: unless this is a rehearsal, finish the recovery with inv takeover")
         missing = volumes_to_restore(fleet, managers)
         _wait_for_recovery(fleet, managers, services=not missing)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
@@ -210,8 +216,32 @@ def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, 
     print_message("next: inv plan shows differences from services.yml, and inv deploy --hosts all applies them")
 
 
+@command()
+def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+    """Let a recovered cluster write backups and DNS records in place of the original. Do not run it in a rehearsal."""
+    cluster = load_inventory(inventory_)
+    with _connect_managers(cluster) as (_, managers, secrets):
+        current = read_ownership(managers)
+        if current.is_owner:
+            print_message(f"nothing changed: {cluster.name} already owns its repositories and DNS records")
+            return
+        duties = ", ".join(owner_duties(cluster)) or "any backups and DNS updates that you configure"
+        print_message(f"{cluster.name}: {current.describe()}")
+        print_message(f"  managers  {', '.join(host.ssh for host in cluster.hosts_with_role('manager'))}")
+        print_message(f"  start     {duties}")
+        print_message("  stop      the same in any other copy of this cluster")
+        print_message("warning: these hosts and their data replace production; never do this in a rehearsal")
+        confirm_by_name(f"Take over as cluster {cluster.name}?", cluster.name, yes)
+        generation = max(int(time.time()), current.generation + 1)
+        owner = Ownership(cluster=cluster_fingerprint(secrets), state=OwnershipState.OWNER, generation=generation)
+        with lock.cluster_lock(managers, "takeover"):
+            write_ownership(managers, owner)
+    print_message(f"{cluster.name} has taken over; keep the old hosts off")
+    print_message("next: inv status")
+
+
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:
-    """Print what the restore will change. Raises RefusedError if the snapshot belongs to another cluster."""
+    """Print what the restore will change."""
     from ...consul_client.snapshot_format import parse_snapshot
     from ..restore_plan import describe_restore_changes, summarize_snapshot
 
@@ -220,10 +250,6 @@ def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot |
         print_message("no snapshot: the managers will recover the state from what the workers are running")
     else:
         summary = summarize_snapshot(old)
-        if summary.cluster and StateDirectory(cluster.state).cluster_id not in summary.cluster:
-            raise RefusedError(
-                Refusal.OTHER_CLUSTER, f"{name} belongs to another cluster, not {cluster.name}", "inv snapshot.list"
-            )
         taken = (
             f"{format_local_time(summary.at, '%Y-%m-%d %H:%M')} ({_format_age(time.time() - summary.at)} ago)"
             if summary.at

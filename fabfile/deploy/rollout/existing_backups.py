@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import CONSUL, FailureReason
+from nexus_agents.protocol.ownership import OwnershipState
 
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_local_time
@@ -18,6 +19,7 @@ from ...config.model.backups import backup_policies
 from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY, Services
 from ...consul_client.api import Consul, query_first_server
+from ...consul_client.ownership import read_ownership, write_ownership
 from ...consul_client.published_hosts import read_published_hosts
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
@@ -58,6 +60,9 @@ def guard_existing_backups(
         elif found.errors:
             notice(f"warning: cannot check whether the new volume {volume} has backups: {_describe(found.errors)}")
     if state.backups:
+        # Secrets that were exported before the first deploy have no token, so they appeared to be those of a new cluster.
+        if not (ownership := read_ownership(servers)).generation:
+            write_ownership(servers, replace(ownership, state=OwnershipState.RECOVERED))
         hold_empty_directories(PlacementStore(servers), workers, policies)
     check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
 

@@ -135,6 +135,14 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.RESTORE_INCOMPLETE,
     ),
     Check(
+        "takeover",
+        "the cluster owns its backup repositories and DNS records",
+        Severity.BROKEN,
+        "{what}",
+        "only if these hosts are to replace production: inv takeover\ndocs/runbook/whole-cluster-lost.md",
+        kind=ProblemKind.NOT_OWNER,
+    ),
+    Check(
         "scheduled backup",
         "no volume's backup has failed or is overdue",
         Severity.BROKEN,

@@ -114,7 +114,9 @@ class Evaluator:
         ]
         operations = [{"Verb": "delete", "Key": key} for key in (*stale_keys, *outbox.expired_keys(messages, at))[:20]]
         if due := due_notification(incidents, is_muted, sent, self._settings["repeat"], at):
-            message = replace(format_message(self._settings["cluster"], due, self._host, at), id=uuid.uuid4().hex[:12])
+            ownership = cluster.values.ownership()  # all copies of a cluster notify the same channels
+            name = self._settings["cluster"] + ("" if ownership.is_owner else f" ({ownership.state})")
+            message = replace(format_message(name, due, self._host, at), id=uuid.uuid4().hex[:12])
             queued = outbox.new_message(message, list(self._settings["channels"]), self._host, at)
             operations.append(set_operation(f"{keys.ALERT_OUTBOX}{at:.0f}-{message.id}", to_data(queued)))
             incidents = mark_notified(incidents, due, at)
@@ -194,6 +196,7 @@ class Evaluator:
         if (
             not self._settings["heartbeat"]
             or not cluster.primary
+            or not cluster.values.ownership().is_owner  # its pings would hide the owner's outage
             or stuck
             or now() - self._heartbeat_at < HEARTBEAT_INTERVAL
         ):

@@ -142,7 +142,9 @@ def dns_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
     if not ("dns" in rules and cluster.desired.services and hosts and any(h.public_addresses for h in hosts.hosts.values())):
         return
     status = cluster.values.get(DnsStatus, keys.DNS_STATUS)
-    if status is None or (cluster.primary and status.epoch != cluster.primary.epoch):
+    if not (ownership := cluster.values.ownership()).is_owner:
+        reasons = [ownership.describe()]
+    elif status is None or (cluster.primary and status.epoch != cluster.primary.epoch):
         reasons = ["nexus-records on the primary does not report"]
     else:
         reasons = [f"{name}: {d.describe_problem(name)}" for name, d in sorted(status.domains.items()) if not d.state.is_ok]

@@ -24,6 +24,7 @@ from ..protocol.backups import INCOMPLETE_TAG, Credentials, FailureReason, Snaps
 from ..protocol.codec import ProtocolError, parse_json, try_from_data
 from .confinement import make_confine_hook
 from .errors import BackupError
+from .write_gate import is_read_only, require_ownership
 
 BINARY = "/usr/local/lib/nexus/restic"
 CACHE_DIR = "/var/cache/nexus-restic"
@@ -98,6 +99,7 @@ class Restic:
         limit_kib: int | None = None,
     ) -> None:
         self.destination = credentials.destination
+        self._may_write = False
         self._environment = {**_ENVIRONMENT, **credentials.environment()}
         self._argv = [str(binary), "--stuck-request-timeout=1m"]
         self._argv += [f"--cache-dir={cache_dir}"] if cache_dir else ["--no-cache"]
@@ -200,6 +202,9 @@ class Restic:
             on_message: Receives each JSON object on stdout or stderr, also if the command then fails.
         """
         cwd, confine = (source.parent, make_confine_hook(source)) if source else (cwd, None)
+        if not (self._may_write or is_read_only(args)):
+            require_ownership()
+            self._may_write = True  # an upload that has started does not depend on Consul
         argv, output = [*self._argv, *args], _Output(on_progress, max_retry_delay)
         try:
             process = subprocess.Popen(

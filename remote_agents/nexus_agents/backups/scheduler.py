@@ -50,6 +50,8 @@ class Scheduler:
 
     def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str]]:
         """Return the verb and the volume of each run. `now` is monotonic."""
+        if not values.ownership().is_owner:
+            return []
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
         policies = (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes
         running = {volume for volume in policies if self._source(volume).is_backup_running()}
@@ -92,7 +94,8 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the agent until it is stopped."""
     host, consul, values = settings["host"], Consul(token), KvSnapshot()
     scheduler = Scheduler(host)
-    prefixes = keys.BACKUP_POLICIES, keys.VOLUMES, keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
+    own = keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
+    prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, *own
     notify("READY=1")
     while True:
         try:

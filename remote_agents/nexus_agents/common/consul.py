@@ -24,6 +24,7 @@ from ..protocol import keys
 from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.leadership import PrimaryLock
 from ..protocol.monitoring import ConsulAccess
+from ..protocol.ownership import ORIGINAL, Ownership
 from .runtime import Lock, format_utc, now, wall_time
 from .unix_http import UnixConnection
 
@@ -302,6 +303,10 @@ class KvSnapshot:
         """Return the primary's lock if a session holds it."""
         is_held = self._entries.get(keys.PRIMARY_LOCK, {}).get("Session")
         return self.get(PrimaryLock, keys.PRIMARY_LOCK) if is_held else None
+
+    def ownership(self) -> Ownership:
+        """Return the cluster's ownership. The read must have included `keys.OWNERSHIP`."""
+        return self.get(Ownership, keys.OWNERSHIP) or ORIGINAL
 
     def _decode(self, build: Callable[[Any, object], Any], value_type: type, key: str) -> Any:
         if key not in self._entries:

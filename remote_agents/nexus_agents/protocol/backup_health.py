@@ -8,7 +8,7 @@ if every backup agent is dead. Times are Unix seconds. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol, TypeVar
 
 from . import keys
@@ -27,6 +27,7 @@ from .backups import (
     SnapshotInfo,
 )
 from .codec import StrEnum
+from .ownership import Ownership
 from .timing import format_duration
 from .volumes import VolumePlacement
 
@@ -261,7 +262,11 @@ def _consul_uploads(read: MessageReader, destination: str, since: float, now: fl
 
 
 def _status(read: MessageReader, volume: str, destination: str) -> RepositoryStatus:
-    return read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+    status = read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
+    if (ownership := read(Ownership, keys.OWNERSHIP)) and not ownership.is_owner:
+        failure = Failure(reason=FailureReason.NOT_OWNER, detail=f"{ownership.describe()}; see nexus takeover")
+        return replace(status, failure=failure)
+    return status
 
 
 def _max_age(interval: float, min_grace: float) -> float:

@@ -251,6 +251,7 @@ class FailureReason(StrEnum):
     DAMAGED = "damaged"
     LOST = "lost"  # snapshots have disappeared from the repository
     NO_KEY = "no-key"  # no manager granted the credentials
+    NOT_OWNER = "not-owner"  # see `ownership`
     DUMP_FAILED = "dump-failed"
     INCOMPLETE = "incomplete"  # some files were unreadable
     INTERRUPTED = "interrupted"

@@ -12,6 +12,7 @@ EPOCH = "nexus/epoch"  # an integer that each election increases
 HEARTBEAT = "nexus/beat"  # leadership.Heartbeat
 PROMOTION = "nexus/promote"  # leadership.PromotionRequest
 EVENTS = "nexus/events/"  # leadership.Event
+OWNERSHIP = "nexus/ownership"  # ownership.Ownership
 
 DESIRED = "nexus/wanted/"
 DESIRED_SERVICES = "nexus/wanted/services"  # spec.DesiredServices
@@ -60,7 +61,7 @@ DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
 REPOSITORY_REQUESTS = "nexus/backups/requests/"  # backups.RepositoryRequest
 PENDING_RESTORES = "nexus/restores/"  # restores.PendingRestore
 REPOSITORY_LEDGERS = "nexus/ledgers/"  # used only by the backup manager; too large for the readers of BACKUPS
-BACKUP_HEALTH_INPUTS = (BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
+BACKUP_HEALTH_INPUTS = (OWNERSHIP, BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_STATUS, DRILL_RECORDS)
 
 DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 

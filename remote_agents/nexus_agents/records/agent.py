@@ -77,7 +77,7 @@ class Term:
     """The agent's work during one leadership term. It continues from the previous term's status."""
 
     def __init__(self, settings: AgentSettings, store: Store, state: ClusterState, clock: Callable[[], float]) -> None:
-        self.lock = state.lock
+        self.lock, self.fencing_epoch = state.lock, state.fencing_epoch
         self._dns, self._store, self._clock = settings.dns, store, clock
         self._written = state.status or DnsStatus(host=self.lock.host, epoch=self.lock.epoch, at=0)
         self._rewrite_at = 0.0
@@ -143,7 +143,7 @@ class Term:
                 self._domains[name] = outcome
 
     def _create_publisher(self) -> Publisher:
-        epoch, is_primary = self.lock.epoch, partial(self._store.holds, self.lock)
+        epoch, is_primary = self.fencing_epoch, partial(self._store.holds, self.lock)
         if self._dns.provider is DnsProvider.HOOK:
             return HookPublisher(self._dns, epoch=epoch, is_primary=is_primary, clock=self._clock)
         return ZonePublisher(self._dns, _client_factory(self._dns), epoch=epoch, is_primary=is_primary, clock=self._clock)
@@ -186,7 +186,11 @@ class RecordsAgent:
                 self._state, self._fetch_at = self._store.fetch(), self._clock() + REFRESH_INTERVAL
             if self._state is None:
                 return
-            if self._term is None or self._term.lock != self._state.lock:
+            if (
+                self._term is None
+                or self._term.lock != self._state.lock
+                or self._term.fencing_epoch != self._state.fencing_epoch
+            ):
                 log(f"Managing DNS records in epoch {self._state.lock.epoch}")
                 self._term = Term(self._settings, self._store, self._state, self._clock)
             self._term.reconcile(self._state)

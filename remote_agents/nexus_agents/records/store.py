@@ -14,7 +14,7 @@ from ..protocol.network import ClusterHost, DesiredHosts
 from ..protocol.routes import RouteTable
 
 _CHECKS = "/v1/health/state/any"
-_INPUT_KEYS = (keys.PRIMARY_LOCK, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS)
+_INPUT_KEYS = (keys.PRIMARY_LOCK, keys.OWNERSHIP, keys.DESIRED_HOSTS, keys.ROUTES, keys.HOST_REQUESTS)
 WATCHED_PATHS = (_CHECKS, *(f"/v1/kv/{key}{'?recurse' if key.endswith('/') else ''}" for key in _INPUT_KEYS))
 
 
@@ -23,6 +23,7 @@ class ClusterState:
     """What the agent on the primary's host acts on."""
 
     lock: PrimaryLock
+    fencing_epoch: int  # see `Ownership.fencing_epoch`
     balancers: Mapping[str, ClusterHost]  # only those with a public address
     alive: frozenset[str]  # the hosts that pass Consul's gossip check
     drained: frozenset[str]
@@ -38,15 +39,16 @@ class Store:
         self._snapshot = KvSnapshot()
 
     def fetch(self) -> ClusterState | None:
-        """Return the state, or None if this host is not the primary. Raises ConsulError."""
+        """Return the state, or None if this host is not the primary or the cluster is not the owner. Raises ConsulError."""
         self._snapshot = snapshot = self._read(*_INPUT_KEYS, keys.DNS_STATUS)
         lock, desired = snapshot.primary(), snapshot.get(DesiredHosts, keys.DESIRED_HOSTS)
-        if lock is None or lock.host != self._host:
+        if lock is None or lock.host != self._host or not snapshot.ownership().is_owner:
             return None
         checks = self._consul.get(f"{_CHECKS}?consistent")[1] or ()
         hosts = desired.hosts if desired else {}
         return ClusterState(
             lock=lock,
+            fencing_epoch=snapshot.ownership().fencing_epoch(lock.epoch),
             balancers={name: host for name, host in hosts.items() if "loadbalancer" in host.roles and host.public_addresses},
             alive=frozenset(c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"),
             drained=frozenset(name for name in hosts if keys.drain_key(name) in snapshot),

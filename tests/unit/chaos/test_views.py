@@ -58,6 +58,7 @@ def test_plan_lists_every_operator_command() -> None:
         ("first", "inv snapshot.save FILE"),
         ("runs", "inv deploy --hosts all --yes"),
         ("runs", "inv snapshot.restore FILE --yes"),
+        ("runs", "inv takeover --yes"),
         ("runs", "inv deploy --hosts all --yes"),
     ]
     assert plan_json(drill_plan)["commands"] == [text for _, text in lines]

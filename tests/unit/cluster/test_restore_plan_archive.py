@@ -9,7 +9,6 @@ from fabfile.cluster.restore_plan import build_restore_archive, describe_restore
 from fabfile.consul_client.snapshot_format import (
     INDEX,
     KEY,
-    NODE,
     POLICY,
     SESSION,
     TOKEN,
@@ -115,22 +114,19 @@ def test_policies_are_also_matched_by_name() -> None:
     ] == [b"3"]
 
 
-def test_summary_has_cluster_time_epoch_and_services() -> None:
+def test_summary_has_time_epoch_and_services() -> None:
     """The time is that of the newest worker report."""
-    node = SnapshotRecord(NODE, {"Node": b"m1", "NodeMeta": {"nexus_cluster": b"id1"}}, b"")
     desired = json.dumps({"services": {"web": to_data(make_spec("web", revision="r1"))}}).encode()
     summary = summarize_snapshot(
         snapshot(
             9,
-            node,
             key(keys.DESIRED_SERVICES, desired),
             key(keys.EPOCH, b"4"),
             key("mine", b""),
             key(keys.report_key("w1"), b'{"at": 100.5, "epoch": 3}'),
         )
     )
-    assert (summary.cluster, summary.at, summary.epoch, summary.services, summary.keys) == (
-        {"id1"},
+    assert (summary.at, summary.epoch, summary.services, summary.keys) == (
         100.5,
         4,
         {"web": "r1"},

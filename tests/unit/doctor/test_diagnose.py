@@ -551,6 +551,7 @@ def test_check_reports_problem_with_severity_and_text(
 def test_every_check_has_a_test_case() -> None:
     """A new check needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {"any host", "job"}  # these have their own tests below
+    covered |= {"takeover"}  # in tests/unit/health/test_backups.py
     covered |= {"capacity", "failover capacity", "overcommitted"}  # in tests/unit/health/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 

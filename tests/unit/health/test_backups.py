@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.config.model.cluster import BackupDestination
 from fabfile.doctor.diagnose import diagnose
 from fabfile.doctor.model import Diagnostics
 from fabfile.health.backups import backup_rows
@@ -26,6 +27,7 @@ from nexus_agents.protocol.backups import (
     FindingKind,
     RepositoryStatus,
 )
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import (
@@ -79,6 +81,18 @@ def test_status_doctor_and_alerts_agree(case: str) -> None:
     assert (report["backups"]["volumes"]["data"]["state"], report["healthy"]) == (state, not is_problem)
     assert [finding.check for finding in diagnose(diagnostics(values)).problems] == ["scheduled backup"] * is_problem
     assert list(alerts(values)) == ["backup:data:nearby"] * is_problem
+
+
+@pytest.mark.parametrize("state", [OwnershipState.RECOVERED, OwnershipState.SUPERSEDED])
+def test_a_cluster_that_is_not_the_owner_reports_one_problem(state: OwnershipState) -> None:
+    ownership = Ownership(state=state)
+    values = backup_values(NOW) | {keys.OWNERSHIP: ownership}
+    found = diagnostics(values)
+    consul = replace(found.health.consul, services_health=replace(found.health.consul.services_health, ownership=ownership))
+    cluster = replace(found.health.cluster, backups={"nearby": BackupDestination(host="m1")})
+    found = replace(found, health=replace(found.health, cluster=cluster, consul=consul))
+    assert [finding.check for finding in diagnose(found).problems] == ["takeover"]
+    assert "takeover" in alerts(values)["backup:data:nearby"].text
 
 
 def test_everything_becomes_overdue_when_no_agent_writes() -> None:

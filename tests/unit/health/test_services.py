@@ -119,6 +119,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.NETWORK_TABLE,
         keys.confirmation_key("w1", "router"),
         keys.DNS_STATUS,
+        keys.OWNERSHIP,
         keys.ADDRESS_LEDGER,
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]

@@ -26,6 +26,7 @@ from .integrity import Jobs
 from .key_service import KeyServer
 from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, RepositoryCheck
 from .store import WATCHED_PATHS, State, Store
+from .takeovers import TakeoverCheck
 
 # All in seconds.
 CONSUL_TIMEOUT = 10.0
@@ -70,9 +71,11 @@ class DestinationLoop:
         keyring: Keyring,
         settings: ManagerSettings,
         clock: Callable[[], float] = wall_time,
+        takeovers: TakeoverCheck | None = None,
     ) -> None:
         self.wake = Event()
         self.jobs = Jobs(self.wake.set)
+        self._takeovers = takeovers
         self._store, self._name = Store(consul, settings.host), name
         self._keyring, self._settings, self._clock = keyring, settings, clock
         self._checks: dict[str, _LastCheck] = {}
@@ -107,6 +110,8 @@ class DestinationLoop:
 
     def step(self) -> bool:
         """Check one repository, or return False if none is due or this host is not the primary. Raises ConsulError."""
+        if self._takeovers:
+            self._takeovers.refresh([self._name])
         state = self._store.fetch()
         if state is None or (volume := self.next_due(state)) is None:
             return False
@@ -134,7 +139,7 @@ class DestinationLoop:
 
     def _trigger(self, state: State, volume: str) -> object:
         """Return a value whose change calls for a check."""
-        common = state.values.primary(), state.request(volume, self._name)
+        common = state.values.primary(), state.values.ownership(), state.request(volume, self._name)
         if volume == CONSUL:
             return common, consul_snapshots.fingerprint(state)
         failed_drill = state.drill_record(volume).failed.get(self._name)
@@ -162,10 +167,13 @@ def main(data: Mapping[str, Any], token: str | None) -> int:
     settings = from_data(ManagerSettings, data)
     secrets = decode(ManagerSecrets, Path(settings.secrets).read_bytes())
     consul = Consul(token, settings.consul, CONSUL_TIMEOUT)
-    server = KeyServer(settings.address, settings.port, consul, secrets)
+    buckets = [name for name, destination in secrets.keyring.destinations.items() if destination.s3]
+    takeovers = TakeoverCheck(consul, secrets.keyring, settings, shared=buckets)
+    server = KeyServer(settings.address, settings.port, consul, secrets, takeovers)
     Thread(target=server.serve_forever, args=(None,), daemon=True).start()
     loops = [
-        DestinationLoop(consul, name, keyring=secrets.keyring, settings=settings) for name in secrets.keyring.destinations
+        DestinationLoop(consul, name, keyring=secrets.keyring, settings=settings, takeovers=takeovers)
+        for name in secrets.keyring.destinations
     ]
     for loop in loops:
         Thread(target=loop.run, daemon=True).start()

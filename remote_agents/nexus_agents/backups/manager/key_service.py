@@ -22,6 +22,7 @@ from ...protocol.volumes import VOLUME_NAME
 from ..key_client import KeyRefused
 from ..tcp_server import LimitedServer
 from .store import State, read_values
+from .takeovers import TakeoverCheck
 
 MAX_CONNECTIONS = 8  # per client address, so that one host cannot lock out the others
 _IP_FREEBIND = 15  # from linux/in.h
@@ -29,6 +30,8 @@ _IP_FREEBIND = 15  # from linux/in.h
 
 def granted_destinations(state: State, host: str, volume: str, now: float) -> tuple[str, ...]:
     """Return the destinations in which `host` may open the volume's repository. Raises KeyRefused if there are none."""
+    if not (ownership := state.values.ownership()).is_owner:
+        raise KeyRefused(ownership.describe())
     policy = state.policies.volumes.get(volume)
     if policy is None:
         raise KeyRefused(f"volume {volume} has no backup policy")
@@ -43,8 +46,8 @@ def granted_destinations(state: State, host: str, volume: str, now: float) -> tu
 class KeyServer(LimitedServer):
     """The key service. Creating it raises OSError if the port is in use."""
 
-    def __init__(self, address: str, port: int, consul: Consul, secrets: ManagerSecrets) -> None:
-        self._consul, self._secrets = consul, secrets
+    def __init__(self, address: str, port: int, consul: Consul, secrets: ManagerSecrets, takeovers: TakeoverCheck) -> None:
+        self._consul, self._secrets, self._takeovers = consul, secrets, takeovers
         super().__init__((address, port), _Handler, MAX_CONNECTIONS)
 
     def server_bind(self) -> None:
@@ -60,9 +63,10 @@ class KeyServer(LimitedServer):
             return HTTPStatus.UNAUTHORIZED, "unknown token; run inv deploy --hosts all"
         if not VOLUME_NAME.fullmatch(volume):
             return HTTPStatus.FORBIDDEN, "invalid volume name"
+        self._takeovers.refresh(self._secrets.keyring.destinations)
         inputs = (keys.BACKUP_POLICIES, keys.DESIRED_HOSTS, keys.volume_key(volume), keys.drill_assignments_prefix(host))
         try:
-            state = State(read_values(self._consul.clone(), *inputs))
+            state = State(read_values(self._consul.clone(), keys.OWNERSHIP, *inputs))
             if host not in state.hosts or state.hosts[host].address != address:
                 raise KeyRefused(f"{address} is not the mesh address of {host}")
             destinations = granted_destinations(state, host, volume, wall_time())

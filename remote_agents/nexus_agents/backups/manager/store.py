@@ -22,7 +22,7 @@ from ...protocol.spec import DesiredServices, ServiceSpec
 from ...protocol.volumes import VolumePlacement
 from .retention import Ledger
 
-_WATCHED = (keys.PRIMARY_LOCK, keys.DESIRED, keys.VOLUMES, keys.BACKUPS)
+_WATCHED = (keys.PRIMARY_LOCK, keys.OWNERSHIP, keys.DESIRED, keys.VOLUMES, keys.BACKUPS)
 _INPUTS = (*_WATCHED, keys.ASSIGNMENTS, keys.HOST_REQUESTS, keys.STALE_REPORTS, keys.DRILL_HOLD)
 WATCHED_PATHS = tuple(f"/v1/kv/{key}?keys" for key in _WATCHED)
 
@@ -85,11 +85,13 @@ class Store:
         self._values = KvSnapshot()
 
     def fetch(self) -> State | None:
-        """Return the state, or None if this host is not the primary or there are no readable policies."""
+        """Return the state, or None unless this host is the primary, the cluster is the owner and it has policies."""
         lock = read_values(self._consul, keys.PRIMARY_LOCK).primary()
         if lock is None or lock.host != self._host:
             return None
         self.lock, self._values = lock, read_values(self._consul, *_INPUTS, previous=self._values)
+        if not self._values.ownership().is_owner:
+            return None
         return State(self._values) if self._values.get(BackupPolicies, keys.BACKUP_POLICIES) else None
 
     def alive_hosts(self) -> set[str]:

@@ -21,6 +21,7 @@ from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.monitoring import DriftReport
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.sim.consul_model.backends import RealConsul
@@ -300,6 +301,17 @@ def test_heartbeat_is_sent_while_there_is_a_primary(cluster: Cluster) -> None:
     dispatcher.update(cluster.entries())
     dispatcher.tick()
     assert [path for path, _, _ in cluster.receiver.requests] == ["/ping"]
+
+
+def test_recovered_cluster_labels_its_alerts_and_sends_no_heartbeat(cluster: Cluster) -> None:
+    cluster.put(keys.OWNERSHIP, Ownership(state=OwnershipState.RECOVERED))
+    cluster.api.transact([{"Verb": "delete", "Key": keys.ALERT_HEARTBEAT}])
+    cluster.evaluators["m1"] = Evaluator(cluster.api.clone(), cluster.settings("m1"), ["m1"])
+    cluster.put(keys.ALERT_STATE, replace(cluster.state(), once_ready=("web",)))
+    cluster.put(keys.DESIRED_SERVICES, DesiredServices(services={"web": make_spec()}))
+    cluster.clock.until(cluster.messages, lambda: cluster.tick("m1"))
+    assert "(recovered)" in str(cluster.messages())
+    assert keys.ALERT_HEARTBEAT not in [entry["Key"] for entry in cluster.entries()]
 
 
 def test_failed_drill_alert_is_dropped_when_no_longer_scheduled(cluster: Cluster) -> None:

@@ -19,6 +19,7 @@ from nexus_agents.protocol.dns import BalancerState, DnsProvider, DnsStatus, Rec
 from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.ownership import ORIGINAL, Ownership, OwnershipState
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.records.agent import AgentSettings, RecordsAgent
 from nexus_agents.records.selection import FAILURE_GRACE, RECOVERY_TIME
@@ -120,6 +121,22 @@ def test_records_follow_health_and_are_never_empty(cluster: Cluster) -> None:
     cluster.start_caddy("b1", APP)
     assert cluster.run() == [ONE]
     assert cluster.status.domains[APP].state is RecordState.SYNCED
+
+
+def test_only_the_newest_owner_changes_records(cluster: Cluster) -> None:
+    cluster.elect("m1", 500)
+    assert cluster.run() == [ONE, TWO]
+    cluster.put(keys.OWNERSHIP, Ownership(state=OwnershipState.RECOVERED))
+    cluster.set_gossip("b1", "critical")
+    assert cluster.run(60) == [ONE, TWO]
+    cluster.elect("m1", 2)
+    cluster.put(keys.OWNERSHIP, Ownership(state=OwnershipState.OWNER, generation=1_800_000_000))
+    assert cluster.run() == [TWO]
+
+    cluster.elect("m1", 501)
+    cluster.put(keys.OWNERSHIP, ORIGINAL)
+    cluster.set_gossip("b1", "passing")
+    assert (cluster.run(60), cluster.status.domains[APP].state) == ([TWO], RecordState.FENCED)
 
 
 def test_drained_balancer_is_withdrawn_unless_it_is_the_last(cluster: Cluster) -> None:

@@ -92,6 +92,25 @@ def test_restore_rejects_missing_or_invalid_snapshot(run_cli: RunCli, argument: 
 
 
 @pytest.mark.usefixtures("hosts")
+def test_restore_refuses_another_clusters_unencrypted_snapshot(run_cli: RunCli, consul: RealConsul) -> None:
+    consul.call("PUT", f"/v1/kv/{keys.OWNERSHIP}", {"cluster": "another", "state": "owner"})
+    Path("other.snap").write_bytes(Api(consul).request("GET", "/v1/snapshot", None, {}).body)
+    code, _, err = run_cli("snapshot.restore", "other.snap", "--yes")
+    assert (code, "not a snapshot of this cluster" in err) == (1, True)
+
+
+@pytest.mark.usefixtures("hosts")
+def test_takeover_needs_confirmation_and_outranks_the_last_owner(run_cli: RunCli, consul: RealConsul) -> None:
+    path, future = f"/v1/kv/{keys.OWNERSHIP}", 9_000_000_000
+    consul.call("PUT", path, {"state": "superseded", "generation": future})
+    assert (run_cli("takeover")[0], consul.call("GET", f"{path}?raw")[2]["state"]) == (1, "superseded")
+    for _ in range(2):
+        assert run_cli("takeover", "--yes")[0] == 0
+        stored = consul.call("GET", f"{path}?raw")[2]
+        assert (stored["state"], stored["generation"]) == ("owner", future + 1)
+
+
+@pytest.mark.usefixtures("hosts")
 def test_restore_refuses_outdated_secrets(run_cli: RunCli, consul: RealConsul) -> None:
     """A restore syncs the ACL tokens, which would revoke those of hosts that only another operator knows."""
     assert run_cli("snapshot.save", "now.snap")[0] == 0
