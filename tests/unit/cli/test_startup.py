@@ -48,7 +48,7 @@ def test_each_command_is_found_by_its_own_name() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command_line", ["plan --list", "plan statsu", "--complete -- inv plan host.k", "-h"])
+@pytest.mark.parametrize("command_line", ["plan --list", "statsu", "--complete -- inv host.k", "-h"])
 def test_commands_that_were_not_named_are_still_offered(command_line: str, tmp_path: Path) -> None:
     argv = [sys.executable, "-I", str(RESOURCES_DIR / "tasks.py"), *command_line.split()]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
