@@ -28,6 +28,12 @@ _BUILDKIT_SYNTAX = re.compile(
     re.IGNORECASE,
 )
 
+_HOST_NETWORK = re.compile(r"(ONBUILD\s+)?RUN\s+(--\S+\s+)*--network=(?!(none|default)\s)", re.IGNORECASE)
+# A source that is a URL or a Git address, or that starts with a variable. The last argument is the destination.
+_REMOTE_ADD = re.compile(
+    r"(ONBUILD\s+)?ADD(?!(\s+--\S+)*\s+--checksum=)(?=\s).*[\s,\[](\w+://|git@|\w*\$)[^\s,]*[\s,]+[^\s\]]", re.IGNORECASE
+)
+
 
 @dataclass(frozen=True, slots=True)
 class BuildContext:
@@ -77,6 +83,25 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
     return BuildContext(directory, dockerfile, tuple(names), hashlib.sha256(inputs.encode()).hexdigest())
 
 
+def check_isolation(dockerfile: bytes, tag: str) -> None:
+    """Raise NexusError for an instruction that would use a worker's own network, which the router does not filter.
+
+    The Docker daemon downloads the URLs of ADD, and follows redirects. A checksum ensures that the step gets nothing else.
+    """
+    for line in _instructions(dockerfile):
+        plain = re.sub(r"""["'\\]""", "", line)
+        if _HOST_NETWORK.match(plain):
+            fix = "remove --network"
+        elif _REMOTE_ADD.match(plain):
+            fix = "use COPY for local files, and RUN or ADD --checksum for downloads"
+        else:
+            continue
+        raise NexusError(
+            f"cannot build the image {tag} on a worker: this step could use the host's network\n{sanitize_line(line)}",
+            f"{fix}; or build with Docker on this machine",
+        )
+
+
 def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]:
     for entry in list(os.scandir(root / prefix)):
         name, is_directory = prefix + entry.name, entry.is_dir(follow_symlinks=False)
@@ -88,8 +113,10 @@ def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]
 
 
 def _instructions(dockerfile: bytes) -> list[str]:
-    lines = (line.strip() for line in dockerfile.decode("utf-8-sig", "replace").splitlines())
-    return "\n".join(line for line in lines if line and not line.startswith("#")).replace("\\\n", " ").splitlines()
+    text = dockerfile.decode("utf-8-sig", "replace")
+    escape = "`" if re.match(r"(?i)(\s*#.*=.*\n)*\s*#\s*escape\s*=\s*`", text) else "\\"
+    lines = (line.rstrip() for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#"))
+    return [line.strip() for line in "\n".join(lines).replace(f"{escape}\n", "").split("\n") if line]
 
 
 def _copied_patterns(dockerfile: bytes) -> list[str]:

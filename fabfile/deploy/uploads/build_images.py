@@ -16,7 +16,7 @@ from pathlib import Path
 from nexus_agents.protocol.spec import content_hash
 
 from ...artifacts import docker
-from ...artifacts.build_context import check_context, read_context
+from ...artifacts.build_context import check_context, check_isolation, read_context
 from ...common.errors import NexusError
 from ...common.formatting import Reporter
 from ...config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
@@ -87,14 +87,18 @@ class ImageBuilder:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         directory = check_context(build, self.directory, self.state, reference, self.report)
-        digest = cache(lambda: read_context(build, directory).digest)
+        context = cache(lambda: read_context(build, directory))
         prefix = f"{LOCAL_IMAGE_REGISTRY}/{model.image_repository(reference)}{WORKER_BUILD_TAG}"
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
 
         def defer(arch: str) -> str:
-            name = prefix + content_hash([arch, digest()])[:32]
-            self.deferred[name] = WorkerBuild(settings=build, directory=directory, digest=digest(), arch=arch)
+            name = prefix + content_hash([arch, context().digest])[:32]
+            self.deferred[name] = WorkerBuild(settings=build, directory=directory, digest=context().digest, arch=arch)
             return name
+
+        def leave_to_worker(arch: str) -> str:
+            check_isolation(context().dockerfile, reference)
+            return defer(arch)
 
         builds = {arch: name for arch in architectures if on_workers and (name := defer(arch)) in on_workers}
         pending = set(architectures) - builds.keys()
@@ -106,11 +110,11 @@ class ImageBuilder:
             if not pending:
                 raise
             self.report(f"{service.name}: a worker builds {reference} ({error.message})")
-            return builds | {arch: defer(arch) for arch in pending}
+            return builds | {arch: leave_to_worker(arch) for arch in pending}
         # The classic builder moves the tags of base images to the platform of a build. The native build moves them back.
         for arch in sorted(pending - {native}):
             tag = reference if len(architectures) == 1 else f"{model.image_repository(reference)}:nexus-{arch}"
-            builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or defer(arch)
+            builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or leave_to_worker(arch)
         if native in pending or not pending:
             self.report(f"{service.name}: building {reference}")
             with collapsed_output(f"building {service.name}") as output:

@@ -18,7 +18,8 @@ from .model import DNS_PORT, INTERNAL_DNS_PORT, RouterSettings, Routing, protect
 TABLE = "nexus-router"
 PERMIT_MARK = "0x00100000"  # the host's firewall accepts packets that have this bit
 _BRIDGE, _MESH = '"nexus0"', '"nexus-wg"'
-_DOCKER = '"docker0"'  # containers of release 0.2.0 and those that root starts manually; they count as the host
+_DOCKER = '"docker0"'  # build steps, and containers that root starts manually
+_FILTER_DOCKER = f"iifname {_DOCKER} meta mark & {PERMIT_MARK} == 0 jump from_docker"
 _CLUSTER_DEVICES = f"{{ {_BRIDGE}, {_MESH} }}"
 _TRANSPORT = "meta l4proto { tcp, udp }"
 _LOOPBACK = "127.0.0.0/8"
@@ -106,6 +107,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
         "translate_source": _translate_source(settings, routing),
         "input": _input(settings, routing),
         "from_instance": _from_instance(settings, routing),
+        "from_docker": _from_docker(settings, routing),
         "forward": _forward(settings, routing, owns_forwarding),
         "output": [
             _hook("filter", "output", -10),
@@ -124,6 +126,7 @@ def _validate(settings: RouterSettings) -> Iterator[str]:
     yield f"iifname {_BRIDGE} meta mark set 0"
     yield f"iifname {_CLUSTER_DEVICES} ip daddr {_LOOPBACK} drop"  # route_localnet would let it through
     yield f'iifname != {{ "lo", {_BRIDGE}, {_MESH} }} ip saddr {settings.network} drop'
+    yield f"iifname {_DOCKER} meta nfproto ipv4 fib saddr . iif oif missing drop"
 
 
 def _services(settings: RouterSettings, routing: Routing) -> Iterator[str]:
@@ -181,6 +184,7 @@ def _input(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     yield f"iifname {_BRIDGE} ct state invalid drop"
     yield f"ct status dnat ct original ip daddr {{ {settings.resolver}, {settings.internal_resolver} }} goto permit"
     yield 'iifname "lo" accept'
+    yield _FILTER_DOCKER
     yield f"ip daddr {settings.address} {_TRANSPORT} th dport {{ {DNS_PORT}, {INTERNAL_DNS_PORT} }} goto refuse"
     if external := _external_sources(routing):
         protected = _set(protected_ports(routing.hosts.get(settings.host)))
@@ -215,12 +219,31 @@ def _from_instance(settings: RouterSettings, routing: Routing) -> Iterator[str]:
         yield f"ip daddr {_METADATA} goto refuse"
         hosts = routing.hosts.values()
         if hosts:
-            pairs = (f"{a} . {p}" for h in hosts for a in (h.address, *h.external_addresses) for p in protected_ports(h))
-            yield f"{_TRANSPORT} ip daddr . th dport {_set(pairs)} goto refuse"
+            yield _refuse_protected_ports(routing)
             yield f"ip daddr {_set(host.address for host in hosts)} goto permit"
         yield f"ct status dnat ct original ip daddr != {settings.service_range} goto permit"  # a published port
         yield f'ip daddr != {settings.network} oifname != {_DOCKER} oifname != "br-*" goto permit'
     yield "goto refuse"
+
+
+def _from_docker(settings: RouterSettings, routing: Routing) -> Iterator[str]:
+    """Restrict Docker's default bridge like an instance without networks. BuildKit cannot run a step on another bridge."""
+    yield "ct direction reply return"
+    yield "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } return"
+    yield f"ct status dnat ct original ip daddr != {settings.service_range} return"  # a published port
+    yield f"ip daddr {settings.network} goto refuse"
+    yield f"{_TRANSPORT} th dport 53 return"  # several clouds serve DNS at their metadata address
+    yield "meta nfproto ipv6 goto refuse"
+    yield f"ip daddr {_METADATA} goto refuse"
+    protected = f"{_TRANSPORT} th dport {_set(protected_ports(routing.hosts.get(settings.host)))} goto refuse"
+    yield f"fib daddr type {{ local, broadcast, multicast }} {protected}"
+    yield _refuse_protected_ports(routing) if routing.hosts else protected  # a first deploy builds before it publishes
+
+
+def _refuse_protected_ports(routing: Routing) -> str:
+    hosts = routing.hosts.values()
+    pairs = (f"{a} . {p}" for h in hosts for a in (h.address, *h.external_addresses) for p in protected_ports(h))
+    return f"{_TRANSPORT} ip daddr . th dport {_set(pairs)} goto refuse"
 
 
 def _forward(settings: RouterSettings, routing: Routing, owns_forwarding: bool) -> Iterator[str]:
@@ -234,6 +257,7 @@ def _forward(settings: RouterSettings, routing: Routing, owns_forwarding: bool) 
         yield f"iifname {_MESH} ip daddr {local} goto permit"  # the source's host has applied the networks
     yield f"iifname {_MESH} oifname {_DOCKER} ct status dnat goto permit"
     yield f"iifname {_MESH} goto refuse"
+    yield _FILTER_DOCKER
     yield f"iifname {_DOCKER} ip daddr {_virtual_ranges(settings)} goto refuse"
     yield f"iifname {_DOCKER} oifname {_CLUSTER_DEVICES} goto permit"
     yield f"oifname {_CLUSTER_DEVICES} ct status dnat goto permit"  # a published port

@@ -28,6 +28,20 @@ limits() {
       }'
 }
 
+# Both builders run their steps on Docker's default bridge, which the router filters by its name.
+require_isolation() {
+  if [ "$(docker network inspect --format '{{index .Options "com.docker.network.bridge.name"}}' bridge)" != docker0 ]; then
+    echo "cannot isolate the build: Docker's default bridge is not docker0; remove \"bridge\" from /etc/docker/daemon.json"
+    exit 1
+  fi
+  for _ in $(seq 30); do
+    if nft list chain inet nexus-router from_docker >/dev/null 2>&1; then return 0; fi
+    sleep 1
+  done
+  echo "cannot isolate the build: nexus-router.service has not loaded its rules"
+  exit 1
+}
+
 # Earlier stages and failed builds leave untagged images. Mark them as managed, so that images.sh removes them later.
 finish() {
   for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
@@ -38,7 +52,7 @@ finish() {
 
 main() {
   root=$1 image=$2 arch=$3 DOCKER_BUILDKIT=$4
-  export DOCKER_BUILDKIT
+  export DOCKER_BUILDKIT BUILDX_BUILDER=default   # another builder could have another network
   shift 4
   records_dir=$root/var/lib/nexus-worker/images
   mkdir -p "$records_dir"
@@ -48,6 +62,7 @@ main() {
   trap 'exit 129' HUP INT TERM PIPE
   (umask 022 && tar -xzp --no-same-owner --warning=no-timestamp -C "$work")
   systemctl start docker.service
+  require_isolation
   options=$(limits)
   # shellcheck disable=SC2086 # several options
   docker build --force-rm --iidfile "$work/id" --file "$work/Dockerfile" $options "$@" "$work/context" 2>&1 | tee "$work/log"

@@ -17,7 +17,8 @@ from nexus_agents.protocol import keys
 from tests.e2e.support import attackers
 from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_ROOT, PROBES, WORKER_ROOT, Actor
 from tests.e2e.support.cluster_state import manager_request
-from tests.e2e.support.lab import ROOT, Lab, service_lines
+from tests.e2e.support.instances import instance, service_address
+from tests.e2e.support.lab import ROOT, Lab, eventually, service_lines
 from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_addresses
 from tests.support.alert_receivers import http_receiver
 
@@ -272,3 +273,42 @@ def test_root_on_a_worker_cannot_capture_the_management_token(target: Lab) -> No
     failed = {c: result for c, result in results.items() if result.returncode and c not in ("doctor", "verify")}
     problems += [f"inv {command} failed\n{result.stdout}{result.stderr}" for command, result in failed.items()]
     assert not problems, "\n".join(problems)
+
+
+def test_build_step_has_no_more_access_than_an_instance(target: Lab) -> None:
+    """Both builders run the same probes in a deploy. Root on the worker is the positive control."""
+    lab, file, no_docker = target, target.inventory.with_name("services.yml"), {"DOCKER_HOST": "unix:///nonexistent"}
+    before, context = file.read_text(), file.with_name("build")
+    hosts = (ADDRESS["w1"], ADDRESS["m1"], lab.mesh_address("w1"), lab.mesh_address("m1"))
+    allowed = {"dns", f"{attackers.MIRROR}:80", f"{ADDRESS['lb1']}:80"}
+    forbidden = {
+        f"{attackers.METADATA}:80",
+        *(f"{address}:22" for address in hosts[:3]),
+        *(f"{hosts[3]}:{port}" for port in (8300, 8301)),
+        *(f"{i.address}:{i.port}" for i in (instance(lab, "restricted"), instance(lab, "hanging"))),
+        f"{service_address(lab, 'restricted')}:{attackers.RESTRICTED_PORT}",
+    }
+    probes = attackers.list_reachable((allowed | forbidden) - {"dns"})
+    builders = {"classic": "", "buildkit": "--chmod=755"}
+    context.mkdir()
+    (context / "probes").write_text(probes)
+    for name, option in builders.items():
+        (context / name).write_text(f"FROM {attackers.IMAGE}\nCOPY {option} probes /\nRUN sh /probes >/reached\n")
+    common = {"args": ["sleep", "999"], "labels": {"host": "w1"}}
+    services = {name: {"build": {"context": "build", "dockerfile": name}, **common} for name in builders}
+    try:
+        lab.run("w1", attackers.START_CLOUD)
+        eventually(lambda: set(lab.run("w1", probes).split()) == allowed | forbidden, describe=lambda: lab.run("w1", probes))
+        file.write_text(before + service_lines(services))
+        lab.inv_ok("service.deploy", "--yes", env=no_docker)
+        for name in builders:
+            assert set(lab.run("w1", f"docker exec {instance(lab, name).container} cat /reached").split()) == allowed, name
+        for step in ("RUN --network=host sh /probes", f"ADD http://{attackers.METADATA}/ /x"):
+            (context / "buildkit").write_text(f"FROM {attackers.IMAGE}\n{step}\n")
+            refusal = lab.inv("plan", env=no_docker)
+            assert (refusal.returncode, step in refusal.stderr) == (1, True), refusal.stderr
+    finally:
+        file.write_text(before)
+        shutil.rmtree(context)
+        lab.run("w1", attackers.STOP_CLOUD, check=False)
+        lab.deploy()

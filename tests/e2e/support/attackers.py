@@ -263,3 +263,27 @@ systemctl restart ssh
 """
 TAKE_RECORDING = read_files("/run/recorder/sessions") + "; rm -f /run/recorder/sessions/*"
 REMOVE_RECORDER = "rm -rf /etc/ssh/sshd_config.d/recorder.conf /run/recorder; systemctl restart ssh"
+
+# A cloud's metadata service, DNS server and package mirror, in a namespace on the host. No packet for them leaves the host.
+METADATA, MIRROR = "169.254.169.254", "198.18.201.2"
+START_CLOUD = f"""set -eu
+ip route add unreachable {METADATA} metric 100
+ip netns add cloud
+ip link add cloud up type veth peer name eth0 netns cloud
+ip address add 198.18.201.1/24 dev cloud
+ip -n cloud -batch - <<END
+link set eth0 up
+address add {MIRROR}/24 dev eth0
+address add {METADATA} dev eth0
+END
+ip route add {METADATA} via {MIRROR}
+ip netns exec cloud busybox httpd -h /mnt
+ip netns exec cloud dnsmasq -Rh -C /dev/null --pid-file --address=/mirror.test/{MIRROR}
+"""
+STOP_CLOUD = f"ip netns pids cloud | xargs -r kill; ip link delete cloud; ip netns delete cloud; ip route delete {METADATA}"
+
+
+def list_reachable(targets: Iterable[str]) -> str:
+    """Return a script that prints each ADDRESS:PORT that accepts a connection, and `dns` if the cloud's DNS responds."""
+    lines = [f"curl -sv -m 3 http://{t} 2>&1 | grep -qE '{_CONNECTED}' && echo {t} &" for t in sorted(targets)]
+    return "\n".join([*lines, f"busybox nslookup -type=a mirror.test {METADATA} | grep -qF {MIRROR} && echo dns", "wait"])

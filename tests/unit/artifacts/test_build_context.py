@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.build_context import BuildContext, read_context
+from fabfile.artifacts.build_context import BuildContext, check_isolation, read_context
+from fabfile.common.errors import NexusError
 from fabfile.config.model.image import ImageBuild
 
 FILES = {"a.txt", "src/b.py", "src/b.pyc", "tmp/.keep", "tmp/c"}
@@ -87,3 +88,28 @@ def test_digest_covers_content_modes_and_settings_but_not_times(tmp_path: Path) 
 )
 def test_buildkit_is_used_only_for_its_own_syntax(tmp_path: Path, line: str, expected: bool) -> None:
     assert project(tmp_path, line).needs_buildkit == expected
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "RUN --network=host make",
+        'onbuild run --mount=type=cache,target=/c \\\n# comment\n --net\\\nwork="host" make',
+        "# escape=`\nRUN `\n --network=host make",
+        "ADD http://a.test/x /x",
+        'ADD --chown=1 ["a","https://a.test/x","/x/"]',
+        "ADD git@a.test:x.git /x",
+        "ADD ${URL} /x",
+    ],
+)
+def test_step_that_uses_the_workers_network_is_refused(step: str) -> None:
+    with pytest.raises(NexusError, match="host's network"):
+        check_isolation(step.encode(), "web")
+
+
+def test_isolated_steps_are_accepted() -> None:
+    steps = b"""RUN --network=none echo --network=host
+        RUN curl https://a.test/x -o x
+        ADD --chown=$USER app-$VERSION.tar $HOME
+        ADD --checksum=sha256:00 https://a.test/x /x"""
+    check_isolation(steps, "web")

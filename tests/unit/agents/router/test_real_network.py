@@ -165,6 +165,44 @@ def test_instance_cannot_reach_ssh_consul_or_metadata(cluster: Cluster) -> None:
         assert cluster.instances["app"].is_blocked(address, port)
 
 
+@pytest.fixture
+def build_step(cluster: Cluster) -> Iterator[Machine]:
+    """A container on the default bridge of h1, with IPv6 and Docker's NAT."""
+    with ExitStack() as stack:
+        step = Machine(stack)
+        cluster.h1.run(f"""
+            ip link add docker0 up type bridge; ip address add 198.18.17.1/24 dev docker0
+            ip address add 2001:db8::1/64 dev docker0 nodad
+            ip link add step up master docker0 type veth peer name eth0 netns {step.namespace.pid}
+            nft 'add table ip docker; add chain ip docker out {{ type nat hook postrouting priority 100; }}'
+            nft add rule ip docker out ip saddr 198.18.17.0/24 oifname != docker0 masquerade""")
+        stack.callback(cluster.h1.run, "ip link delete step; ip link delete docker0; nft delete table ip docker")
+        step.run("""
+            ip link set eth0 up; ip address add 198.18.17.2/24 dev eth0; ip route add default via 198.18.17.1
+            ip address add 2001:db8::2/64 dev eth0 nodad""")
+        yield step
+
+
+def test_build_step_reaches_the_internet_dns_and_published_ports(cluster: Cluster, build_step: Machine) -> None:
+    cluster.apply(publishing("web"))
+    assert all(build_step.call(*target) for target in ((INTERNET, 80), (INTERNET, 22), (cluster.h1.external, 7000)))
+    assert build_step.resolve("outside.test", server=(METADATA, 53)) == INTERNET
+
+
+def test_build_step_cannot_reach_the_cluster_or_metadata(cluster: Cluster, build_step: Machine) -> None:
+    hosts = ("198.18.17.1", cluster.h1.address, cluster.h1.external, cluster.h2.address, cluster.h2.external)
+    targets = [(address, 80) for address in (METADATA, WEB, WEB_1, WEB_2, DB)]
+    for address, port in [*targets, (ON_HOST, 53), *((address, port) for address in hosts for port in (22, 8301))]:
+        assert cluster.h1.call(address, port)
+        assert build_step.is_blocked(address, port), (address, port)
+    assert build_step.is_blocked(cluster.h2.address, 8301, UDP)
+    with cluster.h1.open(family=socket.AF_INET6) as server, build_step.open(family=socket.AF_INET6) as client:
+        server.bind(("2001:db8::1", 0))
+        server.listen()
+        with pytest.raises((ConnectionRefusedError, TimeoutError)):
+            client.connect(server.getsockname())
+
+
 def frame(source_mac: int, target_mac: int, source: str, target: str, payload: bytes) -> bytes:
     """Return an Ethernet frame with a datagram for port 80. The MAC addresses are given by their last octet."""
     header = (

@@ -174,7 +174,7 @@ class Cluster:
             f"ip address add {INTERNET} dev lo; ip address add {METADATA} dev lo; echo 1 >/proc/sys/net/ipv4/ip_forward"
         )
         self.outside.start_daemon("dnsmasq", "-kRh", "-C/dev/null", "--pid-file", f"--address=/outside.test/{INTERNET}")
-        self._serve(self.outside, "outside", 80)
+        self._serve(self.outside, "outside", 22, 80)
         self.h1, self.h2 = (RouterHost(stack, number, self.outside, bridge_netfilter) for number in (1, 2))
         self.h1.run(f"ip link add nexus-wg type veth peer name nexus-wg netns {self.h2.namespace.pid}")
         hosts = {"h1": self.h1, "h2": self.h2}
