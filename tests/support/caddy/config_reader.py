@@ -55,7 +55,9 @@ def route_for(configuration: dict[str, Any], domain: str, path: str) -> dict[str
 
 def _matches(match: dict[str, Any], domain: str, path: str) -> bool:
     patterns = match.get("path", ["/*"])
-    return domain in match["host"] and any(path == p or (p.endswith("*") and path.startswith(p[:-1])) for p in patterns)
+    return domain in match.get("host", ()) and any(
+        path == p or (p.endswith("*") and path.startswith(p[:-1])) for p in patterns
+    )
 
 
 def walk(value: Any, key: str = "") -> Iterator[tuple[str, Any]]:

@@ -37,6 +37,7 @@ from .middleware import (
     middleware_handlers,
     redirect_route,
     rejection_routes,
+    tunnel_guard_route,
 )
 from .proxy import (
     Json,
@@ -204,7 +205,7 @@ def _server_config(listen: str, routes: Sequence[Json]) -> Json:
         "read_header_timeout": "10s",
         "idle_timeout": "2m",
         "logs": {"default_logger_name": "nexus"},
-        "routes": list(routes),
+        "routes": [tunnel_guard_route(), *routes],
     }
 
 

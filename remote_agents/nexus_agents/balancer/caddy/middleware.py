@@ -35,6 +35,7 @@ _MAX_PAGE_LENGTH = 1 << 17  # characters
 _TOO_LARGE_TEXT = "The request body is too large.\n"
 _FORBIDDEN_TEXT = "Access from your IP address is not allowed.\n"
 _AMBIGUOUS_PATH_TEXT = "The request path is ambiguous.\n"
+_UNSUPPORTED_TEXT = "The request method or target is not supported.\n"
 _MAINTENANCE_TEXT = "This site is down for maintenance. Try again in a few minutes.\n"
 _MAINTENANCE_RETRY_AFTER = {"Retry-After": ["60"]}
 _HTML_HEADERS = {"Content-Type": ["text/html; charset=utf-8"]}
@@ -94,6 +95,28 @@ def maintenance_route(route: Route) -> Json:
         "match": [route_matcher(route)],
         "handle": [hide_server_header(), *response_headers(route), response],
         "terminal": True,
+    }
+
+
+def tunnel_guard_route() -> Json:
+    """Return the route that ensures that Caddy sees the path of every request that a service receives.
+
+    After an upgrade, Caddy only copies bytes, so a client could send any request as HTTP/2. Servers may ignore `Upgrade`
+    (RFC 9110, section 7.8), and clients then continue with HTTP/1.1. A target such as `x:http://host/admin` has no path
+    for Caddy, which would forward it as `http://host/admin`.
+    """
+    websocket = {"header_regexp": {"Upgrade": {"pattern": "(?i)^websocket$"}}}
+    tunnel = {"method": ["CONNECT"], "not": [{"header": {":protocol": ["websocket"]}}]}  # WebSockets over HTTP/2: RFC 8441
+    no_path = {"vars": {"{http.request.uri.path}": ["", "*"]}}
+    routes = [
+        {"match": [tunnel, no_path], "handle": [text_response(400, _UNSUPPORTED_TEXT)]},
+        {"match": [{"not": [websocket]}], "handle": [{"handler": "headers", "request": {"delete": ["Upgrade"]}}]},
+        # The matcher accepts any one of several headers, and the proxy would forward the first.
+        {"match": [websocket], "handle": [{"handler": "headers", "request": {"set": {"Upgrade": ["websocket"]}}}]},
+    ]
+    return {
+        "match": [{"header": {"Upgrade": ["*"]}}, tunnel, no_path],
+        "handle": [hide_server_header(), {"handler": "subroute", "routes": routes}],
     }
 
 

@@ -49,7 +49,7 @@ def test_each_server_checks_the_marker_first() -> None:
     """The route is not terminal, and it skips upgrade requests."""
     servers = make_config(route(), runtime="/run/nexus-balancer")["apps"]["http"]["servers"]
     for server in servers.values():
-        first = server["routes"][0]
+        _tunnel_guard, first, *_ = server["routes"]
         assert first["match"] == [
             {
                 "file": {"root": "/run/nexus-balancer", "try_files": [f"/{DRAIN_MARKER}"]},
@@ -58,7 +58,7 @@ def test_each_server_checks_the_marker_first() -> None:
         ]
         assert first["handle"] == [{"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}]
         assert "terminal" not in first
-    assert "file" not in str(https_routes(make_config(route()))[0]["match"])
+    assert "file" not in str(https_routes(make_config(route()))[1]["match"])
 
 
 def test_stream_close_delay_is_set_on_all_proxies_or_none() -> None:

@@ -90,7 +90,7 @@ def test_header_value_is_passed_literally(value: str, newer: bool) -> None:
     texts = [
         ops["response"]["set"]["X-Note"][0]
         for ops in handlers(config, "headers")
-        if "X-Note" in ops["response"].get("set", {})
+        if "X-Note" in ops.get("response", {}).get("set", {})
     ]
     looked_up: set[str] = set()
     assert {replace_placeholders(text, newer, looked_up) for text in texts} == {value}
