@@ -8,6 +8,8 @@ from .proxy import RETRY_AFTER, Json, hide_server_header, response_headers, rout
 
 STATIC_LINKS_DIR = "/var/lib/nexus-balancer/static"  # see `static_files`
 _REQUEST_PATH = "{http.request.uri.path}"
+# `file_server` finds a file by the cleaned path, but redirects to the original one, such as `/\other.example?/../docs`.
+_NO_PARENT_SEGMENT: Json = {"expression": '!({http.request.orig_uri.path} + "/").contains("/../")'}
 # The deploy derives a file's mtime from its content. That makes a good ETag, but a meaningless date.
 _STRIP_DATE_HEADERS: Json = {
     "handler": "headers",
@@ -24,7 +26,9 @@ def file_handlers(route: Route, directory: str) -> list[Json]:
     """
     if not route.static_sha256:
         return []
-    return [{"handler": "subroute", "routes": [_version_route(f"{directory}/{route.service}/{slot}") for slot in SLOTS]}]
+    versions = [_version_route(f"{directory}/{route.service}/{slot}") for slot in SLOTS]
+    guarded = {"match": [_NO_PARENT_SEGMENT], "handle": [{"handler": "subroute", "routes": versions}]}
+    return [{"handler": "subroute", "routes": [guarded]}]
 
 
 def _version_route(root: str) -> Json:
@@ -44,7 +48,7 @@ def _trailing_slash_redirect(route: Route) -> list[Json]:
     """Redirect `/docs` to `/docs/`, so that relative links work. Without `strip`, Caddy does this itself."""
     if not (route.strip and route.path):
         return []
-    redirect = text_response(308, "", {"Location": ["{http.request.uri.path}/"]})
+    redirect = text_response(308, "", {"Location": [f"{route.path}/"]})
     return [{"handler": "subroute", "routes": [{"match": [{"path": [route.path]}], "handle": [redirect]}]}]
 
 

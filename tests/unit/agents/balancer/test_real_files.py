@@ -134,6 +134,18 @@ def test_static_files_honor_route_options(host: Host) -> None:
     assert host.request("/").status == 503
 
 
+def test_no_redirect_leaves_the_site(host: Host) -> None:
+    version = host.upload({"index.html": "", "sub/index.html": "", "docs/index.html": "", "docs/x": "", "x": ""})
+    starts = ("//", "///", "/%2f", "/\\", "/%5C", "/%09/", "/./%5c", "/{", "/%255c")
+    ends = ("/..%2f", "/../", "%3f/%2e%2e/", "%23/..%2F", "%3f{/../}/../")
+    prefixes = ["/", "//", "/%2f", "/.//", *(f"{start}other.test{end}" for start in starts for end in ends)]
+    for keys in (SITE, f"{SITE}, path: /docs, strip: true"):
+        host.publish(keys, version)
+        paths = (prefix + name for prefix in prefixes for name in ("docs", "docs/sub", "docs/x/"))
+        locations = {host.request(path).headers.get("Location") for path in paths}
+        assert {"/docs/"} <= locations <= {None, "/docs/", "/docs/sub/", "/docs/x"}
+
+
 def test_conditional_requests_depend_only_on_file_content(host: Host) -> None:
     """Two files with the same size and time have different ETags, and If-Modified-Since is ignored."""
     host.publish(SITE, host.upload({"index.html": "one", "same": "same"}))
