@@ -3,7 +3,8 @@
 Caddy looks for a service's files in a fixed set of symlinks, called slots. A new version therefore needs no reload, which
 would close WebSockets on Caddy 2.6.2. Slot `1` points to the published version. Slots `2` and `3` point to earlier
 versions, for pages that are still open. Slot `last` points to the most recently uploaded version, because a page from
-another load balancer may refer to its files just before this one switches.
+another load balancer may refer to its files just before this one switches. All slots but `1` serve only versioned
+assets, and point to the published version once `RETENTION` has passed.
 """
 
 from __future__ import annotations
@@ -11,6 +12,9 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+
+from ..common.runtime import wall_time
+from ..common.versioned_assets import RETENTION
 
 VERSIONS_DIR = Path("/var/lib/nexus-static")  # contains SERVICE/CHECKSUM, written by scripts/python/install_source.py
 SLOTS = ("1", "2", "3", "last")  # in Caddy's lookup order
@@ -69,11 +73,14 @@ class StaticFiles:
         try:
             available = _newest_first(versions)
             current = tuple(_linked_version(links / slot) for slot in SLOTS)
-            desired = assign_slots(version, current, available)
+            retained = {version, *(current[:-1] if _is_recent(links / SLOTS[0]) else current[:1])}
+            servable = [name for name in available if name in retained or _is_recent(versions / name)]
+            desired = assign_slots(version, current, servable)
             if desired and desired != current:
                 links.mkdir(mode=0o700, parents=True, exist_ok=True)
                 for slot, target in plan_link_updates(current, desired):
-                    _replace_link(links / slot, versions / target)
+                    if _linked_version(links / slot) != target:  # the first link's time is that of the last switch
+                        _replace_link(links / slot, versions / target)
         except OSError:
             return False
         return version in available
@@ -84,6 +91,10 @@ def _newest_first(directory: Path) -> list[str]:
     with os.scandir(directory) as entries:
         times = {entry.name: entry.stat().st_mtime_ns for entry in entries if entry.name[0] != "." and entry.is_dir()}
     return sorted(times, key=lambda name: (-times[name], name))
+
+
+def _is_recent(path: Path) -> bool:
+    return os.path.lexists(path) and abs(wall_time() - path.lstat().st_mtime) < RETENTION
 
 
 def _linked_version(link: Path) -> str:

@@ -14,7 +14,7 @@ from typing import Any
 from ..common.atomic_files import write_atomically
 from ..common.consul import Consul, decode_entry
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Event, now, on_stop_signal, sleep, wall_time
+from ..common.runtime import Event, Thread, now, on_stop_signal, sleep, wall_time
 from ..common.stats import StatsExporter
 from ..common.watch import Watch
 from ..protocol import keys
@@ -26,7 +26,7 @@ from ..protocol.spec import ServiceSpec
 from ..protocol.timing import configured_profile
 from . import network, systemd
 from .drain import Drains
-from .files import staging
+from .files import assets, staging
 from .health.checks import HealthChecks
 from .health.failure_reason import MAX_REASON_LENGTH, FailureReasons
 from .health.publisher import HealthPublisher
@@ -460,5 +460,6 @@ def _keeps_serving(evaluation: Evaluation) -> bool:
 
 def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the worker agent until it is stopped."""
+    Thread(target=assets.expire_periodically, name="assets", daemon=True).start()
     WorkerAgent(settings, Consul(token)).run()
     return 0

@@ -31,7 +31,7 @@ def write_site(lab: Lab, version: str) -> None:
     directory.mkdir(exist_ok=True)
     for old in directory.iterdir():
         old.unlink()
-    for name, content in {"index.html": version, f"{version}.js": "x", ".env": "secret"}.items():
+    for name, content in {"index.html": version, f"{version}.9f3c.js": "x", ".env": "secret"}.items():
         (directory / name).write_text(content)
 
 
@@ -87,7 +87,7 @@ def test_updating_files_needs_no_reload_and_fails_no_request(static_lab: Lab) ->
     before = {name: static_lab.run(name, command) for name, command in probes.items()}
     with (
         KeepAliveClients(LoadTarget(BALANCER, PAGES), 4) as pages,
-        KeepAliveClients(LoadTarget(BALANCER, APP, "/one.js"), 4) as old,
+        KeepAliveClients(LoadTarget(BALANCER, APP, "/one.9f3c.js"), 4) as old,
     ):
         write_site(static_lab, "two")
         static_lab.inv_ok("service.deploy", "--yes")
@@ -96,7 +96,7 @@ def test_updating_files_needs_no_reload_and_fails_no_request(static_lab: Lab) ->
         )
         eventually(lambda: pages.sent > 100)
     assert (pages.failures, old.failures) == ([], [])
-    assert fetch_text(PAGES, "/one.js") == fetch_text(PAGES, "/two.js") == "200 x"
+    assert fetch_text(PAGES, "/one.9f3c.js") == fetch_text(PAGES, "/two.9f3c.js") == "200 x"
     assert {name: static_lab.run(name, command) for name, command in probes.items()} == before
 
 

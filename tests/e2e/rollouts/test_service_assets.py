@@ -13,7 +13,7 @@ from fabfile.lab.compose import container_name
 from tests.e2e.containers.test_containers import is_serving
 from tests.e2e.containers.test_service_images import _DOCKERFILE, index_pages
 from tests.e2e.containers.test_service_images import services_yml as services_yml
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.lab import Lab, eventually, service_hosts
 
 PAGES = LoadTarget("127.0.7.6", "pages.lab.test")
 
@@ -43,7 +43,7 @@ class Browsers:
                 page = get("/")[1].decode().strip()
                 self.pages.append(page)
                 for version in (page, self._first, page):
-                    status, body = get(f"/assets/app-{version}.js")
+                    status, body = get(f"/assets/app-{version}.9f3c.js")
                     if (status, body.decode().strip()) != (200, version):
                         self.missing.append(f"script {version} requested from page {page}: {status}")
             except (OSError, http.client.HTTPException) as error:
@@ -78,13 +78,13 @@ def test_no_asset_is_missing_during_rollout(services_lab: Lab, services_yml: Pat
     def deploy(version: str) -> None:
         for old in assets.iterdir():
             old.unlink()
-        for file in (directory / "www/index.html", assets / f"app-{version}.js", assets / "manifest"):
+        for file in (directory / "www/index.html", assets / f"app-{version}.9f3c.js", assets / "manifest"):
             file.write_text(f"{version}\n")
         services_lab.deploy()
         eventually(lambda: index_pages(services_lab, "pages") == {version})
 
     deploy("one")
-    eventually(lambda: is_serving(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.js")))
+    eventually(lambda: is_serving(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.9f3c.js")))
     with Browsers("one") as browsers:
         eventually(lambda: "one" in browsers.pages, describe=lambda: browsers.missing)
         deploy("two")
@@ -92,3 +92,9 @@ def test_no_asset_is_missing_during_rollout(services_lab: Lab, services_yml: Pat
         eventually(lambda: get("/assets/manifest")[1] == b"two\n")
     assert browsers.missing == []
     assert {*browsers.pages} == {"one", "two"}
+
+    for host in service_hosts(services_lab, "pages"):  # let the retention time pass
+        age = "find /var/lib/nexus-worker/assets/pages -name image -exec touch -r {} -d '-2 hours' {} ';'"
+        services_lab.run(host, f"{age}; systemctl restart nexus-worker")
+    eventually(lambda: all(get("/assets/app-one.9f3c.js")[0] == 404 for _ in range(10)))
+    assert get("/assets/app-two.9f3c.js")[0] == 200

@@ -34,7 +34,7 @@ _RESERVED_MOUNT_PATHS = ("/dev", "/etc/hostname", "/etc/hosts", "/etc/resolv.con
 ASSETS_KEY = Key(
     "assets",
     validate_directory,
-    "a directory of the image, such as `/rails/public/assets`, in which every instance also has the files of "
+    "a directory of the image, such as `/rails/public/assets`, in which every instance also has the hashed files of "
     "recent versions during a rollout; see [the guide](../guides/deploy-image.md)",
     "each instance has only the files of its own image",
     requires=(

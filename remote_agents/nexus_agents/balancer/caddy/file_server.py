@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ...common.versioned_assets import VERSIONED_ASSET
 from ..routes import Route
 from ..static_files import SLOTS
 from .proxy import RETRY_AFTER, Json, hide_server_header, response_headers, route_matcher, text_response
@@ -26,15 +27,16 @@ def file_handlers(route: Route, directory: str) -> list[Json]:
     """
     if not route.static_sha256:
         return []
-    versions = [_version_route(f"{directory}/{route.service}/{slot}") for slot in SLOTS]
+    versions = [_version_route(f"{directory}/{route.service}/{slot}", slot == SLOTS[0]) for slot in SLOTS]
     guarded = {"match": [_NO_PARENT_SEGMENT], "handle": [{"handler": "subroute", "routes": versions}]}
     return [{"handler": "subroute", "routes": [guarded]}]
 
 
-def _version_route(root: str) -> Json:
+def _version_route(root: str, is_published: bool) -> Json:
     file_exists = {"root": root, "try_files": [_REQUEST_PATH, f"{_REQUEST_PATH}/index.html"]}
     server = {"handler": "file_server", "root": root, "index_names": ["index.html"], "pass_thru": True}
-    return {"match": [{"method": ["GET", "HEAD"], "file": file_exists}], "handle": [_STRIP_DATE_HEADERS, server]}
+    names = {} if is_published else {"path_regexp": {"pattern": VERSIONED_ASSET}}
+    return {"match": [{"method": ["GET", "HEAD"], "file": file_exists, **names}], "handle": [_STRIP_DATE_HEADERS, server]}
 
 
 def static_site_route(route: Route, directory: str, before: list[Json]) -> Json:

@@ -4,8 +4,8 @@ Every instance can serve the assets of all recent versions on its host. Each ser
 by `version_key`, which contains:
 
 - `own`: the assets copied from the version's image.
-- `all`: what the version's instances mount. It holds hard links to the files of every version, and a file is never missing
-  or partially written. The version's own files take precedence, so a program always reads its own manifest.
+- `all`: what the version's instances mount. It holds hard links to its own files and to the versioned assets of the
+  others. A file is never missing or partially written.
 - `image`: the image ID. It exists only while `own` is complete.
 
 Symlinks are never followed, because an image can contain any link.
@@ -16,12 +16,14 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import re
 import shutil
 import stat
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path, PurePath
 
+from ...common.versioned_assets import RETENTION, VERSIONED_ASSET
 from ...protocol.spec import ServiceSpec
 
 ASSETS_DIR = "/var/lib/nexus-worker/assets"
@@ -91,14 +93,30 @@ def import_version(
     for old in versions[MAX_VERSIONS:]:
         if not is_used(old.name):
             _remove(old, old)
+    _merge_versions(service_dir, versions)
+    (service_dir / _LATEST).write_text(f"{key} {image_id}", encoding="utf-8")
+
+
+def expire_versions(service_dir: Path, is_used: Callable[[str], bool], now: float) -> None:
+    """Remove the unused earlier versions if the last import was `RETENTION` before the Unix time `now`. Raises OSError."""
+    versions = [version for version in _newest_first(service_dir) if _read_image_id(version)]
+    if not versions or now - (versions[0] / "image").stat().st_mtime < RETENTION:
+        return
+    if expired := [version for version in versions[1:] if not is_used(version.name)]:
+        _merge_versions(service_dir, [version for version in versions if version not in expired])
+        for version in expired:
+            _remove(version, version)
+
+
+def _merge_versions(service_dir: Path, versions: Sequence[Path]) -> None:
     complete = {v: _list_files(v / "own") for v in versions if _read_image_id(v)}
+    shared = {v: {n: path for n, path in files.items() if re.search(VERSIONED_ASSET, n)} for v, files in complete.items()}
     for current in complete:
         _sync_hard_links(
-            _merge_trees([complete[current], *(files for v, files in complete.items() if v != current)]),
+            _merge_trees([complete[current], *(files for v, files in shared.items() if v != current)]),
             current / "all",
             service_dir / ".link",
         )
-    (service_dir / _LATEST).write_text(f"{key} {image_id}", encoding="utf-8")
 
 
 def _read_image_id(version: Path) -> str:

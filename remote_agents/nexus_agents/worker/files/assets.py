@@ -14,13 +14,17 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
+from ...common.notify import log
+from ...common.runtime import sleep, wall_time
 from ...protocol.keys import unit_name
 from ..units.service import UNIT_DIR
 from . import asset_versions
 
 DOCKER = "/usr/bin/docker"
+_EXPIRY_INTERVAL = 60.0  # seconds
 _NOT_FOUND_MESSAGES = ("could not find the file", "no such container:path")  # Docker 23 and later; earlier versions
 
 
@@ -40,14 +44,7 @@ def import_assets(service: str, image: str, directory: str) -> None:
     """Import the image's assets under a per-service lock, because the worker and a deploy may race. Raises OSError."""
     service_dir = Path(asset_versions.ASSETS_DIR, service)
     service_dir.mkdir(parents=True, exist_ok=True)
-
-    def is_used(key: str) -> bool:
-        for unit in (Path(UNIT_DIR, unit_name(service)), *Path(UNIT_DIR).glob(unit_name(f"{service}.*"))):
-            with contextlib.suppress(FileNotFoundError):
-                if key in unit.read_text(encoding="utf-8", errors="replace"):
-                    return True
-        return False
-
+    is_used = partial(_is_used, service)
     with open(service_dir / ".lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         key = asset_versions.version_key(image, directory)
@@ -55,6 +52,27 @@ def import_assets(service: str, image: str, directory: str) -> None:
         asset_versions.import_version(
             service_dir, key, image_id, lambda target: _copy_from_image(service, image, directory, target), is_used
         )
+
+
+def expire_periodically() -> None:
+    """Withdraw the assets of earlier versions. This is a thread of the worker agent, and never returns."""
+    while True:
+        for service_dir in Path(asset_versions.ASSETS_DIR).glob("*"):
+            try:
+                with open(service_dir / ".lock", "w") as lock:
+                    fcntl.flock(lock, fcntl.LOCK_EX)
+                    asset_versions.expire_versions(service_dir, partial(_is_used, service_dir.name), wall_time())
+            except OSError as error:
+                log(f"cannot remove the old assets of {service_dir.name}: {error}")
+        sleep(_EXPIRY_INTERVAL)
+
+
+def _is_used(service: str, key: str) -> bool:
+    for unit in (Path(UNIT_DIR, unit_name(service)), *Path(UNIT_DIR).glob(unit_name(f"{service}.*"))):
+        with contextlib.suppress(FileNotFoundError):
+            if key in unit.read_text(encoding="utf-8", errors="replace"):
+                return True
+    return False
 
 
 def _copy_from_image(service: str, image: str, directory: str, target: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import tarfile
 import time
@@ -161,17 +162,37 @@ def test_conditional_requests_depend_only_on_file_content(host: Host) -> None:
 @pytest.mark.slow_variants
 def test_new_version_needs_no_reload_and_last_three_are_served(host: Host) -> None:
     """Open pages still need old files. An uploaded but unpublished version is searched last."""
-    versions = [host.upload({"index.html": f"{n}", f"{n}.js": f"{n}"}) for n in range(2)]
+    versions = [host.upload({"index.html": f"{n}", f"app-{n}.js": f"{n}"}) for n in range(2)]
     host.publish(SITE, versions[0])
     config_id = host.balancer.publisher._config_id
-    assert [host.request(path).text for path in ("/", "/0.js", "/1.js")] == ["0", "0", "1"]
+    assert [host.request(path).text for path in ("/", "/app-0.js", "/app-1.js")] == ["0", "0", "1"]
     host.publish(SITE, versions[1])
     for n in range(2, 5):
-        versions.append(host.upload({"index.html": f"{n}", f"{n}.js": f"{n}"}))
+        versions.append(host.upload({"index.html": f"{n}", f"app-{n}.js": f"{n}"}))
         host.publish(SITE, versions[n])
         assert host.request("/").text == f"{n}"
-    assert [host.request(f"/{n}.js").status for n in range(5)] == [404, 404, 200, 200, 200]
+    assert [host.request(f"/app-{n}.js").status for n in range(5)] == [404, 404, 200, 200, 200]
     assert host.balancer.publisher._config_id == config_id
+
+
+def test_deleted_files_are_withdrawn_and_versioned_assets_expire(host: Host) -> None:
+    assets = ["app.3f9a1c2e.js", "assets/index-BxKqWmZa.css", "logo-0123456f.png", "hero-Dk3_xQ9a.webp"]
+    others = ["users.csv", "old/index.html", "site-config.js", "scan-20240131.jpg", "a-0123456f.pdf", f"{assets[0]}.map"]
+
+    def served() -> list[str]:
+        return [name for name in assets + others if host.request(f"/{name}").status == 200]
+
+    host.publish(SITE, host.upload(dict.fromkeys(assets + others, "x")))
+    assert served() == assets + others
+    host.publish(SITE, version := host.upload({"index.html": "two"}))
+    assert served() == assets
+    for path in ("/old/", "/users.csv?app-1.js", "/app-1.js/../users.csv", "/users.csv%3fapp-1.js"):
+        assert host.request(path).status == 404
+    for file in (*host.root.glob("var/lib/nexus-static/web/*"), host.root.parent / "links/web/1"):
+        os.utime(file, (1, 1), follow_symlinks=False)
+    for next_version in (version, version, host.upload({"index.html": "three"})):
+        host.publish(SITE, next_version)
+        assert (served(), host.request("/").status) == ([], 200)
 
 
 @pytest.mark.slow
@@ -181,9 +202,9 @@ def test_no_request_fails_while_versions_change(host: Host) -> None:
     A request overlaps at most one switch, as on a host, where the agent pauses between ticks. A request that spans a
     switch and its reversal can miss a file: see `plan_link_updates`.
     """
-    versions = [host.upload({"index.html": f"{n}", f"{n}.js": "x" * 9}) for n in range(2)]
+    versions = [host.upload({"index.html": f"{n}", f"app-{n}.js": "x" * 9}) for n in range(2)]
     host.publish(SITE, versions[0])
-    paths = ("/", "/0.js", "/1.js")
+    paths = ("/", "/app-0.js", "/app-1.js")
     with ThreadPoolExecutor(len(paths)) as pool:
         for n in range(1, 51):
             start = time.monotonic()

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from nexus_agents.__main__ import main
+from nexus_agents.common.versioned_assets import RETENTION
 from nexus_agents.worker.files import asset_versions, assets
 from nexus_agents.worker.images import pulls
 from nexus_agents.worker.images.pulls import Pull, render_pull_unit
@@ -66,10 +68,10 @@ def store(tmp_path: Path) -> AssetStore:
 @pytest.mark.linux
 def test_each_version_has_files_of_all_versions(store: AssetStore) -> None:
     """Files of later versions are added to the existing directory, because it is mounted."""
-    store.add_version("a", app_1="old", css__app_1="old")
+    store.add_version("a", app_1_js="old", css__app_1_js="old")
     mounted = (store.directory / "a/all").stat().st_ino
-    store.add_version("b", app_2="new", css__app_2="new")
-    both = {"app.1": "old", "app.2": "new", "css/app.1": "old", "css/app.2": "new"}
+    store.add_version("b", app_2_js="new", css__app_2_js="new")
+    both = {"app.1.js": "old", "app.2.js": "new", "css/app.1.js": "old", "css/app.2.js": "new"}
     assert store.visible_files("a") == store.visible_files("b") == both
     assert (store.directory / "a/all").stat().st_ino == mounted
 
@@ -77,11 +79,11 @@ def test_each_version_has_files_of_all_versions(store: AssetStore) -> None:
 @pytest.mark.linux
 def test_own_file_wins_on_name_conflict(store: AssetStore) -> None:
     """For example, another version's manifest would break the program that reads it."""
-    store.add_version("a", manifest="a", only="a")
+    store.add_version("a", manifest="a", only_1_js="a")
     store.add_version("b", manifest="b")
-    store.add_version("a", manifest="a", only="a")
-    assert store.visible_files("a") == {"manifest": "a", "only": "a"}
-    assert store.visible_files("b") == {"manifest": "b", "only": "a"}
+    store.add_version("a", manifest="a", only_1_js="a")
+    assert store.visible_files("a") == {"manifest": "a", "only.1.js": "a"}
+    assert store.visible_files("b") == {"manifest": "b", "only.1.js": "a"}
 
 
 @pytest.mark.linux
@@ -89,13 +91,23 @@ def test_last_three_and_used_versions_are_retained(store: AssetStore) -> None:
     """A pruned version's files and directories are removed everywhere. A version that is imported again counts as new."""
     store.used = "a"
     for key in "abcd":
-        store.add_version(key, **{f"{key}__app": key})
-    assert store.visible_files("d") == {f"{key}/app": key for key in "abcd"}
+        store.add_version(key, **{f"{key}__app_1_js": key})
+    assert store.visible_files("d") == {f"{key}/app.1.js": key for key in "abcd"}
     store.used = ""
     store.add_version("b")
-    store.add_version("e", e__app="e")
-    assert store.visible_files("e") == store.visible_files("b") == {"b/app": "b", "d/app": "d", "e/app": "e"}
+    store.add_version("e", e__app_1_js="e")
+    assert store.visible_files("e") == store.visible_files("b") == {"b/app.1.js": "b", "d/app.1.js": "d", "e/app.1.js": "e"}
     assert sorted(path.name for path in (store.directory / "e/all").iterdir()) == ["b", "d", "e"]
+
+
+@pytest.mark.linux
+def test_only_versioned_assets_are_shared_until_they_expire(store: AssetStore) -> None:
+    store.add_version("a", app_1_js="a", dump_sql="a")
+    store.add_version("b", app_2_js="b")
+    both, later = {"app.1.js", "app.2.js"}, time.time() + RETENTION + 1
+    for now, used, expected in ((time.time(), "", both), (later, "a", both), (later, "", {"app.2.js"})):
+        asset_versions.expire_versions(store.directory, used.__contains__, now)
+        assert store.visible_files("b").keys() == expected
 
 
 @pytest.mark.linux
@@ -109,7 +121,7 @@ def test_moved_tag_replaces_files_of_its_version(store: AssetStore) -> None:
 @pytest.mark.linux
 def test_interrupted_import_is_completed_by_next_call(store: AssetStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Interrupt before each file system change in turn. A running instance never loses any of its files."""
-    store.add_version("a", app="a", a="a")
+    store.add_version("a", app="a", a_1_js="a")
     calls = ("mkdir", "unlink", "rename", "replace", "write_text")
     for steps in range(60):
         remaining = [steps]
@@ -127,15 +139,15 @@ def test_interrupted_import_is_completed_by_next_call(store: AssetStore, monkeyp
             for name in calls:
                 patched.setattr(Path, name, interruptible(getattr(Path, name)))
             try:
-                store.add_version("b", app="b", b__b="b")
+                store.add_version("b", app="b", b__b_1_js="b")
             except KeyboardInterrupt:
                 pass
             else:
                 break
-        assert {"app": "a", "a": "a"}.items() <= store.visible_files("a").items()
-        store.add_version("b", app="b", b__b="b")
-        assert store.visible_files("a") == {"a": "a", "app": "a", "b/b": "b"}
-        assert store.visible_files("b") == {"a": "a", "app": "b", "b/b": "b"}
+        assert {"app": "a", "a.1.js": "a"}.items() <= store.visible_files("a").items()
+        store.add_version("b", app="b", b__b_1_js="b")
+        assert store.visible_files("a") == {"a.1.js": "a", "app": "a", "b/b.1.js": "b"}
+        assert store.visible_files("b") == {"a.1.js": "a", "app": "b", "b/b.1.js": "b"}
         shutil.rmtree(store.directory / "b")
     assert steps > 10
 
@@ -148,12 +160,12 @@ def test_symlinks_in_image_are_not_followed_on_host(store: AssetStore, tmp_path:
     (outside / "secret").write_text("x")
     (outside / "secret").chmod(0o600)
     store.add_version("a", deep=f"> {outside}", file=f"> {outside}/secret")
-    store.add_version("b", deep__evil="b", file__x="b", tool="b")
+    store.add_version("b", deep__evil_1_js="b", file__x_1_js="b", tool="b")
     store.add_version("a")
     assert [path.name for path in outside.iterdir()] == ["secret"]
     assert [(outside / name).stat().st_mode & 0o777 for name in ("", "secret")] == [0o700, 0o600]
     assert (store.directory / "a/all/deep").is_symlink()
-    assert (store.directory / "b/all/deep/evil").read_text() == "b"
+    assert (store.directory / "b/all/deep/evil.1.js").read_text() == "b"
     fresh = tmp_path / "fresh"
     file_writer({"in/tool": "x"})(fresh)
     (fresh / "in/tool").chmod(0o4700)
