@@ -209,6 +209,7 @@ services:
   # command or an image, requests that match no file go to its instances.
   site:
     static: ./public
+    static_allow: [examples/*.sql]
     domain: docs.example.org
     # A service in this file, such as Authelia, that authorizes each request. copy_headers are copied from its response.
     forward_auth: {service: web, uri: /auth/verify, copy_headers: [Remote-User]}

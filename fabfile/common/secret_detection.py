@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 # A header alone is not a key: TLS libraries and their documentation contain it. The body can follow after escaped line
 # breaks (JSON, .env files) or after the header fields of an encrypted key.
@@ -37,6 +37,18 @@ _SECRET_CONTENT = (
 _ARCHIVE_SIGNATURES = (b"PK\x03\x04", b"BZh", b"\xfd7zXZ\x00")
 _PACKAGE_SUFFIXES = (".jar", ".whl")  # dependencies in the zip format; a project can have hundreds
 _COMPRESSED_SUFFIX = re.compile(r"\.(?:gz|bz2|xz|zst|br)$")
+_PRIVATE_NAME = re.compile(
+    r"(?:\.(?:(?:p|pg|my)?sql|(?:pg_?)?dump|dmp|bson|rdb|aof|mdb|accdb|ibd|(?:db|sqlite)3?(?:-wal|-shm|-journal)?|duckdb"
+    r"|bak|bkp|backup|old|orig|rej|save|sw[op]|tmp|log|ppk|ovpn)(?:[.-][\d_-]+)?|~|(?:^|/)#[^/]*#|(?:^|/)wp-config\.php"
+    r"|(?:^|[/._-])(?:backups?|dumps?|db|database)(?:[\d._-][^/]*|/[^/]*)?\.(?:tar|tgz|zip|7z|rar))"
+    r"(?:\.(?:gz|bz2|xz|zst|br|zip|7z|tar|tgz|gpg|age|enc))*$",
+    re.IGNORECASE,
+)
+_DATABASE_START = re.compile(
+    rb"SQLite format 3\0|PGDMP|REDIS\d{4}|\x6d\xe2\x99\x81|PRAGMA foreign_keys=OFF;|/\*M?!999999\\-"
+    rb"|(?:--\s+)+(?:PostgreSQL database (?:cluster )?|MySQL |MariaDB |phpMyAdmin SQL )[Dd]ump"
+)
+_WEB_SUFFIXES = (".html", ".css", ".js", ".png", ".jpg", ".svg", ".webp")  # most files of a site, so they are not read
 SAMPLE_BYTES = 16 << 10  # how much of a file `looks_secret` examines
 
 
@@ -61,6 +73,16 @@ def looks_secret(path: str, content: bytes) -> bool:
     if path.endswith(_TEMPLATE_SUFFIXES):
         return False
     return bool(_SECRET_NAME.search(path)) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in _SECRET_CONTENT)
+
+
+def has_private_name(path: str) -> bool:
+    """Return whether a file is named like credentials, a database, a dump, a backup, a log or an editor's copy."""
+    return bool(_PRIVATE_NAME.search(path)) or looks_secret(path, b"")
+
+
+def is_private_file(path: str, read_start: Callable[[], bytes]) -> bool:
+    """Return whether a file has a private name, or begins like a database or a dump."""
+    return not path.endswith(_WEB_SUFFIXES) and (has_private_name(path) or bool(_DATABASE_START.match(read_start())))
 
 
 def is_archive(path: str, start: bytes) -> bool:

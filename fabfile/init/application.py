@@ -17,6 +17,7 @@ from pathlib import Path
 from nexus_agents.protocol.spec import PortProtocol
 
 from ..common.errors import InputError
+from ..common.secret_detection import has_private_name
 from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.secrets import all_secret_names, decode_secret
 from ..config.services.parser import parse_services
@@ -263,6 +264,8 @@ class _Detector:
         }
         public = [name for name, files in candidates.items() if any(map(_WEB_FILE.fullmatch, files))]
         private = sorted({f"*{m[0]}" for name in public for file in candidates[name] if (m := _PRIVATE_SUFFIX.search(file))})
+        others = {file for name in public for file in candidates[name] if not _PRIVATE_SUFFIX.search(file)}
+        private += sorted(file for file in others if has_private_name(file) and re.fullmatch(r"[\w#][\w .~#-]*", file))
         listed = ", ".join(public) + (f" (without {', '.join(private)})" if private else "")
         self._app.ignore[".gitignore"] = (_SITE_ARCHIVE,)
         self._app.notes.append(f"these become public: {listed}; the list is under build in {SERVICES_FILE}")

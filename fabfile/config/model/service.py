@@ -103,6 +103,7 @@ class Service(ServiceSpec):
     routes: tuple[ServiceRoute, ...] = ()  # additional routes
     maintenance: MaintenancePage | None = None  # applies to all routes
     static: str | None = None  # a directory or tar archive whose files the load balancers serve on `route`
+    static_allow: tuple[str, ...] = ()  # patterns of static files that are public although they look private
     source: str | None = None  # a directory or tar archive that is uploaded to the workers
     source_build: tuple[str, ...] = ()  # the command that builds `source` or `static`
     image_build: ImageBuild | None = None  # how the operator's Docker builds the image

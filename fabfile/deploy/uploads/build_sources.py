@@ -9,19 +9,21 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
 from ...artifacts.binaries import cache_dir
 from ...artifacts.model import elf_architecture
 from ...artifacts.project_paths import ProjectPaths
-from ...artifacts.source_entries import check_executable, check_mount_point, check_static_directory
+from ...artifacts.source_entries import IgnoreRules, check_executable, check_mount_point, check_static_directory
 from ...artifacts.source_scan import SourceVersion, scan_source
 from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
-from ...common.formatting import Reporter, sanitize_line
+from ...common.formatting import Reporter, join_truncated, sanitize_line
 from ...common.paths import canonical_path
 from ...common.precompute import precomputed
+from ...common.secret_detection import is_private_file
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.source import SOURCE_MOUNT_PATH
@@ -138,10 +140,14 @@ class SourcePacker:
             if key == "source":
                 _check_required_paths(service, self._versions[key, path])
                 self._record_architectures(service, self._versions[key, path], arch)
+            else:
+                self._check_public(service, self._versions[key, path])
         except (ValueError, OSError) as error:
             self.errors.append(self._with_location(service, key, _describe_error(path, error)))
             return None
         for name in self._versions[key, path].likely_secrets:
+            if key == "static" and IgnoreRules(service.static_allow).matches_path_or_parent(name):
+                continue
             effect = "published" if key == "static" else "uploaded"
             text = (
                 f"{sanitize_line(name)} in {path} looks like a secret and will be {effect}; "
@@ -149,6 +155,22 @@ class SourcePacker:
             )
             self._say(f"warning: {self._with_location(service, key, text)}")
         return self._versions[key, path]
+
+    def _check_public(self, service: Service, version: SourceVersion) -> None:
+        """Raise ValueError if the static files include private ones that `static_allow` does not name."""
+        allowed = IgnoreRules(service.static_allow)
+        private = [
+            sanitize_line(entry.path)
+            for entry in version.entries
+            if entry.sha256
+            and is_private_file(entry.path, partial(self._store.read_head, entry.sha256))
+            and not allowed.matches_path_or_parent(entry.path)
+        ]
+        if private:
+            raise ValueError(
+                f"would publish files that look private: {join_truncated(sorted(private), 10)}; "
+                "remove them, or list them in static_allow"
+            )
 
     def _record_architectures(self, service: Service, version: SourceVersion, arch: str) -> None:
         """Read the ELF header of the service's command. Raises ValueError if it cannot run on `arch`."""

@@ -204,7 +204,7 @@ def test_compressed_and_damaged_files_are_checked_by_name(project: Project) -> N
         project.write(f"dist/{name}", gzip.compress(b"{}"))
     for n, start in enumerate((b"PK\x03\x04", b"\x1f\x8b", b"BZh", b"\xfd7zXZ\x00", bytes(257) + b"ustar")):
         project.write(f"dist/{n}", start + b"damaged" * 100)
-    [warning] = project.plan(DIRECTORY_KEYS[0])
+    [warning] = project.plan(DIRECTORY_KEYS[1])
     assert "secrets.json.gz" in warning
 
 

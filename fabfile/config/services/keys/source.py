@@ -47,7 +47,7 @@ SOURCE_MOUNT_PATH = "/run/source"  # keep in sync with remote_agents/nexus_agent
 
 # The keys that are valid for a service with static files and no program.
 _STATIC_SITE_KEYS = frozenset(
-    ("static", "build", "domain", "path", "headers", "maintenance", *(key.name for key in ROUTE_OPTION_KEYS))
+    ("static", "static_allow", "build", "domain", "path", "headers", "maintenance", *(key.name for key in ROUTE_OPTION_KEYS))
 ) - {"sticky"}
 
 
@@ -226,6 +226,22 @@ STATIC_KEY = Key(
     "Other requests go to the instances; without `command` or `image`, the service is a static site",
     "none",
     requires=(("domain", "requires domain: the load balancers serve the files there"),),
+)
+
+
+@validator({"type": "array", "items": {"type": "string"}}, "a list of patterns, as in `.nexusignore`")
+def _validate_patterns(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list):
+        raise Invalid("must be a list, such as [examples/*.sql]")
+    return tuple(validators.validate_line(pattern).rstrip("/") for pattern in value)
+
+
+STATIC_ALLOW_KEY = Key(
+    "static_allow",
+    _validate_patterns,
+    "files in `static` to publish although they look like databases, dumps, backups, logs or credentials",
+    "such files are refused",
+    requires=(("static", "requires static: it names files in that directory"),),
 )
 
 

@@ -49,6 +49,7 @@ SERVICE_KEYS = (
     routes.ROUTES_KEY,
     *source.SOURCE_KEYS,
     source.STATIC_KEY,
+    source.STATIC_ALLOW_KEY,
     *routes.DOMAIN_OPTION_KEYS,
     health.SLO_KEY,
     routes.MAINTENANCE_KEY,
