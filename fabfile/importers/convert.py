@@ -21,6 +21,7 @@ from ..common.formatting import quote_value
 from ..config.model.service import Services
 from ..config.services import parser
 from ..config.services.keys.certificates import PRIVATE_SUFFIXES
+from ..config.services.private_names import looks_private
 from ..config.services.root_access import find_root_access
 from ..config.yaml.document import YamlDocument, parse_yaml
 from ..config.yaml.file_reader import PathRefusedError
@@ -32,7 +33,7 @@ from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
 from .formats.systemd import read_systemd_units
 from .model import ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from .values import as_list, empty_if_unset, required_variables
+from .values import as_list, empty_if_unset, required_variables, try_interpolate
 from .writer import list_ignored_keys, list_next_steps, list_required_variables, render_services_file
 
 SUPPORTED_FORMATS_HINT = "specify a Compose file, a Kamal deploy.yml, a Procfile, or systemd units (web.service,web.timer)"
@@ -79,12 +80,14 @@ def convert_drafts(
     project_files: ProjectFiles,
     environment: Mapping[str, str],
     refused: dict[str, str] | None = None,
+    chosen_domain: str = "",
 ) -> ImportResult:
     """Complete and validate the drafts in place, and render them. Raises InputError if there are none.
 
     Args:
         source: The name of the input, for messages.
         refused: The reason for each path that `project_files` has refused.
+        chosen_domain: A domain that the operator wants served, even if it looks private.
     """
     refused = {} if refused is None else refused
     lookup = VariableResolver(environment, project_files.read)
@@ -99,6 +102,7 @@ def convert_drafts(
     if project.unset_is_empty:
         _default_unset_variables(project, lookup)
     for draft in project.services:
+        _close_private_domains(draft, lookup, chosen_domain)
         _check_build_context(draft, project_files, refused)
         if draft.is_container and project.from_docker:
             draft.keys.setdefault("init", False)  # Docker's default; an image's own init, such as s6-overlay, must be PID 1
@@ -390,6 +394,21 @@ def _note_new_volumes(project: ProjectDraft) -> None:
     for name, affected in users.items() if len(users) == 1 else ():
         names = " or ".join(draft.name for draft in affected)
         affected[0].note_decision("volumes", f"{name} starts empty and stays on the first worker that runs {names}")
+
+
+def _close_private_domains(draft: ServiceDraft, lookup: VariableResolver, chosen_domain: str) -> None:
+    """Remove the names that look private from unrestricted routes, or block a route that has no other name."""
+    for route in (draft.keys, *draft.keys.get("routes", ())):
+        names = [str(name) for name in as_list(route.get("domain"))]
+        private = [name for name in names if name != chosen_domain and looks_private(str(try_interpolate(name, lookup)))]
+        if not private or any(route.get(key) for key in _ACCESS_KEYS):
+            continue
+        reason = f"any client could request the private name {', '.join(private)}"
+        if public := [name for name in names if name not in private]:
+            route["domain"] = public if len(public) > 1 else public[0]
+            draft.note_decision("domain", f"{reason}, so it was removed")
+        else:
+            draft.deny_access(route, "allow_from", reason)
 
 
 def _resolve_wildcard_domains(services: Iterable[ServiceDraft]) -> None:

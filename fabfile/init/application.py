@@ -21,6 +21,7 @@ from ..common.secret_detection import has_private_name
 from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.secrets import all_secret_names, decode_secret
 from ..config.services.parser import parse_services
+from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.file_reader import describe_read_error, null_reader
 from ..config.yaml.interpolation import InterpolationError, Interpolator
@@ -29,7 +30,7 @@ from ..importers.convert import convert_drafts, read_drafts
 from ..importers.files import open_project_files
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.formats.procfile import read_procfile
-from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
+from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.values import as_list, try_interpolate
 from ..importers.writer import list_required_variables, render_services_file, render_value, secret_names
@@ -119,11 +120,11 @@ class _Detector:
         app = self._app
         app.found, project = self._detect()
         self._exclude_private_files(project)
-        result = convert_drafts(project, app.found, self._files, self._environment)
+        result = convert_drafts(project, app.found, self._files, self._environment, chosen_domain=self._domain)
         app.notes += [
             f"{' '.join(filter(None, (note.service, note.key)))}: {note.text}"
             for note in result.notes
-            if note.kind == "lost"
+            if note.kind == "lost" or note.key == "allow_from"
         ]
         if not project.services:
             raise InputError(
@@ -183,7 +184,9 @@ class _Detector:
                 self._app.notes.append(f"{other} was not read; to include it: {command}")
         for draft in project.services:
             _unpublish_development_ports(draft)
-        if routed := [draft for draft in project.services if "domain" in draft.keys]:
+        if routed := [
+            draft for draft in project.services if "domain" in draft.keys and not self._is_local_tool(draft, project)
+        ]:
             self._replace_domain(routed)
         elif web := _find_web_service(project, include_private=self._domain != ANY_DOMAIN):
             draft, port = web
@@ -196,10 +199,19 @@ class _Detector:
                 )
         return project
 
+    def _is_local_tool(self, draft: ServiceDraft, project: ProjectDraft) -> bool:
+        """Return whether a service has only private names, and is not clearly the application. It must not become public."""
+        if not all(map(looks_private, self._domains_of(draft.keys))):
+            return False
+        if _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", ""))):
+            return True
+        others = [other for other in project.services if other is not draft and not _is_database(other)]
+        return bool(others) and not (draft.name in _WEB_NAMES or _builds_image(draft))
+
     def _replace_domain(self, routed: list[ServiceDraft]) -> None:
         """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""
         names = [name for draft in routed for name in self._domains_of(draft.keys)]
-        if self._domain in names or (self._domain == ANY_DOMAIN and not names[0].endswith("localhost")):
+        if self._domain in names or (self._domain == ANY_DOMAIN and not all(n.endswith("localhost") for n in names)):
             return
         old = min(routed, key=_web_rank).keys["domain"]
         for route in (route for draft in routed for route in (draft.keys, *draft.keys.get("routes", ()))):
@@ -354,7 +366,8 @@ class _Detector:
         if unset := [name for name in list_required_variables(project) if not self._lookup(name)]:
             app.steps.append(f"Set {', '.join(unset)} in {DOTENV_FILE}")
         for draft in project.services:
-            app.domains += self._domains_of(draft.keys)
+            if draft.keys.get("allow_from") != list(LOOPBACK_ONLY):
+                app.domains += self._domains_of(draft.keys)
             if public := [str(entry) for entry in draft.keys.get("publish", ()) if not str(entry).startswith("127.")]:
                 app.notes.append(
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
@@ -435,7 +448,7 @@ def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[
     candidates = [
         (draft, port)
         for draft in project.services
-        if not (_is_database(draft) or draft.is_disabled or "schedule" in draft.keys)
+        if not (_is_database(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
         for port in draft.exposed_ports
         if port.protocol == PortProtocol.TCP
         if port.public

@@ -19,6 +19,7 @@ from ..model.service import Published, Service, Services
 from .keys.image import database_data_directory, stores_data_by_hostname
 from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
+from .private_names import looks_private
 from .root_access import find_root_access
 
 _NON_DATA_PATHS = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/")
@@ -42,6 +43,7 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
         for key, message in (
             *_service_warnings(service, cluster),
             *find_network_warnings(service, services, cluster),
+            *_private_name_warnings(service),
             *_secret_file_warnings(service, services.contents),
         )
     )
@@ -104,6 +106,15 @@ def find_reported_volume_warnings(services: Services, published: Published | Non
     deployed, reported = published.services, published.anonymous_volumes
     unchanged = {s.name for s in services if s.image and s.name in deployed and deployed[s.name].image == s.image}
     return find_anonymous_volume_warnings(services, {name: reported[name] for name in unchanged & reported.keys()})
+
+
+def _private_name_warnings(service: Service) -> KeyWarnings:
+    for route in service.all_routes:
+        if not route.is_restricted and (names := [name for name in route.domains if looks_private(name)]):
+            yield (
+                ("domain" if route is service.route else "routes",),
+                f"{', '.join(names)} looks private, but is served to any client that sends this name; set allow_from",
+            )
 
 
 def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:

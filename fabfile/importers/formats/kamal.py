@@ -343,6 +343,9 @@ def _read_proxy(
         draft.set_key("strip", True, "proxy.strip_path_prefix")
     if size := as_mapping(proxy.get("buffering")).get("max_request_body"):
         draft.set_key("max_body", to_megabytes(size), "proxy.buffering.max_request_body")
+    for route in (draft.keys, *draft.keys.get("routes", ())):
+        if "*" in as_list(route.get("domain")) and "*" not in _collect_values(proxy, "host", "hosts"):
+            draft.deny_access(route, "allow_from", "proxy.host is a local name")
     read_proxy_labels(draft, labels)
     if "domain" not in draft.keys:
         add_routes(draft, [("*", path) for path in prefixes or ["/"]])

@@ -780,10 +780,10 @@ def test_only_first_service_gets_catch_all_domain() -> None:
 
 
 def test_uncloud_caddyfile_is_imported_and_extras_are_reported() -> None:
-    site = "a.b.test, www.b.test {\n  reverse_proxy {{upstreams 3000}} {\n    import common_proxy\n  }\n%s}"
+    site = "a.b.example, www.b.example {\n  reverse_proxy {{upstreams 3000}} {\n    import common_proxy\n  }\n%s}"
     result = import_compose({"x-caddy": site % ""})
     web = parse_result(result).service("web")
-    assert (web.port, web.domain, web.route.aliases) == (3000, "a.b.test", ("www.b.test",))
+    assert (web.port, web.domain, web.route.aliases) == (3000, "a.b.example", ("www.b.example",))
     assert result.notes == ()
     assert "rate_limit" in messages(import_compose({"x-caddy": site % "  rate_limit 5\n"}))
-    assert "set domain" in messages(import_compose({"x-caddy": "a.b.test {\n file_server\n}"}))
+    assert "set domain" in messages(import_compose({"x-caddy": "a.b.example {\n file_server\n}"}))

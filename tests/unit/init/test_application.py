@@ -12,6 +12,7 @@ import yaml
 
 from fabfile.artifacts.dockerignore import is_excluded
 from fabfile.common.errors import InputError
+from fabfile.importers.model import LOOPBACK_ONLY
 from fabfile.init.application import describe_application
 from fabfile.init.dockerfiles import parse_dockerfile
 from fabfile.init.files import plan_ignore_files, writing
@@ -40,6 +41,17 @@ def test_web_service_gets_the_domain(tmp_path: Path, compose: str, port: int, do
     assert (services["shop"]["domain"], services["shop"]["port"]) == (domain or "*", port)
     assert "publish" not in services["shop"]
     assert (app.domains, app.steps) == ([domain or "*"], [])
+
+
+@pytest.mark.parametrize("domain", ["", "example.org", "shop.lan"])
+@pytest.mark.parametrize("web", ["ports: ['80:80']", "labels: ['traefik.http.routers.a.rule=Host(`shop.localhost`)']"])
+def test_tool_with_a_local_name_does_not_become_public(tmp_path: Path, web: str, domain: str) -> None:
+    tool = "{image: tool, expose: [80], labels: ['traefik.http.routers.b.rule=Host(`console.localhost`)']}"
+    compose = f"services: {{tool: {tool}, web: {{image: nginx, {web}}}}}"
+    app, services = describe(tmp_path, {"compose.yml": compose}, domain=domain)
+    assert (services["web"]["domain"], services["web"].get("allow_from")) == (domain or "*", None)
+    assert (services["tool"]["domain"], services["tool"]["allow_from"]) == ("console.localhost", list(LOOPBACK_ONLY))
+    assert any("console.localhost" in note for note in app.notes)
 
 
 def test_loopback_port_becomes_public_only_with_a_domain(tmp_path: Path) -> None:

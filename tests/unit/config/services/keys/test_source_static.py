@@ -16,7 +16,7 @@ from fabfile.config.services.warnings import find_service_warnings
 from fabfile.deploy.uploads.model import with_source_digests
 from tests.support.samples.cluster import CLUSTER, as_published
 
-STATIC = "static: ./public, domain: a.test"
+STATIC = "static: ./public, domain: a.example"
 
 
 def parse(entry: str) -> Services:
@@ -54,7 +54,7 @@ def test_static_site_has_no_instances() -> None:
     ("entry", "expected"),
     [
         ("static: ./public", ["static: requires domain"]),
-        ("static: /srv/public, domain: a.test", ["static: /srv/public must be relative"]),
+        ("static: /srv/public, domain: a.example", ["static: /srv/public must be relative"]),
         (f"{STATIC}, replicas: 2", ["replicas: does not apply to a static site"]),
         (f"{STATIC}, command: run", ["domain: requires port"]),
         (f"{STATIC}, source: ./dist", ["domain: requires port", "requires command or image"]),
