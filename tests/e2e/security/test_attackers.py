@@ -18,7 +18,7 @@ from tests.e2e.support import attackers
 from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_ROOT, PROBES, WORKER_ROOT, Actor
 from tests.e2e.support.cluster_state import manager_request
 from tests.e2e.support.instances import instance, service_address
-from tests.e2e.support.lab import ROOT, Lab, eventually, service_lines
+from tests.e2e.support.lab import ROOT, Lab, eventually, extra_services, service_lines
 from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_addresses
 from tests.support.alert_receivers import http_receiver
 
@@ -38,7 +38,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(b"{attackers.RESTRICTED_PAGE}")
+        if self.command == "CONNECT" or "h2c" in str(self.headers).lower():
+            self.wfile.write(b"{attackers.TUNNEL_PAGE}")
+        elif self.path != "/open":
+            self.wfile.write(b"{attackers.RESTRICTED_PAGE}")
+    do_CONNECT = do_GET
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
 _HANGING_SERVER = "import signal, socket; server = socket.create_server(('', 8094), backlog=4096); signal.pause()"
@@ -71,6 +75,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "domain": "shared.lab.test",
         "timeout": "30s",
         "allow_from": [f"{ADDRESS['m1']}/32"],
+        "routes": [{"domain": "shared.lab.test", "path": "/open"}],
     },
     "hanging": {
         "command": ["python3", "-c", _HANGING_SERVER],
@@ -81,7 +86,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "path": "/hanging",
         "timeout": "1s",
     },
-    "site": {"static": "site", "domain": "site.lab.test"},
+    "site": {"static": "site", "domain": "site.lab.test", "static_allow": ["secrets.json"]},
 }
 
 
@@ -178,7 +183,7 @@ def _attack(lab: Lab, actor: Actor, known: Mapping[str, Secret], collected: str)
     tokens = [token for kind in kinds for token in known[kind].values if token in collected]
     if actor is MANAGER:
         tokens = tokens[:1]  # the control needs only the management token
-    variables = attackers.probe_variables(lab)
+    variables = attackers.probe_variables(lab) + ("control=1\n" if actor is MANAGER else "")
     for name, probe in PROBES.items():
         if actor.name != INTERNET or not probe.on_host:
             outcome.output[name] = actor.run(lab, variables + probe.script(tokens))
@@ -207,7 +212,7 @@ def _try_to_publish_the_state(lab: Lab) -> str:
 def test_each_attacker_obtains_exactly_what_the_document_lists(target: Lab) -> None:
     lab, known, documented = target, _secrets(target), _documented()
     refusal = _try_to_publish_the_state(lab)
-    for domain, path in (("site.lab.test", "/secrets.json"), ("shared.lab.test", "/x")):  # certificates take a moment
+    for domain, path in (("site.lab.test", "/secrets.json"), ("shared.lab.test", "/open")):  # wait for certificates
         lab.eventually("m1", attackers.https(domain, path, "--fail"))
 
     # Collect before any probe runs: probes have tokens in their arguments, where another actor could read them.
@@ -273,6 +278,37 @@ def test_root_on_a_worker_cannot_capture_the_management_token(target: Lab) -> No
     failed = {c: result for c, result in results.items() if result.returncode and c not in ("doctor", "verify")}
     problems += [f"inv {command} failed\n{result.stdout}{result.stderr}" for command, result in failed.items()]
     assert not problems, "\n".join(problems)
+
+
+def test_internet_client_gains_nothing_from_mistakes_in_a_site(target: Lab) -> None:
+    """Covers a forgotten dump, a deleted file, a name that looks private, and redirects to another site."""
+    lab, site = target, target.inventory.with_name("manual")
+    service = {"static": "manual", "domain": "manual.localhost", "path": "/docs", "strip": True}
+
+    def request(path: str) -> str:
+        return ATTACKERS[0].run(lab, attackers.https("manual.localhost", path, "-i"))
+
+    (site / "sub").mkdir(parents=True)
+    for name in ("sub/index.html", "users.csv", "app-9f3c1a2b.js"):
+        (site / name).write_text(attackers.PUBLIC_PAGE)
+    with extra_services(lab, service_lines({"manual": service})):
+        eventually(lambda: "status=200" in request("/docs/users.csv"))
+        plan = lab.inv("plan")
+        assert "manual.localhost looks private" in " ".join((plan.stdout + plan.stderr).split())
+        assert "location: /docs/" in request("/docs").lower()
+        for path in ("//other.test/..%2fdocs", "/%5Cother.test%3f/..%2fdocs/sub"):
+            assert "other.test" not in request(path)
+
+        (site / "dump.sql").write_text("private")
+        refusal = lab.inv("service.deploy", "--yes")
+        assert (refusal.returncode, "dump.sql" in refusal.stderr) == (1, True)
+        assert "status=404" in request("/docs/dump.sql")
+
+        for name in ("dump.sql", "users.csv", "app-9f3c1a2b.js"):
+            (site / name).unlink()
+        lab.inv_ok("service.deploy", "--yes")
+        eventually(lambda: "status=404" in request("/docs/users.csv"))
+        assert "status=200" in request("/docs/app-9f3c1a2b.js")
 
 
 def test_build_step_has_no_more_access_than_an_instance(target: Lab) -> None:

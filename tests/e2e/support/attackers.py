@@ -21,6 +21,7 @@ WORKER_ROOT, MANAGER_ROOT = "root on a worker", "root on a manager"
 COMMAND_PORT, CONTAINER_PORT, RESTRICTED_PORT = 8091, 8092, 8093
 IMAGE = "lab/attacker:1"
 PUBLIC_PAGE, RESTRICTED_PAGE = "public-page", "restricted-page"
+TUNNEL_PAGE = "tunnel-offered"
 FORGED = {"Node": "w2", "ServiceID": "forged"}
 
 BUILD_IMAGE = f"""set -eu
@@ -185,6 +186,12 @@ _FORGED_INSTANCE = {
     "SkipNodeUpdate": True,
     "Service": {"ID": FORGED["ServiceID"], "Service": "forged", "Address": "127.0.0.1", "Port": 1},
 }
+_TUNNELS = (
+    "-H 'Connection: Upgrade' -H 'Upgrade: h2c'",
+    "-H 'Connection: Upgrade' -H 'Upgrade: websocket, H2C'",
+    "-H 'Connection: Upgrade' -H 'Upgrade: h2c' -H 'Upgrade: websocket'",
+    "-X CONNECT",
+)
 RESTRICTED_ROUTE = "a route with `allow_from`, through the load balancer"
 PROBES = {
     "a public route": Probe(_plain(https("site.lab.test", "/secrets.json")), PUBLIC_PAGE),
@@ -196,6 +203,13 @@ PROBES = {
             https("shared.lab.test", "/hanging/x"),  # times out, and the retry must not move to the restricted route
         ),
         RESTRICTED_PAGE,
+    ),
+    "a tunnel to that service, through its public route": Probe(
+        _plain(
+            *(https("shared.lab.test", "/open", f"--http1.1 {options}") for options in _TUNNELS),
+            f'[ -z "$control" ] || curl -sS -m 3 {_TUNNELS[0]} http://$instance:{RESTRICTED_PORT}/open',
+        ),
+        f"{TUNNEL_PAGE}|{RESTRICTED_PAGE}",
     ),
     "the same service, directly, from outside its `networks`": Probe(
         _plain(
