@@ -43,7 +43,7 @@ class NetworkHealth:
     Attributes:
         hosts: The hosts that the operator has published. None in a cluster of release 0.2.0.
         table: None until the primary has written the first one.
-        passing: The endpoints that receive traffic, by service.
+        passing: The endpoints that pass their check on a live host, by service.
         confirmations: One for each router and balancer.
     """
 
@@ -94,7 +94,9 @@ def parse_network_health(values: Mapping[str, Any], live: Collection[str]) -> Ne
         table=table,
         ledger=try_from_data(AddressLedger, values.get(keys.ADDRESS_LEDGER)),
         passing={
-            name: tuple(e for e, state in endpoint_states(entry, health, live) if state is EndpointState.PASSING)
+            name: tuple(
+                e for e, state in endpoint_states(entry, health, live, table.offline_hosts) if state is EndpointState.PASSING
+            )
             for name, entry in table.services.items()
         },
         confirmations=tuple(

@@ -15,12 +15,14 @@ from typing import Any
 from greenlet import getcurrent
 
 from fabfile.common.resources import RESOURCES_DIR
+from nexus_agents.orchestrator.mesh_probes import PROBE_TIMEOUT
 from nexus_agents.protocol.network import INSTANCE_OCTETS, service_numbers
 from nexus_agents.worker.systemd import UNFINISHED
 from tests.sim.fakes.caddy import REJECTED_DOMAIN
 
 from .fakes import dataplane, release_units, runtime, systemd
 from .scheduler import TIMED_OUT
+from .services import address
 
 PACKAGE_NAME = "simulated_agents"
 INSTANCE_ADDRESSES, SERVICE_ADDRESSES = 8, 9  # per host and per cluster; so few that they are reused, and can run out
@@ -126,6 +128,16 @@ def _probe(target: Any) -> Any:
     return loaded.probes.CheckResult(host.passes_check(host.instance_at(target.address)))
 
 
+def _host_responds(target: str) -> bool:
+    """Replace `mesh_probes.host_responds`."""
+    host: Any = runtime.current_process().machine
+    peer = next((peer for name, peer in host.cluster.hosts.items() if address(name) == target), None)
+    if peer and peer.powered_on and not host.cluster.network.is_partitioned(host.name, peer.name):
+        return True
+    runtime.sleep(PROBE_TIMEOUT)
+    return False
+
+
 def _open_requests(self: Any, name: str, unit: Any, elapsed: float) -> int:
     """Replace `Drains.open_requests`."""
     host: Any = runtime.current_process().machine
@@ -134,6 +146,7 @@ def _open_requests(self: Any, name: str, unit: Any, elapsed: float) -> int:
 
 loaded = _load()
 _patch(loaded.probes, "probe", _probe)
+_patch(loaded.orchestrator, "host_responds", _host_responds)
 _patch(_import("worker.network"), "is_ready", dataplane.is_ready)
 _patch(_import("protocol.network"), "INSTANCE_OCTETS", INSTANCE_OCTETS[:INSTANCE_ADDRESSES])
 _patch(_import("orchestrator.addresses"), "service_numbers", lambda network: service_numbers(network)[:SERVICE_ADDRESSES])

@@ -41,7 +41,10 @@ class Network:
     def can_reach(self, a: str, b: str) -> bool:
         if not self.is_up(a):
             return False
-        return a == b or (self.is_up(b) and not (self._blocked and self._blocked[frozenset((a, b))]))
+        return a == b or (self.is_up(b) and not self.is_partitioned(a, b))
+
+    def is_partitioned(self, a: str, b: str) -> bool:
+        return bool(self._blocked and self._blocked[frozenset((a, b))])
 
     def partition(self, side: Iterable[str], other: Iterable[str], blocked: int) -> None:
         """Add (`blocked` = 1) or remove (-1) a partition of all links between two sides. Partitions can overlap."""

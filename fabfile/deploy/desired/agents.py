@@ -100,7 +100,8 @@ def agents_manifest(
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
         subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
-        view = AgentUnitView(cluster.name, (subnet, *_CONTAINER_NETWORKS)) if agent == "worker" else cluster
+        peers = {"worker": (subnet, *_CONTAINER_NETWORKS), "orchestrator": (cluster.network,)}
+        view = AgentUnitView(cluster.name, peers[agent]) if agent in peers else cluster
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),
             text_file(token_path, secrets.tokens[f"{agent}/{host.name}"].secret + "\n", "0600", *_TOKEN_OWNERS[agent]),
@@ -150,7 +151,7 @@ def _optional_balancer_settings(cluster: Cluster, others: Iterable[str]) -> dict
 
 @dataclass(frozen=True, slots=True)
 class AgentUnitView:
-    """Template context of the units of the worker and the metrics agent.
+    """Template context of the units of the worker, the orchestrator and the metrics agent.
 
     Attributes:
         peers: Addresses and networks that the agent may communicate with, in addition to loopback.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from ..common.network_state import NetworkState
-from ..protocol.network import Endpoint, EndpointState
+from ..protocol.network import Endpoint, serving_endpoints
 from .routes import format_ip_address
 
 Instance = tuple[str, int]  # IP address, port
-Endpoints = Sequence[tuple[Endpoint, bool | None]]  # with whether each passes its check; None if that is unknown
+Endpoints = Sequence[tuple[Endpoint, bool | None]]  # with whether each is in `serving_endpoints`; None if that is unknown
 
 # The only upstream of a service that is between two instances. Nothing can listen on it, so Caddy holds the requests.
 GAP: Instance = ("127.0.0.1", 0)
@@ -26,7 +26,9 @@ def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
 
     The health of a live host's endpoints is unknown until its worker has written it, for example to new managers.
     """
-    started = [(endpoint, state is EndpointState.PASSING) for endpoint, state in network.endpoints(service)]
+    states = network.endpoints(service)
+    serving = set(serving_endpoints(states))
+    started = [(endpoint, endpoint in serving) for endpoint, _ in states]
     if any(passes for _, passes in started):
         started = [(e, passes) for e, passes in started if not network.health[e.host].shutting_down]
     entry, unreported = network.table.services.get(service), set(network.live_hosts) - network.health.keys()

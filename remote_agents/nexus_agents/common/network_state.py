@@ -26,7 +26,7 @@ class NetworkState:
     def endpoints(self, service: str) -> list[tuple[Endpoint, EndpointState]]:
         """Return the started endpoints of a service. Empty if the service is unknown."""
         entry = self.table.services.get(service)
-        return endpoint_states(entry, self.health, self.live_hosts) if entry else []
+        return endpoint_states(entry, self.health, self.live_hosts, self.table.offline_hosts) if entry else []
 
 
 def fetch_network_state(consul: Consul) -> NetworkState | None:

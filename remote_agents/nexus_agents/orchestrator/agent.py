@@ -28,6 +28,7 @@ from .election.session import Session
 from .election.standby import HEARTBEAT_INTERVAL, Standby
 from .election.term_log import TERM_LOG_FILE, TermLog
 from .election.unlock import session_file
+from .mesh_probes import MeshProbes, host_responds
 from .primary import PrimaryLoop
 
 # All in seconds.
@@ -64,7 +65,7 @@ class Orchestrator:
         self._lock = FencedLock(consul, self._session, host, state / "epoch", TermLog(state / TERM_LOG_FILE), timing)
         self._view = ClusterView(consul)
         self._standby = Standby(consul, self._session, self._view, host)
-        self._primary_loop = PrimaryLoop(consul, self._lock, self._view)
+        self._primary_loop = PrimaryLoop(consul, self._lock, self._view, MeshProbes(host_responds))
         self._mirror = CatalogMirror(consul, lambda: self._primary_loop.catalog if self._lock.held else None)
         self._heartbeat_at = float("-inf")  # when the last successful heartbeat write started
         self._promotions = PromotionTracker()

@@ -28,6 +28,7 @@ class NetworkInputs:
     unreadable: Unreadable = field(default_factory=dict)
     report_epochs: Mapping[str, int] = field(default_factory=dict)  # by host, if its report has one
     fenced: frozenset[tuple[str, str]] = frozenset()  # (host, service); see `volume_store.fenced_services`
+    offline_hosts: tuple[str, ...] = ()
 
 
 class NetworkPlanner:
@@ -50,14 +51,17 @@ class NetworkPlanner:
 
     def next_table(self, assignments: Assignments) -> tuple[NetworkTable, AddressLedger] | None:
         """Return the table and the ledger for these assignments, or None if the stored ones are still correct."""
-        services, hosts = self.services(assignments), self.inputs.hosts.hosts
-        if self._intact_table and (self._intact_table.services, self._intact_table.hosts) == (services, hosts):
+        services = self.services(assignments)
+        table = NetworkTable(
+            version=self._version, hosts=self.inputs.hosts.hosts, services=services, offline_hosts=self.inputs.offline_hosts
+        )
+        if self._intact_table and replace(self._intact_table, version=self._version) == table:
             return None
         # The addresses in an unreadable assignment are unknown if the table was lost, so its service keeps all of them.
         unreadable = {keys.service_of(name) for names in self.inputs.unreadable.values() for name in names}
         held = {a: name for a, name in self.ledger.owners.items() if name in unreadable and a not in self.ledger.withdrawn}
         ledger = self.pool.next_ledger(held | listed_addresses(services), self._version)
-        return NetworkTable(version=self._version, hosts=hosts, services=services), ledger
+        return table, ledger
 
     def services(self, assignments: Assignments) -> dict[str, ServiceEntry]:
         """Return the table's entries. A service for which no address is free has none."""

@@ -35,6 +35,7 @@ from .dependencies import ApprovedVersions, Dependencies, approval_operation, re
 from .election.lock import MAX_OPERATIONS, FencedLock
 from .jobs import JobInputs, JobStep
 from .maintenance import apply_maintenance, maintenance_status, paused_maintenance_status
+from .mesh_probes import MeshProbes
 from .network_store import NETWORK_OPERATIONS, NetworkStore
 from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
@@ -72,8 +73,8 @@ _RELEASE_RUNNING = RemainingService(code=RemainingReason.RELEASE_RUNNING, reason
 class PrimaryLoop:
     """The primary's work. Call `start` after acquiring the lock, then `cycle` repeatedly while it is held."""
 
-    def __init__(self, consul: Consul, lock: FencedLock, view: ClusterView) -> None:
-        self._consul, self._lock, self._view = consul, lock, view
+    def __init__(self, consul: Consul, lock: FencedLock, view: ClusterView, probes: MeshProbes) -> None:
+        self._consul, self._lock, self._view, self._probes = consul, lock, view, probes
         self._liveness = WorkerLiveness()
         self._autoscaler = Autoscaler()
         self._backoffs = BackoffTracker()
@@ -93,6 +94,7 @@ class PrimaryLoop:
     def start(self) -> None:
         self.invalidate()
         self._liveness.dead_since.clear()
+        self._probes.reset()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
         self._tracker, self._restarts = RolloutTracker(), RestartTracker()
         self._claims = ClaimTracker()
@@ -137,10 +139,20 @@ class PrimaryLoop:
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
+        failed = {name: hosts.hosts[name].address for name, worker in workers.items() if not worker.reachable}
+        offline = self._probes.offline_hosts(failed, self._network.table.offline_hosts if self._network.table else ())
+        workers |= {name: replace(workers[name], only_consul_down=True) for name in failed if name not in offline}
         self._rollouts.refresh(self._view.rollout_indexes())
         running = published and network_specs(published, self._rollouts.records, self._assignments, reports)
         inputs = NetworkInputs(
-            hosts, running, reports, self._view.confirmations(), self._unreadable, self._view.report_epochs(), fenced
+            hosts,
+            running,
+            reports,
+            confirmations=self._view.confirmations(),
+            unreadable=self._unreadable,
+            report_epochs=self._view.report_epochs(),
+            fenced=fenced,
+            offline_hosts=offline,
         )
         if table := self._network.table:
             self.catalog = catalog_entries(table, reports, workers)

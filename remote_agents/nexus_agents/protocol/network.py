@@ -6,7 +6,7 @@ of its own instances. All addresses are IPv4 unless stated otherwise.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
@@ -17,6 +17,8 @@ from .spec import PortMapping, PortProtocol
 DNS_DOMAIN = "nexus.internal"  # the search domain of instances
 HOST_NAMES = (f"host.{DNS_DOMAIN}", "host.docker.internal")  # an instance reaches its own host by these names
 DEFAULT_NETWORK = "default"
+# dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
+DNS_PORT, INTERNAL_DNS_PORT = 8304, 8305
 
 # The last octet of the addresses in a host's /24. The host itself has 1.
 INSTANCE_OCTETS = range(2, 231)  # assigned by the primary
@@ -140,6 +142,8 @@ class NetworkTable:
     version: TableVersion
     hosts: Mapping[str, ClusterHost]
     services: Mapping[str, ServiceEntry]
+    # The workers that fail Consul's gossip check and do not respond in the mesh either, sorted.
+    offline_hosts: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,12 +184,13 @@ class EndpointState(StrEnum):
     """Whether an endpoint can take traffic."""
 
     PASSING = "passing"
+    LAST_SEEN_PASSING = "last-seen-passing"  # Consul is down on its host, but the host is not known to be offline
     FAILING = "failing"
     HOST_DOWN = "host-down"
 
 
 def endpoint_states(
-    service: ServiceEntry, health: Mapping[str, HostHealth], live_hosts: Collection[str]
+    service: ServiceEntry, health: Mapping[str, HostHealth], live_hosts: Collection[str], offline_hosts: Collection[str]
 ) -> list[tuple[Endpoint, EndpointState]]:
     """Return the endpoints that are assigned and that their worker has started, with their state.
 
@@ -194,6 +199,7 @@ def endpoint_states(
     Args:
         health: The workers' check results, by host.
         live_hosts: The hosts that pass Consul's gossip check.
+        offline_hosts: See `NetworkTable`.
     """
     states = []
     for endpoint in service.endpoints:
@@ -202,6 +208,20 @@ def endpoint_states(
             continue
         if (reported.revision, reported.address) != (endpoint.revision, None if endpoint.host_network else endpoint.address):
             continue
-        state = EndpointState.PASSING if reported.passing else EndpointState.FAILING
-        states.append((endpoint, state if endpoint.host in live_hosts else EndpointState.HOST_DOWN))
+        if endpoint.host in live_hosts:
+            state = EndpointState.PASSING if reported.passing else EndpointState.FAILING
+        elif reported.passing and endpoint.host not in offline_hosts:
+            state = EndpointState.LAST_SEEN_PASSING
+        else:
+            state = EndpointState.HOST_DOWN
+        states.append((endpoint, state))
     return states
+
+
+def serving_endpoints(states: Sequence[tuple[Endpoint, EndpointState]]) -> tuple[Endpoint, ...]:
+    """Return the endpoints to which routers and load balancers send traffic, from the result of `endpoint_states`.
+
+    A worker without Consul cannot report a failure, so its instances serve only while no other one passes.
+    """
+    passing = tuple(endpoint for endpoint, state in states if state is EndpointState.PASSING)
+    return passing or tuple(endpoint for endpoint, state in states if state is EndpointState.LAST_SEEN_PASSING)

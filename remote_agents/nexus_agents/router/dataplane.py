@@ -15,9 +15,9 @@ from pathlib import Path
 from ..common.notify import log, notify
 from ..common.router_files import LEASES_DIR, RESOLV_CONF, ROUTED_DIR, ROUTER_DIR, SCRIPT
 from ..common.runtime import now
-from ..protocol.network import ONE_OFF_OCTETS
+from ..protocol.network import DNS_PORT, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from .dns import render_hosts, render_resolv_conf
-from .model import DNS_PORT, INTERNAL_DNS_PORT, Flows, RouterSettings, Routing
+from .model import Flows, RouterSettings, Routing
 from .rules import PERMIT_MARK, render_reset, render_rules
 
 _CONFIGURE_INTERVAL = 30.0  # seconds between repairs of routes and sysctls, whose changes are not detected

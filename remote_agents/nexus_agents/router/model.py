@@ -12,11 +12,19 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from ..common.network_state import NetworkState
-from ..protocol.network import ONE_OFF_OCTETS, ClusterHost, Endpoint, EndpointState, ServiceEntry, resolver_address
+from ..protocol.network import (
+    DNS_PORT,
+    INTERNAL_DNS_PORT,
+    ONE_OFF_OCTETS,
+    ClusterHost,
+    Endpoint,
+    EndpointState,
+    ServiceEntry,
+    resolver_address,
+    serving_endpoints,
+)
 from ..protocol.spec import PortMapping, PortProtocol
 
-# dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
-DNS_PORT, INTERNAL_DNS_PORT = 8304, 8305
 # Consul's RPC and gossip, the mesh, metrics, and dnsmasq. Consul's HTTP API is a Unix socket, and its DNS is on loopback.
 # 870 to 872 are the ports of protocol/backups.py.
 CLUSTER_PORTS = (870, 871, 872, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
@@ -145,7 +153,7 @@ def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: M
             endpoints=entry.endpoints,
             targets=targets,
             # A client of a dead host gets a reset instead of a long timeout, provided that it can reconnect elsewhere.
-            connected=tuple(e for e in entry.endpoints if e.host in state.live_hosts or not targets),
+            connected=tuple(e for e in entry.endpoints if e.host in state.live_hosts or e in targets or not targets),
             publish=entry.publish,
         )
         published += (p for p in _published(settings, name, entry, states) if p.port.host not in reserved)
@@ -196,9 +204,8 @@ def _valid_flows(routing: Routing) -> set[tuple[str, Flows]]:
 
 
 def _select(states: list[tuple[Endpoint, EndpointState]]) -> tuple[Endpoint, ...]:
-    """Prefer the passing endpoints. Some programs pass their check only after they have reached each other."""
-    passing = tuple(endpoint for endpoint, state in states if state is EndpointState.PASSING)
-    return passing or tuple(endpoint for endpoint, state in states if state is EndpointState.FAILING)
+    """Fall back to the failing endpoints. Some programs pass their check only after they have reached each other."""
+    return serving_endpoints(states) or tuple(endpoint for endpoint, state in states if state is EndpointState.FAILING)
 
 
 def _published(

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
 from ..common.router_files import BLACK_HOLE
-from ..protocol.network import INSTANCE_OCTETS, ONE_OFF_OCTETS
+from ..protocol.network import DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
-from .model import DNS_PORT, INTERNAL_DNS_PORT, RouterSettings, Routing, protected_ports
+from .model import RouterSettings, Routing, protected_ports
 
 TABLE = "nexus-router"
 PERMIT_MARK = "0x00100000"  # the host's firewall accepts packets that have this bit
@@ -185,6 +185,7 @@ def _input(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     yield f"ct status dnat ct original ip daddr {{ {settings.resolver}, {settings.internal_resolver} }} goto permit"
     yield 'iifname "lo" accept'
     yield _FILTER_DOCKER
+    # The primary relies on this reset; see `orchestrator.mesh_probes`.
     yield f"ip daddr {settings.address} {_TRANSPORT} th dport {{ {DNS_PORT}, {INTERNAL_DNS_PORT} }} goto refuse"
     if external := _external_sources(routing):
         protected = _set(protected_ports(routing.hosts.get(settings.host)))

@@ -34,6 +34,7 @@ class Worker:
         reachable: Consul's gossip check passes now. An unreachable worker is still `alive` for a few seconds.
         architecture: As the operator has published it, or None if unknown.
         allocatable_mb: Its memory for services, or None if unknown.
+        only_consul_down: It is not `reachable`, but responds in the mesh, so its instances may still serve.
     """
 
     name: str
@@ -46,6 +47,7 @@ class Worker:
     reachable: bool = True
     architecture: str | None = None
     allocatable_mb: int | None = None
+    only_consul_down: bool = False
 
     @classmethod
     def from_host(cls, name: str, host: ClusterHost) -> Worker:

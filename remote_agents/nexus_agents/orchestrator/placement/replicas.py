@@ -31,6 +31,7 @@ class Replica:
         busy: It is not up, but only because its check has timed out.
         weight: Its host's entry in `MemoryBudget.weights`.
         replaceable: Its host has the memory to run the desired version instead.
+        last_seen_up: Its host is online but cannot report, and it was running according to the last report.
     """
 
     host: str
@@ -44,6 +45,7 @@ class Replica:
     busy: bool = False
     weight: int = 1
     replaceable: bool = True
+    last_seen_up: bool = False
 
     @property
     def crowding(self) -> float:
@@ -251,11 +253,14 @@ def current_replicas(
     replicas = []
     for host, worker in sorted(observed.workers.items()):
         on_host = []
+        # After a long outage of Consul, the worker's report is still stale for a moment.
+        cannot_report = worker.only_consul_down or (worker.reachable and host in observed.stale)
         for name, revision in observed.assigned(desired.name, host).items():
             instance = observed.instances.get((name, host))
             state, up = _replica_state(worker, revision, instance)
             outdated = revision != desired.revision or (name, host) in desired.restarting
             busy = not up and instance is not None and instance.busy and instance.revision == revision
+            was_running = instance is not None and instance.state is InstanceState.RUNNING
             slot = keys.slot_of(name)
             replaceable = not outdated or memory.fits_in_slot(desired, host, slot)
             on_host.append(
@@ -270,6 +275,7 @@ def current_replicas(
                     busy=busy,
                     weight=memory.weights[host],
                     replaceable=replaceable,
+                    last_seen_up=cannot_report and was_running,
                 )
             )
         on_host.sort(key=lambda r: (not r.outdated, r.health, -r.slot), reverse=True)

@@ -124,7 +124,9 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     uncovered = max(0, count - placed_count - len(placement.misplaced))  # replicas that only dead workers have
     if uncovered and includes_surge(desired, placement.lost):
         uncovered += 1  # which of the two works is unknown until their worker returns
-    covered = sorted(placement.lost, key=lambda r: (r.outdated, r.host))[uncovered:]
+    covered = sorted(placement.lost, key=lambda r: (not r.last_seen_up, r.outdated, r.host))[uncovered:]
+    if count and not placement.up:  # unassigning a replica would take away the traffic that only it can serve
+        surplus, replaced, covered = ([r for r in rs if not r.last_seen_up] for rs in (surplus, replaced, covered))
     repair = (
         *_place(placement, chosen, _placement_reasons(placement)),
         *(_remove(desired, r, _surplus_reason(placement, r)) for r in surplus),
@@ -291,7 +293,7 @@ def service_notes(placement: ServicePlacement, steps: Collection[Action]) -> tup
     desired = placement.desired
     name = desired.name
     blocking = () if steps else blocking_replicas(placement)
-    lost = [r.host for r in _remaining(placement.lost, steps)]
+    lost = [r.host for r in _remaining(placement.lost, steps) if placement.missing or not r.last_seen_up]
     unplaced = placement.missing - len(lost)
     reason = _unplaced_reason(placement)
     old = any(r.revision != desired.revision for r in placement.well_placed)

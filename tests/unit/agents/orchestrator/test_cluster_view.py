@@ -40,6 +40,7 @@ from nexus_agents.orchestrator.election.lock import MAX_EVENTS, MAX_OPERATIONS, 
 from nexus_agents.orchestrator.election.promotion import PromotionRequest, PromotionTracker
 from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import Standby
+from nexus_agents.orchestrator.mesh_probes import MeshProbes
 from nexus_agents.orchestrator.placement.model import Action, DesiredService, Instance, Worker, desired_services
 from nexus_agents.orchestrator.primary import PrimaryLoop
 from nexus_agents.protocol import keys
@@ -551,7 +552,7 @@ def make_primary(store: FakeStore, tmp_path: Path, specs: Mapping[str, Any] | No
     orchestrator._lock = FencedLock(store, FakeSession(), "m1", tmp_path / "epoch")  # type: ignore[arg-type]
     orchestrator._lock._lock_session, orchestrator._lock.epoch = "s-1", 3
     orchestrator._lock._lease.renew(now())
-    orchestrator._primary_loop = PrimaryLoop(store, orchestrator._lock, orchestrator._view)  # type: ignore[arg-type]
+    orchestrator._primary_loop = PrimaryLoop(store, orchestrator._lock, orchestrator._view, MeshProbes(lambda _: False))  # type: ignore[arg-type]
     orchestrator._view.refresh_consistent = Mock()  # type: ignore[method-assign]  the watches' values are current
     orchestrator._is_primary, orchestrator._last_logged, orchestrator._promotions = True, ("", 0.0), PromotionTracker()
     return orchestrator

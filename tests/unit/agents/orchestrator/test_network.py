@@ -22,6 +22,7 @@ from nexus_agents.orchestrator.addresses import AddressPool
 from nexus_agents.orchestrator.admission import MAX_INSTANCES
 from nexus_agents.orchestrator.catalog import CatalogEntry, CatalogMirror, sync_catalog
 from nexus_agents.orchestrator.election.lock import FencedLock
+from nexus_agents.orchestrator.mesh_probes import MeshProbes
 from nexus_agents.orchestrator.primary import PrimaryLoop
 from nexus_agents.orchestrator.stale_reports import STALE_AFTER
 from nexus_agents.protocol import keys
@@ -74,7 +75,7 @@ class Primary:
 
     def fail_over(self) -> None:
         self.lock.acquire()
-        self.loop = PrimaryLoop(self.consul, self.lock, self.view)
+        self.loop = PrimaryLoop(self.consul, self.lock, self.view, MeshProbes(lambda _: False))
 
     def run(self) -> int:
         """Run cycles until one writes nothing, and return how many did."""
