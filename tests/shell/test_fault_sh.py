@@ -411,7 +411,6 @@ def test_concurrent_reverts_all_succeed(host: FaultyHost, shell: str) -> None:
     [
         ("kill-service", ["web"], WEB),
         ("kill-agent", ["nexus-worker"], "nexus-worker.service"),
-        ("kill-consul", [], "consul.service"),
         ("kill-mesh", [], "nexus-mesh.service"),
         ("kill-dns", [], "nexus-dns.service"),
         ("kill-service", ["web.2"], "nexus-svc-web.2.service"),
@@ -451,6 +450,15 @@ def test_fault_marker_remains_unless_instance_survives(
         host.unit(WEB)
     assert host.revert() == ("reverted",)
     assert any(markers.iterdir()) != survives
+
+
+def test_kill_consul_keeps_the_unit_stopped_until_the_revert(host: FaultyHost) -> None:
+    host.unit("consul.service")
+    host.arm_and_inject("kill-consul")
+    assert "systemctl stop consul.service" in host.log
+    assert host.observe() == "present"
+    assert host.revert() == ("reverted",)
+    assert is_running(host.pid("consul.service"))
 
 
 def test_revert_starts_unit_that_systemd_did_not_restart(host: FaultyHost) -> None:

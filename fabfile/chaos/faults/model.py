@@ -182,9 +182,10 @@ class Fault:
         power_off_when: The (argument, value) that powers the host off, which is possible only in the lab.
         no_power_switch_hint: The alternative to suggest outside the lab.
         losses: What is unavailable during the fault.
-        recovers_in_place: By design, what is lost restarts immediately on the same host.
+        recovers_in_place: By design, what is lost restarts on the same host: immediately, or after `hold`.
         awaits_restart: The service's `restart_after` is the minimum recovery time, and is added to the guaranteed one.
         checks_dns: Recovery also requires that a lookup on the target succeeds with the instances' resolver.
+        checks_connections: The target's services must accept connections at their service addresses throughout.
         no_moves_for: No instance may move, and the drill observes that for at least this many seconds. 0 allows moves.
         commands_before: Like `commands`, but run before the fault.
         commands: Operator commands to run in order while the fault is active. They repair a fault that no script
@@ -225,6 +226,7 @@ class Fault:
     recovers_in_place: bool = False
     awaits_restart: bool = False
     checks_dns: bool = False
+    checks_connections: bool = False
     no_moves_for: int = 0
     injected_by: Injection = "script"
     commands_before: tuple[tuple[str, ...], ...] = ()

@@ -130,17 +130,21 @@ PROCESS_FAULTS = (
     Fault(
         name="kill-consul",
         summary="Kill a Consul agent",
-        description="Kills the Consul agent on a host (SIGKILL).",
-        measures="Whether services keep running, and how quickly the agent restarts.",
+        description="Kills the Consul agent on a host (SIGKILL), and keeps it down until the host has counted as dead.",
+        measures="Whether the host's services keep their traffic, and how quickly the host rejoins.",
         target_kinds=ANY_TARGET,
         default_target="one",
         unit="consul.service",
         losses=frozenset({"quorum"}),
         recovers_in_place=True,
+        checks_connections=True,
         ttl=60,
-        detection="unit_restarted",
-        recovery="steady",
-        guarantee=DrillGuarantee("no service stops; the Consul agent restarts within 10 s", 10, failed_requests=0),
+        hold=25,  # about twice what gossip and the primary together take to declare a host dead
+        detection="none",  # the only manager cannot report its own failure
+        recovery="steady_after",
+        guarantee=DrillGuarantee(
+            "services keep their traffic; the cluster is steady within 30 s of the undo", 30, failed_requests=0
+        ),
         gameday_position=50,
         gameday_runs=(GamedayRun(), GamedayRun("raft-leader")),
     ),

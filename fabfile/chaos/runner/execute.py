@@ -84,7 +84,7 @@ def run_drill(
         DeferredSignals() as interrupts,
         ExitStack() as stack,
     ):
-        prober = Prober(servers, run.observe, plan.watch_command, target_remotes)
+        prober = Prober(servers, run.observe, plan.watch_command, [fleet[name] for name in plan.watched_hosts])
         run.add_event(elapsed_seconds(run), "phase", "steady state")
         prober.start()
         stack.callback(prober.stop)

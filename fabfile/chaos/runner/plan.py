@@ -12,7 +12,7 @@ from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...common.errors import InputError, RefusedError
 from ...common.refusals import Refusal
-from ...common.scripts import load_shell_script
+from ...common.scripts import load_python_script, load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
@@ -83,6 +83,8 @@ class DrillPlan:
         stopped_services: Services that are down during the drill, because their data is on the target.
         ineligible_services: Services that are ineligible as a target, each with the reason, such as `db has a ttl check, …`.
         restart_after: Seconds before which the target instance must not be restarted, or 0.
+        connections: The service address and port of each service that must keep accepting connections.
+        client_host: The host that opens those connections, or None if there are none.
     """
 
     fault: Fault
@@ -102,6 +104,8 @@ class DrillPlan:
     stopped_services: tuple[str, ...] = ()
     ineligible_services: tuple[str, ...] = ()
     restart_after: float = 0.0
+    connections: Mapping[str, tuple[str, int]] = field(default_factory=dict)
+    client_host: str | None = None
 
     @property
     def hold(self) -> int:
@@ -114,8 +118,15 @@ class DrillPlan:
         return catalog.affected_file(self.fault, self.values)
 
     @property
+    def watched_hosts(self) -> tuple[str, ...]:
+        """The hosts on which each probe runs `watch_command`."""
+        return (self.client_host,) if self.client_host else self.target.hosts
+
+    @property
     def watch_command(self) -> tuple[str, ...]:
-        """The command whose output must change on the target hosts. Empty if the fault is detected in another way."""
+        """The command whose output shows the fault's effect. Empty if that is observed in another way."""
+        if self.connections:
+            return ("python3", "-I", "-c", f"{load_python_script('check_ports')}main({list(self.connections.values())!r})")
         unit = str(catalog.affected_unit(self.fault, self.values, self.target.instance))
         unit_state = ("systemctl", "show", "-p", "MainPID", "-p", "NRestarts", "-p", "ActiveState", unit)
         if self.fault.checks_dns:
@@ -209,7 +220,25 @@ def plan_drill(
     )
     if fault.awaits_restart:
         plan = _with_restart_delay(plan, state.services)
+    if fault.checks_connections:
+        plan = _with_connections(plan, state)
     return replace(plan, ttl=_resolve_ttl(plan, request.ttl))
+
+
+def _with_connections(plan: DrillPlan, state: ClusterState) -> DrillPlan:
+    """Add the services on the target. Prefers a client outside it, because a host without Consul never changes a route."""
+    network, hosts = state.services_health.network, plan.target.hosts
+    connections = {
+        name: (address, endpoint.port)
+        for name, endpoints in network.passing.items()
+        for endpoint in endpoints
+        if endpoint.host in hosts and endpoint.port and (address := network.service_address(name))
+        if not any(service.name == name and service.schedule for service in state.services)
+    }
+    if not connections:
+        return plan
+    routers = (*state.cluster.hosts_with_role("worker"), *state.cluster.hosts_with_role("loadbalancer"))
+    return replace(plan, connections=connections, client_host=min(routers, key=lambda host: host.name in hosts).name)
 
 
 def _with_restart_delay(plan: DrillPlan, services: Services) -> DrillPlan:

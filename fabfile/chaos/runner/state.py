@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.codec import try_decode
+
 from ...config.model.cluster import Cluster
 from ...health.services import ServiceHealth
 from ..faults import bad_version
@@ -81,6 +83,7 @@ class DrillRun:
         self._track_stateful_services(observation, received_s)
         self._track_old_version(observation, received_s)
         self._track_moves(observation, received_s)
+        self._track_connections(observation, received_s)
         if self.detected_s is None and self._is_detected(observation):
             self.detected_s = round(received_s - self.fault_at_s, 2)
             self.error_s = round(max(self.error_s, gap), 2)
@@ -129,6 +132,15 @@ class DrillRun:
             left = {(i.host, i.slot) for i in before.instances} - {(i.host, i.slot) for i in now.instances}
             for host, _ in sorted(left):
                 self._add_problem(at_s, f"an instance of {now.name} was moved off {host}")
+
+    def _track_connections(self, observation: Observation, at_s: float) -> None:
+        """Record a problem if a service accepted connections before the fault, and no longer does."""
+        if (host := self.plan.client_host) is None or self.baseline is None:
+            return
+        before, now = (try_decode(tuple[str, ...], o.watch_output.get(host, "")) or () for o in (self.baseline, observation))
+        for name, earlier_error, error in zip(self.plan.connections, before, now, strict=False):
+            if error and not earlier_error:
+                self._add_problem(at_s, f"{host} could not connect to {name}")
 
     def unspread_services(self, observation: Observation) -> list[str]:
         """Return the services that run on fewer hosts than before the fault."""

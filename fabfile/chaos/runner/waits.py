@@ -66,8 +66,9 @@ def await_steady_state(run: DrillRun, interrupts: DeferredSignals) -> None:
         command = run.plan.watch_command
         if last and (failed_lookups := run.failed_lookups(last)):
             problems = (*problems, *failed_lookups)
-        elif command and last and len(last.watch_output) < len(run.plan.target.hosts):
-            problems = (*problems, f"`{' '.join(command)}` failed on a target host")
+        elif command and last and len(last.watch_output) < len(run.plan.watched_hosts):
+            check = "the connection check" if run.plan.connections else f"`{' '.join(command)}`"
+            problems = (*problems, f"{check} failed on {run.plan.client_host or 'a target host'}")
         if interrupts.cause:
             raise RefusedError(Refusal.INTERRUPTED, f"{interrupts.cause}; nothing was injected")
         require_not_held(run)

@@ -177,7 +177,7 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ),
     ("kill-agent", {}, "w2", ""),
     ("kill-balancer", {}, "lb1", ""),
-    ("kill-consul", {}, "w1", ""),
+    ("kill-consul", {}, "w1", "! systemctl is-active -q consul"),
     ("kill-dns", {}, "w2", ""),
     ("stop-primary", {}, "m2", "! systemctl is-active -q nexus-orchestrator"),
     ("kill-primary", {}, "m3", ""),

@@ -1,5 +1,5 @@
 # Family kill: kill the main process of a unit (SIGKILL, or docker kill for a container). systemd should restart it.
-# faults: kill-service INSTANCE; kill-agent AGENT; kill-balancer; kill-consul; kill-mesh; kill-dns; kill-primary
+# faults: kill-service INSTANCE; kill-agent AGENT; kill-balancer; kill-mesh; kill-dns; kill-primary
 families="$families kill"
 agents=' nexus-worker nexus-orchestrator nexus-balancer nexus-router '
 
@@ -11,7 +11,6 @@ kill_handles() {
       unit=$1.service
       ;;
     kill-balancer) unit=caddy.service ;;
-    kill-consul) unit=consul.service ;;
     kill-mesh) unit=nexus-mesh.service ;;
     kill-dns) unit=nexus-dns.service ;;
     kill-primary) unit=nexus-orchestrator.service ;;

@@ -1,5 +1,5 @@
 # Family stop: stop units with systemctl. The undo starts those that were running.
-# faults: stop-primary; stop-docker
+# faults: stop-primary; stop-docker; kill-consul
 # Stopping Docker also stops unmanaged containers. The file `others` lists them (`ID NAME`), and the undo starts each one
 # once. The file `started` lists those that it has started.
 families="$families stop"
@@ -8,6 +8,7 @@ stop_handles() {
   case "$fault" in
     stop-primary) unit=nexus-orchestrator.service units=$unit ;;
     stop-docker) unit=docker.service units='docker.socket docker.service' ;;
+    kill-consul) unit=consul.service units=$unit ;;
     *) return 1 ;;
   esac
 }
@@ -41,6 +42,9 @@ list_unmanaged_containers() {
 # shellcheck disable=SC2086  # unit names
 stop_inject() {
   if [ "$fault" = stop-docker ]; then list_unmanaged_containers || return 1; fi
+  if [ "$fault" = kill-consul ]; then           # the stop then cancels systemd's restart
+    is_up "$unit" && kill -KILL "$pid" || return 1
+  fi
   ctl stop $units 2>&1
 }
 

@@ -86,7 +86,7 @@ def test_ttl_is_at_least_twice_the_recovery_limit_or_hold(fault: Fault) -> None:
 
 @pytest.mark.parametrize("fault", FAULT_PARAMS)
 def test_recovery_and_detection_settings_are_consistent(fault: Fault) -> None:
-    assert not fault.recovers_in_place or (fault.recovery == "steady" and fault.losses)
+    assert not fault.recovers_in_place or (fault.recovery != "steady_elsewhere" and fault.losses)
     assert fault.unit is not None or fault.detection != "unit_restarted"
 
 

@@ -27,7 +27,7 @@ def expectation_for(fault: str, *hosts: str, primary: str | None = "m1") -> tupl
         ("kill-primary", None, 5, None),
         ("freeze-primary", None, 10, None),
         ("stop-host-primary", 15, 30, 0),
-        ("kill-consul", None, 10, 0),
+        ("kill-consul", None, 30, 0),
         ("kill-mesh", None, 10, 0),
         ("kill-dns", None, 5, 0),
         ("kill-agent", None, 10, 0),
@@ -68,7 +68,7 @@ def test_lost_host_guarantee_depends_on_primary_and_quorum(fault: str) -> None:
 
 
 def test_kill_consul_guarantee_does_not_depend_on_target() -> None:
-    assert expectation_for("kill-consul", "m1", "m2") == ("kill-consul", "unit_restarted", "steady")
+    assert expectation_for("kill-consul", "m1", "m2") == ("kill-consul", "none", "steady_after")
 
 
 def test_tighten_applies_stricter_limits_and_updates_text() -> None:

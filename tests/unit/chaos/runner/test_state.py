@@ -20,7 +20,10 @@ from fabfile.chaos.verdict.record import RequestStats, Sample
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
+from fabfile.health.network import parse_network_health
 from fabfile.health.services import ServicesHealth
+from nexus_agents.orchestrator.cluster_view import DEAD_AFTER
+from nexus_agents.protocol.codec import to_data
 from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import (
     ALIVE,
@@ -32,6 +35,7 @@ from tests.support.samples.drill_cluster import (
     service,
     services_health,
 )
+from tests.support.samples.network import SERVICE_ADDRESS, cluster_values
 
 
 def make_run(plan: DrillPlan) -> DrillRun:
@@ -71,6 +75,22 @@ def test_plan_has_target_load_target_and_watch_command() -> None:
     other = plan("kill-service", "service:api")
     assert other.load_target is not None
     assert other.load_target.domain == "web.test"
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "problems"), [('[""]', '[""]', 0), ('[""]', '["refused"]', 1), ('["refused"]', '["refused"]', 0)]
+)
+def test_kill_consul_fails_if_a_service_stops_accepting_connections(before: str, during: str, problems: int) -> None:
+    network = parse_network_health(to_data(cluster_values()), ALIVE)
+    drill_plan = plan("kill-consul", "w1", replace(SNAPSHOT, services_health=replace(HEALTHY, network=network)))
+    [client] = drill_plan.watched_hosts
+    assert client != "w1"
+    assert drill_plan.connections == {"web": (SERVICE_ADDRESS, 80)}
+    assert drill_plan.hold > 2 * DEAD_AFTER
+    run = injected_run(
+        drill_plan, observation(9, watch_output={client: during}), baseline=observation(1, watch_output={client: before})
+    )
+    assert len(run.problems) == problems
 
 
 def test_load_goes_to_the_public_address() -> None:
