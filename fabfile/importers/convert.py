@@ -33,6 +33,7 @@ from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
 from .formats.systemd import read_systemd_units
 from .model import ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
+from .mounts import declare_writers
 from .values import as_list, empty_if_unset, required_variables, try_interpolate
 from .writer import list_ignored_keys, list_next_steps, list_required_variables, render_services_file
 
@@ -109,7 +110,9 @@ def convert_drafts(
     for name, reason in refused.items():
         project.add_note("decide", quote_value(name), reason)
     _merge_common_notes(project)
-    _flag_root_access(project, _prune_until_valid(project, source, project_files, environment, lookup))
+    accepted = _prune_until_valid(project, source, project_files, environment, lookup)
+    _flag_root_access(project, accepted)
+    declare_writers(project, accepted)
     text = "\n".join(render_services_file(project, source).lines) + "\n"
     notes = [*project.notes, *(note for draft in project.services for note in draft.notes)]
     reported = tuple(note for note in notes if note.kind != "needless")

@@ -12,11 +12,12 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
+from ..config.model.service import Services, host_path, writes_data
 from ..config.services.keys.files import MAX_FILE_BYTES, MAX_FILES
 from ..config.services.keys.source import is_reserved_mount_path
 from ..config.yaml.file_reader import PathRefusedError
 from .builds import is_build_context
-from .model import ProjectFiles, ServiceDraft, as_mapping
+from .model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .tracking import ignore_keys
 from .values import as_list, is_true, unique_names
 
@@ -113,6 +114,23 @@ def find_writable_directories(mounts: Iterable[tuple[str, Any]]) -> dict[str, st
         if source.startswith(".") and not read_only and not _CONFIG_TARGET.search(target):
             owners.setdefault(posixpath.normpath(source), service)
     return owners
+
+
+def declare_writers(project: ProjectDraft, accepted: Services) -> None:
+    """Set `writers` on the first mount of each volume that several services write to. `accepted` is the parsed project."""
+    drafts = {draft.name: draft for draft in project.services}
+    by_path: dict[str, dict[str, int]] = {}  # host path -> service -> index in its `volumes`
+    for service in accepted:
+        for n, mount in enumerate(service.volumes):
+            if writes_data(mount):
+                by_path.setdefault(host_path(mount), {}).setdefault(service.name, n)
+    for writers in (writers for writers in by_path.values() if len(writers) > 1):
+        name, n = next(iter(writers.items()))
+        entries = drafts[name].keys["volumes"] = list(drafts[name].keys["volumes"])  # drafts may share the list
+        if not isinstance(entry := entries[n], dict):
+            source, target, _ = _parse_mount(drafts[name], entry, "volumes")
+            entry = {"source": source or target, "target": target}
+        entries[n] = entry | {"writers": list(writers)}
 
 
 def _parse_mount(draft: ServiceDraft, entry: Any, key: str) -> tuple[str, str, bool]:

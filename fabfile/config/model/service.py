@@ -6,6 +6,7 @@ protocol's `ServiceSpec` or `Route`; this module adds what only the operator nee
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
@@ -14,7 +15,15 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
-from nexus_agents.protocol.spec import CheckKind, DesiredServices, NetworkMode, PortProtocol, ServiceSpec, content_hash
+from nexus_agents.protocol.spec import (
+    CheckKind,
+    DesiredServices,
+    NetworkMode,
+    PortProtocol,
+    ServiceSpec,
+    VolumeMount,
+    content_hash,
+)
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
@@ -26,6 +35,10 @@ if TYPE_CHECKING:
     from nexus_agents.protocol.backups import BackupPolicies
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
+# Host paths that are commonly mounted without `:ro`, but hold no data of the service.
+_NON_DATA_PATH = re.compile(
+    r"/(dev|proc|run|sys|var/run|lib/modules)(/.*)?|/(tmp|var/log|etc/(localtime|timezone))|/.*\.sock"
+)
 
 # Keys of services.yml that have no field of their own -> the field that they are part of
 KEY_TO_PARENT_FIELD: Mapping[str, str] = {
@@ -113,6 +126,7 @@ class Service(ServiceSpec):
     backup: tuple[str, ...] = ()  # a backup runs it in the instance instead of copying files
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
+    volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based
@@ -248,6 +262,14 @@ class Services:
                 return service
         raise KeyError(name)
 
+    def declared_writers(self) -> dict[str, set[str]]:
+        """Return the services that any `writers` setting allows to write to the same data, by host path."""
+        writers: dict[str, set[str]] = {}
+        for service in self.entries:
+            for mount in service.volumes:
+                writers.setdefault(host_path(mount), set()).update(service.volume_writers.get(mount.target, ()))
+        return writers
+
     def dump_service(self, volume: str) -> Service | None:
         """Return the service whose `backup` command covers the volume, which must be its only one."""
         return next((s for s in self.entries if s.backup and s.pinned_volumes == (volume,)), None)
@@ -271,6 +293,16 @@ class Published:
     def needed(self) -> tuple[ServiceSpec, ...] | None:
         """The versions that hosts must be able to run, or None if they are unknown."""
         return self.versions.specs if self.versions else None
+
+
+def host_path(mount: VolumeMount) -> str:
+    """Return the path of a mount's source on a worker."""
+    return f"{VOLUMES_DIRECTORY}/{mount.source}" if mount.is_named else mount.source
+
+
+def writes_data(mount: VolumeMount) -> bool:
+    """Return whether a mount is writable, and is not a socket, a device or a similar system path."""
+    return not (mount.read_only or _NON_DATA_PATH.fullmatch(mount.source))
 
 
 def desired_services(services: Services) -> DesiredServices:

@@ -269,6 +269,7 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     values |= split_secret_files(values.get("secret_files", {}))
     if "volumes" in values:
         values["volume_backups"] = volumes.declared_backups(tree.value["services"][name]["volumes"])
+        values["volume_writers"] = volumes.declared_writers(tree.value["services"][name]["volumes"])
     if "check" in values:
         values["check"] = health.restore_exec_spelling(values["check"], (*path, "check", "exec"), tree)
     if "schedule" in values:  # zero replicas, so that older agents without support for jobs do not run it continuously

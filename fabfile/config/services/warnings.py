@@ -15,14 +15,13 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.secret_detection import looks_secret
 from ..model.cluster import Cluster
-from ..model.service import Published, Service, Services
+from ..model.service import Published, Service, Services, writes_data
 from .keys.image import database_data_directory, stores_data_by_hostname
 from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
 from .private_names import looks_private
 from .root_access import find_root_access
 
-_NON_DATA_PATHS = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/")
 _BIND_OPTION = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
 _LOCAL_ADDRESS = re.compile(r"unix:|(tcp://)?(127\.[\d.]+|localhost|\[?::1\]?)(:|$)")
 
@@ -193,7 +192,7 @@ def _host_path_warnings(service: Service, eligible_workers: int) -> KeyWarnings:
     if eligible_workers < 2 or service.replicas.all or any(volume.is_pinned for volume in service.volumes):
         return
     for volume in service.volumes:
-        if not (volume.shared or volume.read_only or f"{volume.source}/".startswith(_NON_DATA_PATHS)):
+        if writes_data(volume) and not volume.shared:
             yield (
                 ("volumes",),
                 (

@@ -23,7 +23,7 @@ from nexus_agents.protocol.spec import VolumeMount
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
 from ...model.cluster import Cluster
-from ...model.service import VOLUMES_DIRECTORY, Service, Services, VolumeBackup
+from ...model.service import Service, Services, VolumeBackup, host_path
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, validator
@@ -92,6 +92,13 @@ def _validate_backup(value: object) -> VolumeBackup | None:
     return backup
 
 
+@validator({"type": "array", "items": {"type": "string"}, "minItems": 1}, "a list of service names")
+def _validate_writers(value: object) -> tuple[str, ...]:
+    if not (isinstance(value, list) and value and all(isinstance(name, str) for name in value)):
+        raise schema.MessageOnlyError("must list the services that write to the volume, such as [web, worker]")
+    return tuple(value)
+
+
 _SHORT_FORM_JSON_SCHEMA = {
     "type": "string",
     "pattern": r"^([A-Za-z0-9][A-Za-z0-9._-]*:)?/[^:,\"'\s]*(:/[^:,\"'\s]*)?(:r[ow])?$",
@@ -105,6 +112,7 @@ _LONG_FORM_JSON_SCHEMA = {
         "target": validators.STRING_JSON_SCHEMA,
         "read_only": {"type": "boolean"},
         "shared": {"type": "boolean"},
+        "writers": _validate_writers.schema,
         "backup": _validate_backup.schema,
     },
 }
@@ -158,6 +166,7 @@ _VOLUME_SCHEMA = Schema(
             Required("target", "is required: the path at which it is mounted"): _validate_volume_target,
             Optional("read_only"): validators.validate_boolean,
             Optional("shared"): validators.validate_boolean,
+            Optional("writers"): _validate_writers,
             Optional("backup"): _validate_backup,
         }
     )
@@ -168,6 +177,7 @@ def validate_volume(value: object) -> VolumeMount:
     """Parse `data:/srv/data`, `/srv/media:/media:ro`, a mapping, or `/srv/media` (a writable path for a command)."""
     if isinstance(value, dict):
         fields = _VOLUME_SCHEMA(value)
+        fields.pop("writers", None)
         backup, volume = fields.pop("backup", None), VolumeMount(**fields)
         if backup and not volume.is_pinned:
             raise schema.MessageOnlyError("requires a named volume that is not shared, such as source: data", ["backup"])
@@ -197,7 +207,7 @@ def validate_volume(value: object) -> VolumeMount:
 
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
-    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared, backup}}`, "
+    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared, writers, backup}}`, "
     f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
@@ -228,6 +238,11 @@ def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
 def declared_backups(entries: Sequence[Any]) -> dict[str, VolumeBackup | None]:
     """Return the `backup` settings in the valid entries of `volumes`, by volume. They are not part of the spec."""
     return {e["source"]: _validate_backup(e["backup"]) for e in entries if isinstance(e, dict) and "backup" in e}
+
+
+def declared_writers(entries: Sequence[Any]) -> dict[str, tuple[str, ...]]:
+    """Return the `writers` settings in the valid entries of `volumes`, by target. They are not part of the spec."""
+    return {validate_volume(e).target: tuple(e["writers"]) for e in entries if isinstance(e, dict) and "writers" in e}
 
 
 def find_backup_errors(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
@@ -267,7 +282,19 @@ def find_volume_errors(services: Mapping[str, Mapping[str, Any]], tree: YamlDocu
     declared = {name: volumes for name, service in services.items() if (volumes := _declared_volumes(service))}
     for name, volumes in declared.items():
         yield from _find_service_volume_errors(name, services[name], volumes, tree)
+        yield from _find_unknown_writers(name, services, tree)
     yield from _find_volume_conflicts(services, declared, tree)
+
+
+def _find_unknown_writers(
+    name: str, services: Mapping[str, Mapping[str, Any]], tree: YamlDocument
+) -> Iterator[ValidationError]:
+    for n, entry in enumerate(services[name]["volumes"]):
+        for writer in entry.get("writers", ()) if isinstance(entry, dict) else ():
+            if writer not in services:
+                advice = schema.did_you_mean(writer, services) or "remove it"
+                path = ("services", name, "volumes", n, "writers")
+                yield tree.error_at(path, f"{quote_value(writer)} is not a service in this file; {advice}")
 
 
 def _declared_volumes(service: Mapping[str, Any]) -> tuple[VolumeMount, ...]:
@@ -366,7 +393,7 @@ def find_nested_mount_errors(services: Sequence[Service]) -> Iterator[tuple[tupl
     """Yield (key path, message) for each unsafe mount."""
     # A mount that the plan flags as equivalent to root gives its service nothing more to gain.
     writable = {
-        _host_path(volume): service.name
+        host_path(volume): service.name
         for service in services
         for volume in service.volumes
         if not volume.read_only and not describe_mount_exposure(volume)
@@ -386,7 +413,7 @@ def _iter_mounts(
     # The container runtime resolves targets inside the container's root, so only those of commands matter.
     is_command = service.image is None
     for n, volume in enumerate(service.volumes):
-        source = _host_path(volume)
+        source = host_path(volume)
         if ancestor := _writable_ancestor(source, writable):
             yield ("volumes", n), source, ancestor
         elif is_command:
@@ -409,16 +436,12 @@ def _writable_ancestor(path: str, writable: Mapping[str, str]) -> _WritableDirec
 def _writable_target_ancestor(target: str, service: Service, writable: Mapping[str, str]) -> _WritableDirectory | None:
     """Return the writable directory that contains a target. A command sees the host's files, overlaid with its volumes."""
     for volume in service.volumes:
-        on_host = _host_path(volume) + target.removeprefix(volume.target)
+        on_host = host_path(volume) + target.removeprefix(volume.target)
         if _is_inside(target, volume.target) and (ancestor := _writable_ancestor(on_host, writable)):
             return _WritableDirectory(volume.target, ancestor.service)
     if tmp := _IN_PRIVATE_TMP.match(target):
         return _WritableDirectory(tmp[0], service.name)
     return _writable_ancestor(target, writable)
-
-
-def _host_path(volume: VolumeMount) -> str:
-    return f"{VOLUMES_DIRECTORY}/{volume.source}" if volume.is_named else volume.source
 
 
 def _is_inside(path: str, directory: str) -> bool:
@@ -432,6 +455,12 @@ VOLUMES_KEY = Key(
     "`/srv/media:/media` a host directory",
     "none: data that an instance writes can be lost with it",
     entry_keys=(
+        Key(
+            "writers",
+            _validate_writers,
+            "the services that may [write to it at the same time](../guides/data-risks.md#share-a-volume); set it once",
+            "a second writer is a data risk",
+        ),
         Key(
             "backup",
             _validate_backup,

@@ -25,7 +25,7 @@ services:
       DB_HOST: shop-db
       MAIL_HOST: ${MAIL_HOST}
       PRICE: 5$$$
-    volumes: [shop_storage:/rails/storage]
+    volumes: [{source: shop_storage, target: /rails/storage, writers: [shop, shop-job]}]
     secrets: {RAILS_MASTER_KEY: RAILS_MASTER_KEY, DB_PASSWORD: SHOP_DB_PASSWORD}
     assets: /rails/public/assets
     depends_on: [shop-db]
