@@ -93,6 +93,7 @@ class Refusal(Enum):
     AGENTS_OUTDATED = auto()
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
+    DATA_AT_RISK = auto()
     BACKUPS_EXIST = auto()
     NOT_OWNER = auto()
     ORPHANED_SERVICES = auto()

@@ -34,6 +34,7 @@ SHARED_OPTION_HELP: Mapping[str, str] = {
     "inventory_": "inventory file (default: $NEXUS_HOSTS, or hosts.yml in this or a parent directory)",
     "json": "print the result as JSON",
     "yes": "do not prompt for confirmation",
+    "accept_risk": "IDs of the data risks to accept, comma-separated; --yes accepts none",
     "verbose": "show every file and step, and the output of builds (or set NEXUS_VERBOSE=1)",
     "debug": "show the traceback of an error",
 }

@@ -98,11 +98,12 @@ def _prompt_yes_no(question: str, yes: bool) -> None:
 
 def confirm_by_name(question: str, name: str, yes: bool) -> None:
     """Confirm an irreversible change by making the operator type `name`. Otherwise the same as `confirm`."""
-    _prompt_for_name(question, name, yes)
+    prompt_for_name(question, name, yes)
     record_change_start(question)
 
 
-def _prompt_for_name(question: str, name: str, yes: bool) -> None:
+def prompt_for_name(question: str, name: str, yes: bool) -> None:
+    """Raise RefusedError unless `yes` is set or the operator types `name`. Starts no audit record."""
     if yes:
         return
     if not sys.stdin.isatty():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from invoke.context import Context
@@ -11,6 +12,7 @@ from ..common.errors import InputError
 from ..config.model.cluster import Host
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, select_hosts
+from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
 
 if TYPE_CHECKING:
@@ -140,6 +142,7 @@ def deploy(
     plan_: str = "",
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     adopt: bool = False,
     json: bool = False,
     verbose: bool = False,
@@ -176,6 +179,7 @@ def deploy(
             retry=[s.name for s in services],
             check=check,
             progress=progress,
+            accepted_risks=parse_comma_list("--accept-risk", accept_risk),
         )
         run_deploy(cluster, services, selected, options)
     except Exit as exit_request:
@@ -188,13 +192,20 @@ def deploy(
 
 @command()
 def rollback(
-    c: Context, hosts: str = "all", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+    c: Context,
+    hosts: str = "all",
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    verbose: bool = False,
+    debug: bool = False,
 ) -> None:
     """Restore the hosts' previous configuration (generation).
 
     To roll back an application, use `inv service.rollback`.
     """
     from ..ssh.fleet import Fleet
+    from .data_risks import accept_risks, describe_accepted, host_rollback_risks
     from .plan.observe import fetch_published_services, probe_hosts, refuse_if_locked
     from .plan.planner import plan_rollback
     from .progress_views import create_progress
@@ -211,11 +222,13 @@ def rollback(
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
-        progress.plan(deploy_plan, diffs=True)
+        risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
+        progress.plan(replace(deploy_plan, data_risks=risks), diffs=True)
+        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         if not deploy_plan.has_changes:
             print_message("nothing to roll back")
             return
-        confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}?", yes)
+        confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}{describe_accepted(risks)}?", yes)
         with progress.running():
             roll_out(fleet, deploy_plan, f"rollback --hosts {hosts}", progress)
     print_message(

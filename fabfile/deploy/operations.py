@@ -65,6 +65,7 @@ class DeployOptions:
         upgrade: Treat the deploy as a Consul upgrade even if the version is unchanged.
         removed_host: A host that is being removed and may still be listed as alive.
         on_applied: Called once the cluster matches the plan, even an empty one, while the connections are still open.
+        accepted_risks: The IDs in `--accept-risk`. None refuses every data risk, for commands without that option.
     """
 
     command: str
@@ -81,6 +82,7 @@ class DeployOptions:
     upgrade: bool = False
     removed_host: str = ""
     on_applied: Callable[[Fleet, PendingWork], None] = lambda *_: None
+    accepted_risks: Collection[str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +241,7 @@ def _prepare(
         raise
     services = await_sources()
     from ..network.packages import require_available  # after the probe, which imports these while it waits for the hosts
+    from .data_risks import fetch_deploy_risks
     from .plan.planner import plan_deploy
     from .release_commands import ReleaseCommandRetry
     from .uploads.resolve_images import resolve_service_images
@@ -276,6 +279,7 @@ def _prepare(
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
+        plan = replace(plan, data_risks=fetch_deploy_risks(running, cluster, plan.services))
     if read_only or plan.service_changes or plan.host_changes or plan.retries:
         from .plan.placement import check_placement  # lazy: a no-op deploy places nothing
 
@@ -298,6 +302,9 @@ def _finish_without_changes(
     fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress
 ) -> None:
     """Finish a deploy whose plan is empty, retrying any release commands and versions that failed earlier."""
+    from .data_risks import accept_risks
+
+    accept_risks((), options.accepted_risks, yes=options.yes)
     cluster, failed = fleet.cluster, prepared.failed_release_commands
     if failed.names:
         confirm(f"Retry the failed release command of {', '.join(failed.names)}?", options.yes)
@@ -320,12 +327,14 @@ def _published_subject(plan: DeployPlan) -> str:
 def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
     """Show the plan and prompt for confirmation. Raises if the operator declines."""
     from ..consul_client.snapshots import take_safety_snapshot
+    from .data_risks import accept_risks, describe_accepted
     from .rollout.execute import refuse_unlisted_primary  # lazy: a no-op deploy does not need the Consul client
 
     refuse_unlisted_primary(fleet, prepared.plan)
     progress.plan(prepared.plan, diffs=not options.yes)
+    accept_risks(prepared.plan.data_risks, options.accepted_risks, yes=options.yes)
     targets = ", ".join(prepared.plan.changed_hosts) or f"the {_published_subject(prepared.plan)}"
-    confirm(f"Change {targets} of cluster {fleet.cluster.name}?", options.yes)
+    confirm(f"Change {targets} of cluster {fleet.cluster.name}{describe_accepted(prepared.plan.data_risks)}?", options.yes)
     # Recorded before the first change, so that operators with older secrets are refused from now on.
     record_secrets_version(prepared.running_managers, fleet.cluster, force=options.adopt)
     if prepared.upgrade:
@@ -352,7 +361,7 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             facts, errors = probe_hosts(fleet, selected)
             published = fetch_published_services(fleet, facts)
         is_first_pass, drift = False, initial.acl_drift or None
-        return plan_deploy(
+        plan = plan_deploy(
             cluster,
             services,
             selected,
@@ -367,6 +376,7 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
+        return replace(plan, data_risks=initial.data_risks)
 
     def connect(plan: DeployPlan) -> None:
         nonlocal distances

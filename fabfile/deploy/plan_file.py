@@ -139,3 +139,4 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
     yield from (f"+ image {image.description}" for image in plan.images.from_workers)
     yield from (f"services: {line}" for line in plan.service_changes)
     yield from (f"backups: {line}" for line in plan.backup_changes)
+    yield from (f"data risk: {risk.message}" for risk in plan.data_risks)

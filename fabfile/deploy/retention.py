@@ -35,11 +35,16 @@ def read_service_versions(servers: Iterable[Remote]) -> ServiceVersions | None:
 
 
 def read_version_keys(servers: Iterable[Remote], *others: str) -> dict[str, bytes]:
-    """Read the input of `parse_service_versions`, and the keys below the prefixes `others`. Empty if no server responds.
+    """Read the input of `parse_service_versions`, and the keys below the prefixes `others`. Empty if no server responds."""
+    return read_key_trees(servers, (*_PREFIXES, *others)) or {}
+
+
+def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:
+    """Read the values below the prefixes in one transaction, by key. Returns None if no server responds.
 
     It uses plain HTTP, so that a no-op deploy does not import the Consul client.
     """
-    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in (*_PREFIXES, *others)]).encode()
+    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]).encode()
     for remote in servers:
         with suppress(OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
             headers = {"X-Consul-Token": remote.token} if remote.token else {}
@@ -47,7 +52,7 @@ def read_version_keys(servers: Iterable[Remote], *others: str) -> dict[str, byte
             if response.status == 200:
                 entries = [result["KV"] for result in json.loads(response.body)["Results"] or ()]
                 return {entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in entries}
-    return {}
+    return None
 
 
 def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:

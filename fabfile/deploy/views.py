@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from nexus_agents.protocol.timing import LAN
 
 from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
+from ..console.output import substitute_program_name
 from ..console.terminal import create_console
 from ..console.verbosity import is_verbose
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 
 if TYPE_CHECKING:
+    from ..volumes.risks import DataRisk
     from .plan.planner import DeployPlan
     from .uploads.model import SourceUpload
 
@@ -189,6 +191,7 @@ def image_lines(plan: DeployPlan) -> Iterator[str]:
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
     """Print a plan to stdout, colored like a diff if the terminal supports it."""
     _print_colored(plan_lines(plan, diffs, is_verbose()), wrap=False)
+    show_risks(plan.data_risks)
 
 
 def show_summary(plan: DeployPlan, mention_diffs: bool) -> None:
@@ -196,6 +199,17 @@ def show_summary(plan: DeployPlan, mention_diffs: bool) -> None:
     hint = ["--verbose shows every file and its diff"] if mention_diffs and any(host_summaries(plan)) else []
     if lines := list(summary_lines(plan)):
         _print_colored([*lines, *hint, ""], wrap=True)
+    show_risks(plan.data_risks)
+
+
+def show_risks(risks: Sequence[DataRisk]) -> None:
+    """Print the data risks to stdout, if there are any. They end a plan, so that they stay on the screen."""
+    lines = []
+    for risk in risks:
+        hint = [f"      hint: {substitute_program_name(risk.hint)}"] if risk.hint else []
+        lines += [f"  ! {risk.id}", f"      {risk.message}", *hint]
+    if lines:
+        _print_colored(["data risks (each must be accepted by its ID)", *lines, ""], wrap=True)
 
 
 def _print_colored(lines: Iterable[str], wrap: bool) -> None:
@@ -223,6 +237,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "acl": plan.acl_stale,
         "acl_drift": list(plan.acl_drift),
         "backups": list(plan.backup_changes),
+        "data_risks": [risk.json() for risk in plan.data_risks],
         "published_hosts": list(plan.host_changes),
         "services": list(service_lines(plan)),
         "placement": list(plan.placement_notes),

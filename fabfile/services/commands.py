@@ -17,6 +17,7 @@ from ..config.model.cluster import Cluster
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, trailing_command
+from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 
 if TYPE_CHECKING:
@@ -78,7 +79,13 @@ def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, 
 
 @command(help={"name": "service to wait for (default: all)"})
 def deploy(
-    c: Context, name: str = "", inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+    c: Context,
+    name: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    verbose: bool = False,
+    debug: bool = False,
 ) -> None:
     """Apply services.yml to the cluster and wait until all services are ready."""
     from ..deploy.operations import DeployOptions, run_deploy
@@ -93,6 +100,7 @@ def deploy(
         wait=False,
         rebuild_sources=True,
         show_endpoints=True,
+        accepted_risks=parse_comma_list("--accept-risk", accept_risk),
         retry=[name] if name else [service.name for service in services],
         on_applied=lambda fleet, work: wait_for_services(
             fleet, services, {name} if name else None, work.new_services, work.updated_services, allow_postponed=False
@@ -255,12 +263,20 @@ def maintenance(
 
 @command(positional=["name"], help={"name": "service name"})
 def rollback(
-    c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    verbose: bool = False,
+    debug: bool = False,
 ) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     from ..consul_client.api import query_first_server
+    from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
     from ..deploy.plan.observe import probe_hosts, refuse_if_locked
     from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
+    from ..deploy.views import show_risks
     from ..deploy.wait import wait_for_services
     from ..health.capacity import check_change_fits
     from ..health.queries import fetch_services_health, manager_remotes
@@ -273,6 +289,9 @@ def rollback(
         consul, planned = query_first_server(
             manager_remotes(fleet), lambda consul: (consul, plan_service_rollback(consul, name))
         )
+        risks = () if planned.is_running else fetch_rollback_risks(manager_remotes(fleet), planned.spec, services)
+        show_risks(risks)
+        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         if planned.is_running:
             print_message(f"{name} was reverted and already runs the previous version")
             confirm("Keep that version, so that deploys do not retry the failed one?", yes)
@@ -281,7 +300,7 @@ def rollback(
             workload = fetch_services_health(manager_remotes(fleet)).workload
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
-            confirm(f"Replace the instances of {name}?", yes)
+            confirm(f"Replace the instances of {name}{describe_accepted(risks)}?", yes)
         apply_service_rollback(consul, planned)
         print_message("services.yml was not changed: deploys keep this version until its definition or source changes")
         wait_for_services(fleet, services, {name}, updated={name})

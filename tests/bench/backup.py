@@ -202,7 +202,7 @@ class _Benchmark:
         self._service["volumes"][0]["backup"]["every"] = every
         destinations = {_DESTINATION: self._s3.destination()}
         backups.write_project(self._lab, roles=_ROLES, backups=destinations, services={"db": self._service})
-        self._lab.deploy()
+        self._lab.deploy_accepting_risks()  # the interval may be longer
 
     def _fill(self, rows: int) -> None:
         # Without the vacuum and the checkpoint, the first dump would pay for that work.

@@ -45,6 +45,7 @@ OTHER_PURE_MODULES = {
     "monitoring": "prometheus",
     "network": "peers timing",
     "ssh": "settings",
+    "volumes": "risks",
     "workspace/vault": "credentials merge redaction serialization",
 }
 IO_MODULES = {

@@ -74,6 +74,7 @@ _VALUE_NAMES = {
     **dict.fromkeys(("bundle", "inventory", "junit", "out", "output", "page", "passphrase-file", "plan", "report"), "FILE"),
     **dict.fromkeys(("advertise", "cluster-address", "public"), "ADDRESS"),
     **dict.fromkeys(("since", "until"), "TIME"),
+    "accept-risk": "IDS",
     "fingerprint": "SHA256",
     "for": "DURATION",
     "gateway": "HOST",

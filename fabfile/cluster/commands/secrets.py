@@ -39,6 +39,7 @@ def rotate(
 ) -> None:
     """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
     from ...consul_client.secrets_version import check_vault_current
+    from ...deploy.data_risks import refuse_pending_risks
     from ...deploy.operations import DeployOptions, run_deploy
     from ...deploy.plan.mesh_migration import require_finished
     from ...health.queries import manager_remotes
@@ -56,11 +57,12 @@ def rotate(
             ["; ".join(filter(None, (problem, did_you_mean(kind, ROTATION_KINDS))))], "inv --help secrets.rotate"
         )
     cluster, services = load_with_services(inventory_)
-    # The deploy checks both again, but a failure there would leave the rotation half finished.
+    # The deploy checks these again, but a failure there would leave the rotation half finished.
     require_secrets(cluster, services)
     with Fleet(cluster) as fleet:
         check_vault_current(manager_remotes(fleet), cluster)
         require_finished(cluster, fleet.probe(manager_remotes(fleet))[0])
+        refuse_pending_risks(fleet, services)
     if kind == "tokens":
         print_message(
             "This also deletes every ACL token and auth method that Nexus Ops did not create. `inv doctor` lists them."

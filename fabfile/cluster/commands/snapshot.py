@@ -21,6 +21,7 @@ from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
 from ...console.command import command
 from ...console.inputs import load_inventory
+from ...console.options import parse_comma_list
 from ...console.output import confirm_by_name, print_json, print_message, print_table
 from ...consul_client import lock, snapshots
 from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
@@ -187,10 +188,15 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
         "or none to recover from what the workers are running"
     },
 )
-def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def restore(
+    c: Context, snapshot: str, inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
+) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
     from ...consul_client.secrets_version import check_vault_current
+    from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
+    from ...deploy.views import show_risks
     from ..restore import restore_snapshot, volumes_to_restore
+    from ..restore_plan import snapshot_values
 
     cluster = load_inventory(inventory_)
     with _connect_managers(cluster) as (fleet, managers, secrets):
@@ -201,7 +207,10 @@ def restore(c: Context, snapshot: str, inventory_: str = "", yes: bool = False, 
             content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, managers, secrets, snapshot)
             old = snapshots.open_own_snapshot(secrets, content, snapshot)
         _show_restore_plan(cluster, managers, old, snapshot)
-        confirm_by_name(f"Restore cluster {cluster.name}?", cluster.name, yes)
+        risks = fetch_restore_risks(managers, cluster, snapshot_values(old) if old else {})
+        show_risks(risks)
+        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
+        confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}"):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
         print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")

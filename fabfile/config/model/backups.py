@@ -52,6 +52,7 @@ def policies_to_publish(
         }
     return BackupPolicies(
         destinations=names,
+        locations={name: entry.s3 or f"{entry.host}:{entry.path}" for name, entry in cluster.backups.items()},
         volumes={v: replace(p, since=_start_time(before.volumes.get(v), p, now)) for v, p in volumes.items()},
         since=before.since if before.destinations == names else now,
     )
@@ -79,8 +80,7 @@ def _changes(before: BackupPolicies, after: BackupPolicies) -> Iterator[str]:
             yield f"+ volume {volume}: {_describe(policy)}"
         elif old != policy:
             commands = "; new backup or restore command" * ((old.dump, old.load) != (policy.dump, policy.load))
-            loss = f"; deletes the backups older than {format_interval(policy.keep)}" * (policy.keep < old.keep)
-            yield f"~ volume {volume}: {_describe(policy)}{commands}{loss}"
+            yield f"~ volume {volume}: {_describe(policy)}{commands}"
     for volume in before.volumes:
         if volume not in after.volumes:
             yield f"- volume {volume}: no longer backed up; its backups are not deleted"

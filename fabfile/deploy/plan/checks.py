@@ -19,7 +19,7 @@ from ...facts.addresses import HostAddress
 from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ...facts.manifest import Manifest
 from ...facts.model import Facts
-from ...facts.paths import BACKUP_SERVER_SETTINGS_FILE, CONSUL_CONFIG_DIRECTORY
+from ...facts.paths import CONSUL_CONFIG_DIRECTORY
 
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)
@@ -278,18 +278,3 @@ def _consul_minor_version(config: bytes | None) -> tuple[int, ...]:
     """Parse the major and minor version from the first line of consul.hcl. Returns () if it has none."""
     match = re.match(rb"# Consul (\d+)\.(\d+)", config or b"")
     return tuple(map(int, match.groups())) if match else ()
-
-
-def abandoned_backup_warnings(cluster: Cluster, facts: Mapping[str, Facts]) -> list[str]:
-    """Return a warning for each directory of backups that a host serves, but that hosts.yml no longer names."""
-    desired = {(destination.host, destination.path) for destination in cluster.backups.values()}
-    warnings = []
-    for name, fact in facts.items():
-        settings = fact.files.get(BACKUP_SERVER_SETTINGS_FILE)
-        match = re.search(rb'"path": "([\w./-]+)"', settings.content or b"") if settings else None
-        if match and (name, path := match[1].decode()) not in desired:
-            warnings.append(
-                f"{name} will stop serving the backups in {path}; they stay on its disk, but cannot be restored from there "
-                "(docs/guides/backup-host.md)"
-            )
-    return warnings

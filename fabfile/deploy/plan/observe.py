@@ -60,6 +60,7 @@ def _import_planner() -> None:
         "..uploads.prune",
         ".planner",
         "..uploads.resolve_images",
+        "..data_risks",
         "..release_commands",
         "...network.packages",
         "jinja2",

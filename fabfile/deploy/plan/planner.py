@@ -40,6 +40,7 @@ from ...facts.model import Facts
 from ...network import checks as network_checks
 from ...network.peers import vantage_of
 from ...network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
+from ...volumes.risks import DataRisk
 from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
@@ -82,6 +83,7 @@ class DeployPlan:
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
         record_changes: Lines that describe the effect on the public DNS records.
         backup_changes: Lines that describe how the backup policies differ from the published ones.
+        data_risks: The changes that the operator must accept by ID. The rollout publishes no others.
         publishes: Whether the rollout ends by publishing the hosts and the services.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
         placement_notes: Lines that describe how memory and architectures restrict the services.
@@ -120,6 +122,7 @@ class DeployPlan:
     distances: tuple[Distance, ...] = ()
     repeats_first_start: bool = False
     backup_changes: tuple[str, ...] = ()
+    data_risks: tuple[DataRisk, ...] = ()
 
     @property
     def retries(self) -> dict[str, str]:
@@ -242,7 +245,6 @@ def plan_deploy(
         for line in (
             *(mesh_migration.find_warnings(services, published, host_addresses) if moves_to_mesh else ()),
             *vulnerability_warnings(builds),
-            *checks.abandoned_backup_warnings(cluster, facts),
             *rollback_warnings(services),
             *find_volume_owner_warnings(services, published),
         ):

@@ -51,6 +51,7 @@ from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
+from ..data_risks import refuse_unplanned_risks
 from ..plan.binaries import record_caddy_version, record_versions
 from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan
@@ -160,6 +161,8 @@ def roll_out(
         # Try running managers first: a host may be reachable over SSH while its Consul is down.
         servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
         workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
+        if plan.service_changes or plan.backup_changes:
+            refuse_unplanned_risks(servers, plan.cluster, plan.services, plan.data_risks)
         if plan.cluster.backups and plan.host_changes:
             from .existing_backups import guard_joining_workers
 

@@ -167,6 +167,7 @@ def remove(
     debug: bool = False,
 ) -> None:
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
+    from ...deploy.data_risks import refuse_pending_risks
     from ...ssh.fleet import Fleet
     from ...workspace.hosts_file import remove_host
     from ..checks import check_last_balancer, check_not_backup_destination, check_remaining_capacity, check_removal
@@ -186,6 +187,7 @@ def remove(
             check_last_balancer(removal, [service.name for service in services if service.all_routes])
             check_remaining_capacity(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
+        refuse_pending_risks(fleet, services, leaving=name)
         show_removal(removal)
         if dry_run:
             return
@@ -293,6 +295,7 @@ def replace(
     debug: bool = False,
 ) -> None:
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""
+    from ...deploy.data_risks import refuse_pending_risks
     from ...deploy.operations import DeployOptions, run_deploy
     from ...ssh.fleet import Fleet
     from .. import replace as hosts_replace
@@ -320,6 +323,7 @@ def replace(
         removal, restores = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
+            refuse_pending_risks(fleet, services, leaving=name)
             hosts_replace.show_replacement(removal, new, edits)
         else:
             print_message(f"{new.ssh} is already {name}; running the remaining steps")

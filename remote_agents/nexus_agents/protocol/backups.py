@@ -200,6 +200,7 @@ class BackupPolicies(TracksRejected):
     """The operator writes it to `keys.BACKUP_POLICIES` while hosts.yml has `backups`, even if no volume opts in."""
 
     destinations: tuple[str, ...] = ()
+    locations: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # destination -> HOST:PATH or URL
     volumes: Mapping[str, BackupPolicy] = field(default_factory=dict, metadata=wire(skip_invalid=True))
     since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when the destinations last changed
 

@@ -160,7 +160,7 @@ def test_former_holder_no_longer_gets_the_key(cluster: Lab) -> None:
 
 def test_destroy_leaves_only_the_backups(cluster: Lab) -> None:
     configure(cluster, backups=False)
-    assert f"m1 will stop serving the backups in {REPOSITORIES}" in cluster.inv("plan").stderr
+    assert f"can no longer restore the backups in m1:{REPOSITORIES}" in cluster.inv("plan").stdout
     configure(cluster, backups=True)
     assert f"the backups in {REPOSITORIES}" in cluster.inv_ok("destroy", "--volumes", "--yes", "--cluster", "lab")
     assert cluster.run("m1", f"ls {REPOSITORIES}/volume-own/snapshots")

@@ -28,7 +28,7 @@ def shipped_lab(services_lab: Lab) -> Iterator[Lab]:
         yield lab
     finally:
         (directory / "services.yml").write_text(before)
-        lab.deploy()
+        lab.deploy_accepting_risks()
         lab.inv_ok("secrets.unset", "REDIS_PASSWORD")
         eventually(lambda: lab.inv("volume.remove", "visits", "--yes").returncode == 0)
         shutil.rmtree(directory / "examples/visits")

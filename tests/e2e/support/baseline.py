@@ -111,7 +111,7 @@ class Baseline:
             self.lab.wait_healthy(_RECOVERY_SECONDS)
         except AssertionError as unhealthy:
             log(f"deploying, because the previous test left the cluster unhealthy: {unhealthy}")
-            self.lab.deploy()
+            self.lab.deploy_accepting_risks()
             self.lab.wait_healthy()
 
     def _start_nodes(self, *, clouds: bool = False) -> None:
@@ -131,6 +131,6 @@ class Baseline:
             file.write_text(plain_services().replace("timeout: 1s}\n", _SHORT_TIMEOUTS))
         else:
             file.unlink(missing_ok=True)
-        output = self.lab.deploy()
+        output = self.lab.deploy_accepting_risks()
         self.lab.wait_healthy()
         return output

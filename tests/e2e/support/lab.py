@@ -158,6 +158,18 @@ class Lab:
     def deploy(self) -> str:
         return self.inv_ok("deploy", "--hosts", "all", "--yes")
 
+    def data_risks(self) -> list[str]:
+        """Return the IDs of the data risks in the current plan."""
+        return [risk["id"] for risk in json.loads(self.inv("plan", "--json", "--brief").stdout)["data_risks"]]
+
+    def deploy_accepting_risks(self) -> str:
+        """Deploy and accept any data risk, to clean up after a test. Only a refused deploy costs an extra plan."""
+        result = self.inv("deploy", "--yes")
+        if result.returncode and "--accept-risk" in result.stderr:
+            return self.inv_ok("deploy", "--yes", "--accept-risk", ",".join(self.data_risks()))
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout + result.stderr
+
     def deploy_from(self, checkout: Path) -> str:
         """Deploy with the toolkit in `checkout`, which must succeed. Returns stdout and stderr."""
         argv = self.argv("deploy", "--yes", checkout=checkout)
@@ -243,7 +255,7 @@ def extra_services(lab: Lab, lines: str) -> Iterator[str]:
         yield before
     finally:
         file.write_text(before)
-        lab.deploy()
+        lab.deploy_accepting_risks()
 
 
 def remove_volumes(lab: Lab, *names: str) -> None:

@@ -95,7 +95,7 @@ def ledger(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Itera
     finally:
         (directory / "services.yml").write_text(before)
         lab.inv_ok("secrets.unset", "DB_PASSWORD")
-        lab.deploy()
+        lab.deploy_accepting_risks()
         for name, host in volumes(lab):
             if name.startswith(VOLUME):  # its service may still be stopping
                 eventually(lambda name=name, host=host: try_remove(lab, name, host))  # type: ignore[misc]

@@ -170,7 +170,7 @@ def test_missing_host_path_is_reported_and_not_created(services_lab: Lab, base_s
         assert all(services_lab.run(host, "test ! -e /srv/nowhere; echo $?") == "0\n" for host in WORKERS)
     finally:
         file.write_text(original)
-        services_lab.inv_ok("service.deploy", "--yes")
+        services_lab.deploy_accepting_risks()
 
 
 def test_shared_volume_allows_several_instances(services_lab: Lab, base_services: str) -> None:
@@ -196,7 +196,7 @@ def test_shared_volume_allows_several_instances(services_lab: Lab, base_services
             assert "Read-only file system" in error
     finally:
         file.write_text(original)
-        lab.inv_ok("service.deploy", "--yes")
+        lab.deploy_accepting_risks()
         for host in WORKERS:
             lab.eventually(host, f"umount {pool} && rmdir {pool} && rm -r /srv/lab-lent")
 
@@ -226,7 +226,7 @@ def test_volume_survives_the_removal_of_its_service(services_lab: Lab, base_serv
     data_host, original = service_host(services_lab, "diary"), file.read_text()
     before = services_lab.run(data_host, f"cat {LOG}")
     file.write_text(base_services)
-    services_lab.inv_ok("service.deploy", "--yes")
+    services_lab.deploy_accepting_risks()
     services_lab.eventually(data_host, "! systemctl is-active nexus-svc-diary")
     assert services_lab.run(data_host, f"cat {LOG}") == before
     file.write_text(original)

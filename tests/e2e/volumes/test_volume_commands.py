@@ -32,7 +32,7 @@ def keeper_lab(services_lab: Lab) -> Iterator[Lab]:
         yield services_lab
     finally:
         file.write_text(before)
-        services_lab.deploy()
+        services_lab.deploy_accepting_risks()
         for name, host in volumes(services_lab):
             if name.startswith(NAME):  # its service may still be stopping
                 eventually(lambda host=host, name=name: try_remove(services_lab, name, host))  # type: ignore[misc]
@@ -93,7 +93,7 @@ def test_volume_is_backed_up_removed_and_restored_elsewhere(data_lab: Lab, tmp_p
     file = data_lab.inventory.parent / "services.yml"
     with_service = file.read_text()
     file.write_text(with_service.replace(SERVICE, ""))
-    data_lab.deploy()
+    data_lab.deploy_accepting_risks()
     eventually(lambda: data_lab.inv("volume.remove", NAME, "--yes").returncode == 0)
     assert not [name for name, _ in volumes(data_lab) if name.startswith(NAME)]
     target = "w2" if host != "w2" else "w1"

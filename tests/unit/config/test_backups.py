@@ -152,7 +152,7 @@ def test_plan_lines_and_start_times() -> None:
     assert second
     assert (second.since, second.volumes["data"].since, second.volumes["new"].since) == (1, 1, 2)
     assert diff_policies(first, second) == (
-        "~ volume data: a short stop every 10m to nearby and offsite, retained for 7d; deletes the backups older than 7d",
+        "~ volume data: a short stop every 10m to nearby and offsite, retained for 7d",
         "+ volume new: a short stop every 10m to nearby and offsite, retained for 30d",
     )
     assert [line[0] for line in diff_policies(first, policies_to_publish(cluster(), Services(), first, 2))] == ["-"] * 3

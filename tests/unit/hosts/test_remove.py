@@ -92,6 +92,7 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.setattr(remove, "leave_consul", fake.step("leave"))
     monkeypatch.setattr(remove, "clean_host", fake.step("clean", CleanResult(True, ())))
     monkeypatch.setattr(deploy_operations, "run_deploy", fake.step("deploy"))
+    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
     monkeypatch.setattr(remove, "purge_host", fake.step("forget"))
     monkeypatch.setattr(
         remove, "fetch_membership", lambda *_: (None, None if "forget" in fake.completed else DrainPurpose.REMOVE)

@@ -100,6 +100,7 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
     monkeypatch.setattr(
         deploy_operations, "run_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9"))
     )
+    monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
     monkeypatch.setattr(hosts_replace, "Fleet", FakeFleet)
     monkeypatch.setattr(hosts_replace.drain, "wait_until_undrained", lambda *_: ServicesHealth())
     Vault(Path(".nexus/c").absolute()).ensure(parse_hosts_text(HOSTS, Path("hosts.yml")))

@@ -12,7 +12,6 @@ from fabfile.common.errors import RefusedError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.secrets import Token
 from fabfile.deploy.desired.firewall import firewall_manifest, firewall_view
-from fabfile.deploy.plan.checks import abandoned_backup_warnings
 from fabfile.deploy.plan.diff import UnitAction, diff_host
 from fabfile.facts import paths
 from fabfile.facts.model import UnmanagedChain
@@ -70,20 +69,6 @@ def test_every_kind_of_firewall_opens_the_ports_on_the_mesh(name: str, ports: se
     assert set(re.findall(r"\b87\d\b", rules)) == ports
     if kind != "mesh-only":
         assert all(re.search("nexus-wg|nexus-ops-from", line) for line in re.findall(r".*\b87\d\b.*", rules))
-
-
-@pytest.mark.parametrize(
-    ("backups", "count"),
-    [
-        ({"renamed": NEARBY}, 0),
-        ({}, 1),
-        ({"nearby": replace(NEARBY, host="w1")}, 1),
-        ({"nearby": replace(NEARBY, path="/srv/b")}, 1),
-    ],
-)
-def test_plan_warns_about_backups_that_are_left_behind(backups: dict[str, BackupDestination], count: int) -> None:
-    facts = {name: facts_for(desired_manifest(name, context=CONTEXT)) for name in ("lb1", "w1")}
-    assert len(abandoned_backup_warnings(replace(CLUSTER, backups=backups), facts)) == count
 
 
 def test_repository_host_is_not_removed_or_replaced_silently() -> None:

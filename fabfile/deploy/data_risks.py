@@ -1,0 +1,133 @@
+"""Read the data risks of a command from the cluster, and require the operator to accept each one by its ID."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ..common.errors import InputError, RefusedError
+from ..common.formatting import pluralize, quote_value
+from ..common.refusals import Refusal
+from ..config.model.cluster import Cluster
+from ..config.model.service import Services
+from ..console.output import prompt_for_name
+from ..facts import paths
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from ..volumes.risks import (
+    STATE_PREFIXES,
+    DataRisk,
+    DataState,
+    RiskKind,
+    desired_data_state,
+    find_data_risks,
+    parse_data_state,
+)
+from .plan.diff import HostPlan
+from .retention import read_key_trees
+
+_BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
+
+
+def _read_data_state(servers: Iterable[Remote]) -> DataState:
+    """Read the cluster's current state. Raises RefusedError if no server responds."""
+    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
+        raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
+    return parse_data_state(values)
+
+
+def fetch_deploy_risks(servers: Iterable[Remote], cluster: Cluster, services: Services) -> tuple[DataRisk, ...]:
+    """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
+    current = parse_data_state(read_key_trees(servers, STATE_PREFIXES) or {})
+    return find_data_risks(current, desired_data_state(current, cluster, services))
+
+
+def fetch_rollback_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
+    """Return the risks of publishing an earlier spec of one service. Raises RefusedError if no server responds."""
+    current = _read_data_state(servers)
+    specs = {**current.specs, spec.name: spec}
+    return find_data_risks(current, replace(current, specs=specs, writers=services.declared_writers()))
+
+
+def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: Mapping[str, bytes]) -> tuple[DataRisk, ...]:
+    """Return the risks of restoring a snapshot with these KV values. Raises RefusedError if no server responds."""
+    current = _read_data_state(servers)
+    # New managers have no services to compare with, and a snapshot without services leaves the instances running.
+    specs = parse_data_state(snapshot).specs if current.specs and keys.DESIRED_SERVICES in snapshot else current.specs
+    backups = desired_data_state(current, cluster, Services()).backups if cluster.backups else current.backups
+    return find_data_risks(current, replace(current, specs=specs, backups=backups))
+
+
+def refuse_unplanned_risks(
+    servers: Iterable[Remote], cluster: Cluster, services: Services, accepted: Collection[DataRisk]
+) -> None:
+    """Raise RefusedError for risks that the plan did not show, because Consul was down or has changed since.
+
+    Call it under the cluster lock, before publishing.
+    """
+    current = _read_data_state(servers)
+    risks = find_data_risks(current, desired_data_state(current, cluster, services))
+    if unplanned := [risk for risk in risks if risk not in accepted]:
+        raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
+
+
+def refuse_pending_risks(fleet: Fleet, services: Services, leaving: str = "") -> None:
+    """Raise RefusedError now if the deploy at the end of a longer operation would be refused, leaving it half finished.
+
+    The host `leaving` may be dead, so it is queried last.
+    """
+    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
+    if (values := read_key_trees(fleet.select(managers), STATE_PREFIXES)) is None:
+        return
+    current = parse_data_state(values)
+    desired = desired_data_state(current, fleet.cluster, services)
+    # Whether a rollback stays active is known only after the deploy has resolved sources and images.
+    rolled_back = {name: spec for name, spec in current.specs.items() if spec.rolled_back_from and name in desired.specs}
+    accept_risks(find_data_risks(current, replace(desired, specs={**desired.specs, **rolled_back})), None, yes=True)
+
+
+def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:
+    """Yield a risk for each host whose backup settings a rollback replaces. It publishes no service or policy."""
+    for plan in plans:
+        if any(change.actual and change.path in _BACKUP_FILES for change in plan.files):
+            message = f"{plan.host} returns to other backup settings or none, so backups may stop or use another repository"
+            yield DataRisk(RiskKind.BACKUP_HOST, (plan.host,), message, "change hosts.yml and deploy instead")
+
+
+def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, yes: bool) -> None:
+    """Return once the operator has named every risk, in `--accept-risk` or at a prompt.
+
+    Args:
+        named: The IDs in `--accept-risk`. None for a command that has another purpose, and therefore accepts no risk.
+        yes: The value of `--yes`, which disables the prompts and accepts nothing.
+
+    Raises:
+        InputError: An ID matches no risk, so a script cannot accept future ones.
+        RefusedError: A risk was not accepted.
+    """
+    ids = [risk.id for risk in risks]
+    if unknown := [name for name in named or () if name not in ids]:
+        hint = f"its data risks are: {', '.join(ids)}" if ids else "it has no data risks; omit the option"
+        raise InputError([f"--accept-risk {quote_value(name)}: not a risk of this change" for name in unknown], hint)
+    if not (pending := [risk for risk in risks if risk.id not in (named or ())]):
+        return
+    if named is None:
+        raise _refusal(pending, "this command accepts no data risks; make that change with inv service.deploy, or undo it")
+    if yes or not sys.stdin.isatty():
+        raise _refusal(pending, f"nothing was changed; if this is intended, add --accept-risk {','.join(ids)}")
+    for risk in pending:
+        prompt_for_name("Accept this data risk?", risk.id, yes=False)
+
+
+def describe_accepted(risks: Sequence[DataRisk]) -> str:
+    """Return a suffix for a confirmation question, through which the accepted risks reach the audit log."""
+    return f", accepting {', '.join(risk.id for risk in risks)}" if risks else ""
+
+
+def _refusal(risks: Sequence[DataRisk], hint: str) -> RefusedError:
+    lines = (f"{pluralize(len(risks), 'data risk')} not accepted", *(f"  {risk.id}: {risk.message}" for risk in risks))
+    return RefusedError(Refusal.DATA_AT_RISK, "\n".join(lines), hint)
