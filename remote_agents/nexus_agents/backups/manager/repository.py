@@ -117,6 +117,8 @@ class RepositoryCheck:
         if ledger.url != self._url:
             ledger = retention.new_ledger(self._url, backups, now)
             ledger = replace(ledger, findings=self._status.findings, size_baseline=self._status.size_baseline)
+        if policy := self._state.policies.volumes.get(self._volume):
+            ledger = replace(ledger, every=policy.every)
         ledger = findings.compare_sizes(retention.record(ledger, backups, self._keep, now), backups, now)
         # The prune deletes exactly what was guarded, even if the clock jumps in between.
         expired = retention.expired(ledger, backups, self._keep, now)

@@ -30,7 +30,7 @@ _ID_LENGTH = 20  # hex digits; too many to forge a collision
 class Extent:
     """The size of a history. Most backups are recent, so their number alone would miss the loss of the older weeks."""
 
-    backups: int = 0
+    intervals: int = 0  # of the schedule that have a backup; a burst of manual backups or deploys counts once
     days: int = 0  # that have a backup
     days_in_sequence: int = 0  # forged dates cannot add to these
 
@@ -54,6 +54,7 @@ class Ledger:
     rotation: Rotation = field(default_factory=Rotation)
     size_baseline: float = 0  # for `find_shrinks`, like the next
     compared_until: float = 0
+    every: float = HOUR  # seconds between scheduled backups
     peak: Extent = field(default_factory=Extent)  # the most that a prune has left since the operator last accepted one
     is_prune_accepted: bool = False
     pruned_at: float = 0  # the last success
@@ -122,7 +123,7 @@ def in_sequence(ledger: Ledger, snapshots: Iterable[SnapshotInfo]) -> list[Snaps
 def extent(ledger: Ledger, backups: Collection[SnapshotInfo]) -> Extent:
     """Measure a history."""
     days, reliable = ({backup.at // DAY for backup in group} for group in (backups, in_sequence(ledger, backups)))
-    return Extent(len(backups), len(days), len(reliable))
+    return Extent(len({backup.at // ledger.every for backup in backups}), len(days), len(reliable))
 
 
 def newest(snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:

@@ -139,6 +139,15 @@ def test_regular_prunes_are_never_held(every: float, keep: float) -> None:
         assert history.kinds == []
 
 
+@pytest.mark.parametrize(("every", "burst"), [(DAY, 6), (HOUR, 80)])
+def test_thinning_the_manual_backups_or_deploys_of_a_first_day_is_not_held(every: float, burst: int) -> None:
+    history = GuardedHistory()
+    history.ledger = replace(history.ledger, every=every)
+    for after in [30] * burst + [every] * 30:
+        history.back_up(after=after)
+        assert history.kinds == []
+
+
 @pytest.mark.parametrize("stored", [MB, 1000 * MB, MB * MB])
 def test_a_month_of_checks_reads_every_part_within_the_budget(stored: int) -> None:
     rotation, parts = Rotation(stored=stored), []
