@@ -97,7 +97,7 @@ def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: 
             found[name] = now
     ledger = replace(ledger, in_sequence=in_sequence, found=found, latest=latest)
     present = set(map(_short_id, snapshots))
-    # An expired backup is no loss: the ledger can be older than a prune, for example after `snapshot.restore`.
+    # An expired backup is no loss: the ledger can be older than a prune, for example after a failover.
     lost = _retained(ledger, keep, now) - present
     if shrunk := ledger.finding(FindingKind.SHRUNK):
         lost |= set(map(_short_id, shrunk.retained)) - present
@@ -121,9 +121,17 @@ def in_sequence(ledger: Ledger, snapshots: Iterable[SnapshotInfo]) -> list[Snaps
 
 
 def extent(ledger: Ledger, backups: Collection[SnapshotInfo]) -> Extent:
-    """Measure a history."""
-    days, reliable = ({backup.at // DAY for backup in group} for group in (backups, in_sequence(ledger, backups)))
-    return Extent(len({backup.at // ledger.every for backup in backups}), len(days), len(reliable))
+    """Measure a history.
+
+    The backups of an earlier cluster do not add to this one's: they expire together, once these have replaced them.
+    """
+
+    def periods(group: Iterable[SnapshotInfo], length: float) -> int:
+        return len({backup.at // length for backup in group})
+
+    own = in_sequence(ledger, backups)
+    others, days = set(backups).difference(own), periods(own, DAY)
+    return Extent(periods(own, ledger.every), days, days).union(Extent(periods(others, ledger.every), periods(others, DAY)))
 
 
 def newest(snapshots: Iterable[SnapshotInfo], now: float) -> SnapshotInfo | None:

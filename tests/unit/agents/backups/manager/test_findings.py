@@ -95,6 +95,16 @@ def lose_the_ledger(history: GuardedHistory) -> None:
     shorten(history, 0.01, 0.01)
 
 
+def rewind_the_ledger(history: GuardedHistory) -> None:
+    history.ledger = GuardedHistory().ledger
+    shorten(history, 1)
+
+
+def jump_after_a_recovery(history: GuardedHistory) -> None:
+    history.ledger = retention.new_ledger("url", history.snapshots, history.now)
+    history.back_up(after=365 * DAY)
+
+
 def pad_with_forged_dates(history: GuardedHistory) -> None:
     history.add(*(snapshot(history.now - n * HOUR - 1, "forger") for n in range(900)))
     shorten(history, 1)
@@ -106,6 +116,8 @@ CAUSES: dict[str, Callable[[GuardedHistory], object]] = {
     "several prunes": lambda history: shorten(history, 22, 16, 12, 9, 7, 5, 4, 3, 2, 1),
     "a gap or a clock jump": lambda history: history.back_up(after=365 * DAY),
     "a lost ledger": lose_the_ledger,
+    "a rewound ledger": rewind_the_ledger,
+    "a clock jump after a recovery": jump_after_a_recovery,
     "forged dates": pad_with_forged_dates,
 }
 
@@ -146,6 +158,17 @@ def test_thinning_the_manual_backups_or_deploys_of_a_first_day_is_not_held(every
     for after in [30] * burst + [every] * 30:
         history.back_up(after=after)
         assert history.kinds == []
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_lost_or_rewound_ledger_alone_causes_no_finding(is_lost: bool) -> None:
+    history = GuardedHistory(keep=2 * DAY)
+    history.run(3 * DAY)
+    earlier = history.ledger
+    history.run(DAY)
+    history.ledger = retention.new_ledger("url", history.snapshots, history.now) if is_lost else earlier
+    history.run(3 * DAY)
+    assert (history.kinds, history.snapshots[0].at) == ([], history.now - 2 * DAY - HOUR)
 
 
 @pytest.mark.parametrize("stored", [MB, 1000 * MB, MB * MB])
