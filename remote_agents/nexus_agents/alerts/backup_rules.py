@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from ..protocol.alerts import Condition
 from ..protocol.backup_health import evaluate_backups
 from ..protocol.backups import FindingKind
+from ..protocol.ownership import OwnershipState
 from .cluster_state import ClusterState
 from .messages import single_line
 from .rules import Rules
 
 _NEXT_COMMAND = "nexus volume.list; docs/runbook/backup-errors.md"
 _MAX_TEXT = 400  # characters
+_TAKEOVER_GRACE = 3600.0  # seconds for a recovery or a rehearsal
 _CONSEQUENCES = {
     FindingKind.DAMAGED: "old and new backups may not be restorable until the repository is repaired",
     FindingKind.SHRUNK: "the volume may have lost data; a restore requires choosing a backup",
@@ -28,6 +30,21 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
     """
     health = evaluate_backups(cluster.values.get, now)
     if health is None:
+        return
+    if not (ownership := cluster.values.ownership()).is_owner:
+        # A rehearsal shares production's channels. One reminder remains, because a real recovery must not stop here.
+        if "backup" in rules:
+            is_superseded = ownership.state is OwnershipState.SUPERSEDED
+            yield Condition(
+                id="backup:read-only",
+                rule="backup",
+                text=f"no backups run: {ownership.describe()}",
+                resolved_text="backups are no longer waiting for a takeover",
+                action="this is expected in a rehearsal, and does not affect the owner's backups",
+                next_command="nexus status; docs/concepts/takeover.md",
+                min_duration=max(rules["backup"], 0 if is_superseded else _TAKEOVER_GRACE),
+                urgent=is_superseded,
+            )
         return
     for repository in health.repositories if "backup" in rules else ():
         # A finding is its own incident: it can stay open for days, and must not hide the failures in that time.

@@ -62,10 +62,11 @@ class BackupState(StrEnum):
     PENDING = "pending"  # none has finished, and none is overdue
     OVERDUE = "overdue"
     FAILED = "failed"
+    READ_ONLY = "read-only"  # this cluster is not the owner, so it attempts none
 
     @property
     def is_problem(self) -> bool:
-        return self in (BackupState.OVERDUE, BackupState.FAILED)
+        return self in (BackupState.OVERDUE, BackupState.FAILED, BackupState.READ_ONLY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,7 +101,8 @@ class RepositoryHealth:
         return _describe_problem(self.subject, f"last good backup: {self.describe_last_good(now)}", self.failure)
 
     def describe_last_good(self, now: float) -> str:
-        return format_age(self.newest.at, now) if self.newest else "unknown" if self.findings else "never"
+        is_unknown = self.findings or self.state is BackupState.READ_ONLY
+        return format_age(self.newest.at, now) if self.newest else "unknown" if is_unknown else "never"
 
     def describe_finding(self, finding: Finding) -> str:
         """Describe one of the `findings`. The text may quote a host, and is not sanitized."""
@@ -275,7 +277,7 @@ def _max_age(interval: float, min_grace: float) -> float:
 
 def _state(failure: Failure | None, is_overdue: bool, has_succeeded: bool) -> BackupState:
     if failure:
-        return BackupState.FAILED
+        return BackupState.READ_ONLY if failure.reason is FailureReason.NOT_OWNER else BackupState.FAILED
     if is_overdue:
         return BackupState.OVERDUE
     return BackupState.OK if has_succeeded else BackupState.PENDING
@@ -284,5 +286,7 @@ def _state(failure: Failure | None, is_overdue: bool, has_succeeded: bool) -> Ba
 def _describe_problem(subject: str, last_success: str, failure: Failure | None) -> str:
     if failure is None:
         return f"{subject} is overdue ({last_success})"
+    if failure.reason is FailureReason.NOT_OWNER:
+        return f"{subject} does not run: {failure.detail}"
     cause = ": ".join(filter(None, (_REASONS.get(failure.reason), failure.detail))) or failure.reason.value
     return f"{subject} failed ({last_success}): {cause}"

@@ -92,7 +92,9 @@ def test_a_cluster_that_is_not_the_owner_reports_one_problem(state: OwnershipSta
     cluster = replace(found.health.cluster, backups={"nearby": BackupDestination(host="m1")})
     found = replace(found, health=replace(found.health, cluster=cluster, consul=consul))
     assert [finding.check for finding in diagnose(found).problems] == ["takeover"]
-    assert "takeover" in alerts(values)["backup:data:nearby"].text
+    assert {row[2] for row in backup_rows(backup_health(values, NOW))} == {"read-only"}
+    (alert,) = alerts(values, NOW + 2 * DAY).values()
+    assert (alert.urgent, alert.min_duration) == ((False, 3600) if state is OwnershipState.RECOVERED else (True, 10))
 
 
 def test_everything_becomes_overdue_when_no_agent_writes() -> None:
