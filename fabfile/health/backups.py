@@ -102,6 +102,7 @@ def volume_backups_json(volume: VolumeBackups) -> dict[str, Any]:
     return {
         "state": volume.state.value,
         "last_backup": volume.last_backup,
+        "downtime": volume.downtime,
         "last_proven_restore": drill.passed.at if drill.passed else None,
         "restore_seconds": drill.passed.duration if drill.passed else None,
         "destinations": _destinations_json(volume.repositories),

@@ -98,6 +98,9 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         if health:
             print()
             print_table(BACKUP_COLUMNS, backup_rows(health, context.survey.placements))
+            for name, backups in scheduled.items():
+                if backups.downtime:
+                    print_message(f"note: the last backup of {name} caused an outage of {backups.downtime:.1f} s")
             for problem in backup_problems(health):
                 print_message(problem.line)
         for host, reason in context.survey.unreachable.items():

@@ -79,6 +79,7 @@ class RepositoryHealth:
     failure: Failure | None = None
     is_overdue: bool = False  # also set after a failure, once the deadline has passed
     findings: tuple[Finding, ...] = ()
+    downtime: float = 0  # seconds for which the last run stopped the services, as reported by their host
 
     @property
     def state(self) -> BackupState:
@@ -172,6 +173,11 @@ class VolumeBackups:
         return max((r.newest.at for r in self.repositories if r.newest), default=None)
 
     @property
+    def downtime(self) -> float:
+        """The outage in seconds that the last run caused. One stop serves all destinations."""
+        return max((r.downtime for r in self.repositories), default=0)
+
+    @property
     def has_problem(self) -> bool:
         return self.state.is_problem or self.drill.is_problem
 
@@ -212,6 +218,7 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
     for destination in policy.destinations:
         status = _status(read, volume, destination)
         result, newest = report.results.get(destination) if report else None, status.newest
+        downtime = result.stopped_for if result else 0
         if result and newest and result.at < newest.at:  # for example, from before the volume moved away and back
             result = None
         has_data = placement is not None or newest is not None
@@ -223,6 +230,7 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
                 newest=status.last_good,
                 failure=(result.failure if result else None) or status.failure,
                 findings=status.findings,
+                downtime=downtime,
                 is_overdue=has_data and age > _max_age(policy.every, _MIN_BACKUP_GRACE),
             )
         )

@@ -97,6 +97,13 @@ def test_a_cluster_that_is_not_the_owner_reports_one_problem(state: OwnershipSta
     assert (alert.urgent, alert.min_duration) == ((False, 3600) if state is OwnershipState.RECOVERED else (True, 10))
 
 
+def test_the_outage_of_a_scheduled_backup_is_reported() -> None:
+    result = BackupResult(at=NOW - 250, stopped_for=6.5)  # a run starts before its snapshot
+    values = backup_values(NOW) | {REPORT: BackupReport(results={"nearby": result, "offsite": result})}
+    report: Any = diagnostics(values).health.json()
+    assert report["backups"]["volumes"]["data"]["downtime"] == 6.5
+
+
 def test_everything_becomes_overdue_when_no_agent_writes() -> None:
     repositories = {f"backup:{volume}:{to}" for volume in ("data", CONSUL) for to in ("nearby", "offsite")}
     assert alerts(backup_values(NOW), NOW + 2 * DAY).keys() == {*repositories, "restore_drill:data"}
