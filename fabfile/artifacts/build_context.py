@@ -31,7 +31,9 @@ _BUILDKIT_SYNTAX = re.compile(
 _HOST_NETWORK = re.compile(r"(ONBUILD\s+)?RUN\s+(--\S+\s+)*--network=(?!(none|default)\s)", re.IGNORECASE)
 # A source that is a URL or a Git address, or that starts with a variable. The last argument is the destination.
 _REMOTE_ADD = re.compile(
-    r"(ONBUILD\s+)?ADD(?!(\s+--\S+)*\s+--checksum=)(?=\s).*[\s,\[](\w+://|git@|\w*\$)[^\s,]*[\s,]+[^\s\]]", re.IGNORECASE
+    r"(ONBUILD\s+)?ADD(?!(\s+--\S+)*\s+--checksum=\w)(?=\s)"
+    r".*[\s,\[](\w*\$|\w+:|[\w.-]+@[\w.-]*[:$])[^\s,]*[\s,]+[^\s\]]",
+    re.IGNORECASE,
 )
 
 
@@ -89,11 +91,12 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
     The Docker daemon downloads the URLs of ADD, and follows redirects. A checksum ensures that the step gets nothing else.
     """
     for line in _instructions(dockerfile):
-        plain = re.sub(r"""["'\\]""", "", line)
+        decoded = re.sub(r"\\u([0-9a-fA-F]{4})", lambda match: chr(int(match[1], 16)), line)  # the JSON form
+        plain = re.sub(r"""["'\\]""", "", decoded)
         if _HOST_NETWORK.match(plain):
             fix = "remove --network"
         elif _REMOTE_ADD.match(plain):
-            fix = "use COPY for local files, and RUN or ADD --checksum for downloads"
+            fix = "use COPY for local files, and RUN or ADD --checksum=sha256:... for downloads"
         else:
             continue
         raise NexusError(

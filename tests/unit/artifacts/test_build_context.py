@@ -100,6 +100,12 @@ def test_buildkit_is_used_only_for_its_own_syntax(tmp_path: Path, line: str, exp
         'ADD --chown=1 ["a","https://a.test/x","/x/"]',
         "ADD git@a.test:x.git /x",
         "ADD ${URL} /x",
+        "ADD http:/${EMPTY}/a.test/x /x",
+        "ADD ${URL:-a b} /x",
+        r'ADD ["http\u003a//a.test/x", "/x"]',
+        "ADD deploy@a.test:x.git /x",
+        "ADD --checksum= http://a.test/x /x",
+        "ADD --checksum=$EMPTY http://a.test/x /x",
     ],
 )
 def test_step_that_uses_the_workers_network_is_refused(step: str) -> None:
@@ -111,5 +117,7 @@ def test_isolated_steps_are_accepted() -> None:
     steps = b"""RUN --network=none echo --network=host
         RUN curl https://a.test/x -o x
         ADD --chown=$USER app-$VERSION.tar $HOME
+        ADD --chown=app:app logo@2x.png /x
+        ADD --checksum=sha256:$SUM https://a.test/x /x
         ADD --checksum=sha256:00 https://a.test/x /x"""
     check_isolation(steps, "web")
