@@ -206,7 +206,10 @@ class _Detector:
         if _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", ""))):
             return True
         others = [other for other in project.services if other is not draft and not _is_database(other)]
-        return bool(others) and not (draft.name in _WEB_NAMES or _builds_image(draft))
+        if not others or draft.name in _WEB_NAMES:
+            return False
+        sites = [other for other in others if "domain" in other.keys or any(port.public for port in other.exposed_ports)]
+        return not _builds_image(draft) or any(_web_rank(site) <= _web_rank(draft) for site in sites)
 
     def _replace_domain(self, routed: list[ServiceDraft]) -> None:
         """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""

@@ -279,3 +279,14 @@ def test_debug_mode_of_a_public_application_is_reported(tmp_path: Path, name: st
     app, _ = describe(tmp_path, {"Dockerfile": "FROM a\nEXPOSE 80", name: text})
     steps = [step for step in app.steps if "debug mode" in step]
     assert [f" {reported}:" in step for step in steps] == ([True] if reported else [])
+
+
+@pytest.mark.parametrize("domain", ["", "example.org"])
+@pytest.mark.parametrize("site", ["web: {image: nginx", "shop: {build: ."])
+@pytest.mark.parametrize("way", ["ports: ['80:80']", "labels: ['traefik.http.routers.a.rule=Host(`shop.example.com`)']"])
+def test_own_tool_with_a_local_name_does_not_replace_the_site(tmp_path: Path, site: str, way: str, domain: str) -> None:
+    admin = "{build: ., expose: [80], labels: ['traefik.http.routers.b.rule=Host(`admin.localhost`)']}"
+    compose = f"services: {{admin: {admin}, {site}, expose: [80], {way}}}}}"
+    app, services = describe(tmp_path, {"compose.yml": compose, "Dockerfile": "FROM a"}, domain=domain)
+    assert (services["admin"]["domain"], services["admin"].get("allow_from")) == ("admin.localhost", list(LOOPBACK_ONLY))
+    assert len(app.domains) == 1
