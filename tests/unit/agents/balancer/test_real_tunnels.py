@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import ForwardAuth, Route
 from tests.support.caddy.server import Balancer
 
 
@@ -17,7 +17,10 @@ from tests.support.caddy.server import Balancer
 def port(balancer: Balancer, instance: tuple[str, int]) -> int:
     public = Route(service="web", domain="*")
     restricted = replace(public, path="/admin", allow_from=("198.18.0.1/32",))
-    assert balancer.publish([public, restricted, Route(service="other", domain="b.test")], instance)
+    password = replace(public, path="/password", accounts={"ann": "$2b$04$" + "a" * 53})
+    login = replace(public, path="/login", forward_auth=ForwardAuth(service="login", uri="/"))
+    routes = [public, restricted, password, login, Route(service="other", domain="b.test")]
+    assert balancer.publish(routes, instance, login=[])
     return balancer.http
 
 
@@ -58,3 +61,10 @@ def test_connect_and_targets_without_a_path_are_refused(port: int, request_line:
 
 def test_target_cannot_extend_the_domain_of_a_redirect(port: int) -> None:
     assert [send(port, f"GET {target}", host="b.test")[0] for target in ("/", "x:@other.test")] == [308, 400]
+
+
+@pytest.mark.parametrize("offer", ["h2c", "websocket"])
+@pytest.mark.parametrize(("path", "status"), [("/admin", 403), ("/password", 401), ("/login", 503)])
+def test_an_upgrade_passes_no_restriction(port: int, offer: str, path: str, status: int) -> None:
+    for target in (path, f"http://a.test{path}", f"x:{path}", f"/{path}"):
+        assert send(port, f"GET {target}", "Connection: Upgrade", f"Upgrade: {offer}")[0] == status, target
