@@ -6,17 +6,19 @@ mounts or symlinks would make unsafe. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from nexus_agents.protocol.backups import BackupPolicy
+from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.volumes import VOLUME_NAME
 
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
-from ..config.model.service import VOLUMES_DIRECTORY
+from ..config.model.service import VOLUMES_DIRECTORY, Services
 from .model import Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, named_volumes
 
 _FREE_SPACE_MARGIN = 64 << 20  # bytes that must remain free after a copy
@@ -116,6 +118,35 @@ def plan_backup(survey: VolumeSurvey, name: str) -> Placement:
     if survey.directory(name, placement.host) is None:
         raise RefusedError(Refusal.VOLUME_DATA_MISSING, f"{placement.host} has no data for {name}", _LIST_HINT)
     return placement
+
+
+def select_dump_loader(
+    name: str, services: Services, deployed: Mapping[str, ServiceSpec], policy: BackupPolicy | None
+) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Return the deployed service that loads a dump of the volume, and its `restore` command.
+
+    How the volume is backed up now does not matter. The command comes from services.yml, or else from the deployed
+    policy. It never comes from the backup, which a compromised worker may have written.
+
+    Raises:
+        RefusedError: There is no such service, or there are several.
+    """
+    commands = {policy.service: policy.load} if policy and policy.load else {}
+    commands |= {service.name: service.restore for service in services if service.restore}
+    writers = [n for n, spec in deployed.items() if any(m.source == name and not m.read_only for m in spec.volumes)]
+    loaders = [service for service in writers if service in commands]
+    if (owner := services.dump_service(name)) and owner.name in loaders:
+        loaders = [owner.name]
+    if len(loaders) == 1:
+        return deployed[loaders[0]], tuple(commands[loaders[0]])
+    if loaders:
+        problem, step = f"{_join_names(loaders)} each have a `restore` command", "remove all but one from services.yml"
+    elif writers:
+        problem, step = "no `restore` command can load it", f"add `restore` to {' or '.join(writers)} in services.yml"
+    else:
+        problem, step = f"no deployed service writes to {name}", "deploy one that has a `restore` command"
+    hint = f"{step}, or save the dump: inv volume.download {name} FILE"
+    raise RefusedError(Refusal.NOT_CONFIGURED, f"this backup is a dump, but {problem}", hint)
 
 
 def find_only_copy(survey: VolumeSurvey, name: str) -> VolumeDirectory:

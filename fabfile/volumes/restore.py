@@ -12,23 +12,21 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import FailureReason, SnapshotKind, tag_value
 from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult, StoredBackup
-from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
 from ..consul_client import lock
-from ..health.capacity import Workload
 from ..health.queries import fetch_services_health
 from . import operations
 from .backup_file import BackupReader
-from .checks import VolumeChange, free_space_errors, require_single_host
+from .checks import VolumeChange, free_space_errors, require_single_host, select_dump_loader
 from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
 from .host_runs import HostRunError, run_on_host
 from .integrity import fetch_drills, fetch_status, report_restore
-from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement, named_volumes
+from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
-from .repositories import list_backups, load_keyring
+from .repositories import fetch_policy, list_backups, load_keyring
 from .restore_plan import (
     NEWEST,
     Backup,
@@ -73,25 +71,16 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     """Check that a backup of `size` bytes can be restored. Changes nothing. Raises RefusedError or InputError."""
     survey, workload = context.survey, fetch_services_health(context.servers).workload
     placement, host = plan_restore(survey, context.fleet.cluster, workload, name, host=host, size=size)
-    spec, load = _dump_loader(context, workload, name) if kind is SnapshotKind.DUMP else (None, ())
+    request, warnings = StageRequest(copy_id="", kind=kind), [fence_warning(survey, placement)]
+    if kind is SnapshotKind.DUMP:
+        spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.servers, name))
+        request = replace(request, spec=spec, load=load)
+        if others := ", ".join(other for other in spec.pinned_volumes if other != name):
+            warnings.append(f"only {name} is restored: what {spec.name} writes to {others} while loading is discarded")
     operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
         check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
-    request, warning = StageRequest(copy_id="", kind=kind, spec=spec, load=load), fence_warning(survey, placement)
-    return Restore(placement=placement, host=host, request=request, warnings=(warning,) if warning else ())
-
-
-def _dump_loader(context: VolumeContext, workload: Workload, name: str) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Return the deployed service that loads a dump, and its `restore` command from services.yml."""
-    service = context.services.dump_service(name)
-    spec = workload.specs.get(service.name) if service else None
-    if service is None or spec is None or name not in named_volumes(spec):
-        raise RefusedError(
-            Refusal.NOT_CONFIGURED,
-            f"this backup is a dump, but no deployed service with a `restore` command uses {name}",
-            "deploy the service first, with its `backup` and `restore` commands: inv deploy",
-        )
-    return spec, tuple(service.restore)
+    return Restore(placement=placement, host=host, request=request, warnings=tuple(filter(None, warnings)))
 
 
 def prepare_from_repository(

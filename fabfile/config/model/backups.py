@@ -26,7 +26,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 keep=settings.keep,
                 destinations=settings.to or tuple(cluster.backups),
                 dump=owner.backup if owner else (),
-                load=owner.restore if owner else (),
+                load=(owner or service).restore,  # earlier backups may be dumps
                 live=settings.live,
                 drill_every=settings.drill,
                 limit_kib=settings.limit and settings.limit >> 10,

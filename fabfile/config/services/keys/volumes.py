@@ -497,7 +497,6 @@ BACKUP_KEYS = (
         "a command that restores and drills run in an isolated copy of the service, with the backup on standard input",
         "the volume's files are restored",
         keep_spelling=True,
-        range="like `command`; requires `backup`",
-        requires=(("backup", "requires backup: the command that produces its input"),),
+        range="like `command`; without `backup`, it loads earlier dumps",
     ),
 )
