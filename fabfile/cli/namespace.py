@@ -88,6 +88,8 @@ _COMMANDS = {
     "volume.backups": "volumes.commands:backups",
     "volume.check": "volumes.commands:check",
     "volume.restore": "volumes.commands:restore",
+    "volume.download": "volumes.commands:download",
+    "volume.key": "volumes.commands:key",
     "volume.remove": "volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")

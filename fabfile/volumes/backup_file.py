@@ -94,6 +94,7 @@ def open_backup_for_writing(name: str) -> Iterator[Callable[[bytes], object]]:
     else:
         with atomic_writer(Path(name).absolute()) as out:
             yield out.write
+            check_backup_target(name)  # it may have been created during the transfer
 
 
 def verify_backup(name: str) -> tuple[int, SnapshotKind]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -13,7 +14,7 @@ from invoke.exceptions import Exit
 from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
 from ..console.command import command
-from ..console.inputs import load_with_services
+from ..console.inputs import load_inventory, load_with_services
 from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 _NAME_HELP = "the volume's name in services.yml"
 _LISTED_BACKUPS = 20
+_AT_HELP = "the last backup up to this local time ('2026-01-31 09:30') or age (2h), or a backup's ID (default: latest)"
 _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
 
@@ -292,7 +294,7 @@ def backups(
     """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
     from .repositories import list_backups, load_keyring
 
-    with open_context(inventory_, f"volume.backups {name}", name) as context:
+    with open_context(inventory_, f"volume.backups {name}", name, read_only=True) as context:
         listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
     shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
     if json:
@@ -314,7 +316,7 @@ def backups(
     help={
         "name": _NAME_HELP,
         "file": "read this file, written by volume.backup, instead of the repositories; - for stdin",
-        "at": "the last backup up to this local time ('2026-01-31 09:30') or age (2h), or a backup's ID (default: latest)",
+        "at": _AT_HELP,
         "host": "the target host (default: the volume's host)",
         "partial": "restore the intact files of a damaged backup",
         "from_": _FROM_HELP,
@@ -455,3 +457,52 @@ def remove(c: Context, name: str, host: str = "", inventory_: str = "", yes: boo
         confirm_by_name(question, name, yes)
         operations.remove_volume(context, directory, placement)
         print_message(f"{name}: removed from {directory.host}")
+
+
+@command(
+    positional=["name", "file"],
+    help={"name": _NAME_HELP, "file": "the file to create; - for stdout", "at": _AT_HELP, "from_": _FROM_HELP},
+)
+def download(
+    c: Context,
+    name: str,
+    file: str,
+    at: str = "",
+    from_: str = "",
+    inventory_: str = "",
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Download a backup as a gzipped tar archive or dump. Needs neither the volume's service nor its host."""
+    from nexus_agents.protocol.backups import SnapshotKind
+
+    from .backup_file import STDIO, check_backup_target
+    from .download import download_backup
+
+    if json and file == STDIO:
+        raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
+    check_backup_target(file)
+    with open_context(inventory_, f"volume.download {name}", name, read_only=True) as context:
+        saved = download_backup(context, name, file, at=at, destination=from_)
+    if file != STDIO:
+        reader = "gzip -dc" if saved.snapshot.kind is SnapshotKind.DUMP else "tar -tzf"
+        print_message(f"{name}: downloaded; to read it: {reader} {shlex.quote(file)}")
+    if json:
+        print_json({"name": name, "file": file, "backup": saved.json()})
+
+
+@command(
+    positional=["name"],
+    help={"name": _NAME_HELP, "from_": "also print the location and any S3 key of this entry of `backups` in hosts.yml"},
+)
+def key(c: Context, name: str, from_: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+    """Print the secret shell variables with which restic opens a volume's backups. Contacts no host."""
+    from .checks import check_volume_name
+    from .download import restic_environment
+
+    check_volume_name(name)
+    variables = restic_environment(load_inventory(inventory_), name, from_)
+    if json:
+        print_json(variables)
+    else:
+        print("\n".join(f"export {variable}={shlex.quote(value)}" for variable, value in variables.items()))

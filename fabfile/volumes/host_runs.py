@@ -11,6 +11,7 @@ from typing import TypeVar
 from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest, ExportRequest, ExportResult, RunEvent
 from nexus_agents.protocol.backups import Failure, FailureReason
 from nexus_agents.protocol.codec import encode, from_data, try_decode
+from nexus_agents.protocol.restores import StoredBackup
 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import format_bytes, sanitize_line
@@ -77,7 +78,7 @@ def run_on_host(
 def export_volume(
     remote: Remote,
     volume: str,
-    request: ExportRequest | ConsulSnapshotRequest,
+    request: ExportRequest | ConsulSnapshotRequest | StoredBackup,
     on_chunk: Callable[[bytes], None],
     verb: str = "export",
 ) -> ExportResult:

@@ -22,6 +22,7 @@ from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
+from ..config.model.secrets import Secrets
 from ..ssh.remote import Remote
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
@@ -49,10 +50,24 @@ def load_keyring(cluster: Cluster) -> Keyring:
             f"{cluster.source.name} has no `backups`, so there are no repositories",
             "add one (docs/guides/back-up-volumes.md); volume.backup and volume.restore also accept a FILE",
         )
+    return vault_backups.keyring(cluster, load_secrets(cluster))
+
+
+def load_secrets(cluster: Cluster) -> Secrets:
+    """Return the secrets from which the repositories' keys are derived. Raises RefusedError if they are missing."""
     secrets = Vault(cluster.state).load()
     if secrets is None:
         raise RefusedError(Refusal.SECRETS_MISSING, "the keys of the repositories are missing", "inv secrets.import FILE")
-    return vault_backups.keyring(cluster, secrets)
+    return secrets
+
+
+def choose_reader(context: VolumeContext) -> Remote:
+    """Return a manager to run restic on. It needs no quorum. Raises RefusedError if none is reachable."""
+    managers = context.fleet.select(context.fleet.cluster.hosts_with_role("manager"))
+    if not (reachable := context.servers or [remote for remote in managers if not remote.is_disconnected]):
+        hint = "open the repository with restic instead: docs/guides/read-backup.md"
+        raise RefusedError(Refusal.HOST_UNREACHABLE, "no manager is reachable to read the repositories", hint)
+    return min(reachable, key=lambda remote: remote.host.name in context.survey.dead)
 
 
 def fetch_policy(servers: Sequence[Remote], name: str) -> BackupPolicy | None:
@@ -74,7 +89,7 @@ def list_backups(context: VolumeContext, keyring: Keyring, name: str, only: str 
     A manager reads the repositories, so that no worker gets the key.
     """
     survey, configured = context.survey, context.fleet.cluster.backups
-    manager = min(context.servers, key=lambda remote: remote.host.name in survey.dead)
+    manager = choose_reader(context)
     hosts = {to: configured[to].host for to in select_destinations(list(configured), only, "--from")}
     # Do not wait for restic's timeout.
     errors = {to: f"{host} is down" for to, host in hosts.items() if host in survey.dead and host in survey.unreachable}

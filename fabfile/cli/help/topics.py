@@ -165,6 +165,18 @@ _VOLUMES = (
         ["pgdata --at '2026-01-31 09:30'", "pgdata --host w2", "pgdata pgdata.gz"],
         values={"at": "TIME", "from": "DESTINATION"},
     ),
+    Entry(
+        "volume.download",
+        "Download a backup to a file",
+        ["pgdata pgdata.gz", "uploads uploads.tar.gz --at 2h"],
+        values={"at": "TIME", "from": "DESTINATION"},
+    ),
+    Entry(
+        "volume.key",
+        "Print the key that opens a volume's backups in restic",
+        ["pgdata", "pgdata --from offsite"],
+        values={"from": "DESTINATION"},
+    ),
     Entry("volume.move", "Move a volume and its services to another host", ["pgdata w2"]),
     Entry("volume.remove", "Permanently delete a volume or an old copy", ["old-cache --host w1"]),
 )

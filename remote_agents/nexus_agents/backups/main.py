@@ -24,7 +24,7 @@ from ..protocol.backup_runs import (
 from ..protocol.backups import CONSUL_FILE, BackupReport, Credentials, Failure, FailureReason
 from ..protocol.codec import ProtocolError, decode, short_text
 from ..protocol.volumes import VOLUME_NAME
-from . import capture, drill, staging
+from . import capture, drill, staging, stored
 from .errors import BackupError
 from .progress import Progress
 from .restic import Restic
@@ -66,6 +66,7 @@ _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "run": _run,
     "export": _export,
     "snapshots": _snapshots,
+    "download": stored.download,
     "stage": staging.stage,
     "drill": drill.drill,
     "consul-snapshot": _consul_snapshot,

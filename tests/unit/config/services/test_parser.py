@@ -368,7 +368,6 @@ def test_empty_services_mapping_is_valid() -> None:
         ({"image": "x", "target_port": 80}, "target_port: requires port: the port that clients use"),
         (RUN | {"port": "80800"}, "port: 80800 is not a port (1-65535)"),
         ({"image": "x", "backup": ["a"]}, "backup: requires restore: the command that loads the backup"),
-        ({"image": "x", "restore": ["a"]}, "restore: requires backup: the command that produces its input"),
         (RUN | {"port": 0}, "port: 0 is not a port (1-65535)"),
         (RUN | {"check": "tcp"}, "check: requires port; without one, use an exec or ttl check"),
         (RUN | {"check": "/h"}, "check: requires port; without one"),

@@ -1,0 +1,57 @@
+"""Read a backup without restoring it: download it to a file, or provide what plain restic needs to open it."""
+
+from __future__ import annotations
+
+import time
+
+from nexus_agents.protocol.backups import SnapshotKind, repository_name, repository_password
+from nexus_agents.protocol.restores import StoredBackup
+
+from ..config.model.cluster import Cluster
+from ..workspace.vault.backups import backup_master_key
+from .backup_file import BackupWriter, open_backup_for_writing
+from .host_runs import export_volume
+from .operations import VolumeContext
+from .repositories import choose_reader, list_backups, load_keyring, load_secrets, select_destinations
+from .restore_plan import Backup, select_backup
+from .transfer import TransferProgress
+
+
+def download_backup(context: VolumeContext, name: str, file: str, *, at: str, destination: str) -> Backup:
+    """Write a backup in the format of `volume.backup NAME FILE`, and return which one it was.
+
+    Raises:
+        RefusedError: There is no such backup, or the file exists.
+        HostError: The backup cannot be read. No file was created.
+    """
+    keyring, now = load_keyring(context.fleet.cluster), time.time()
+    listing = list_backups(context, keyring, name, destination)
+    backup = select_backup(name, listing, at, now)
+    for other, error in listing.errors.items():
+        context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
+    context.report(f"{name}: {backup.describe(now)}")
+    source = StoredBackup(credentials=keyring.credentials(backup.destination, name, admin=True), snapshot=backup.snapshot)
+    with open_backup_for_writing(file) as write:
+        BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
+            backup.snapshot.kind or SnapshotKind.FILES,
+            lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
+        )
+    return backup
+
+
+def restic_environment(cluster: Cluster, name: str, destination: str) -> dict[str, str]:
+    """Return restic's variables for a volume: its password and, for a `destination`, the location and any S3 key.
+
+    The location in a repository host is a path on that host. No host is contacted.
+
+    Raises:
+        RefusedError: The secrets are missing.
+        InputError: The destination is unknown.
+    """
+    variables = {"RESTIC_PASSWORD": repository_password(backup_master_key(load_secrets(cluster)), name)}
+    if not destination:
+        return variables
+    select_destinations(list(cluster.backups), destination, "--from")
+    if (entry := cluster.backups[destination]).host:
+        return {"RESTIC_REPOSITORY": f"{entry.path}/{repository_name(name)}", **variables}
+    return load_keyring(cluster).credentials(destination, name).environment()
