@@ -90,6 +90,7 @@ _COMMANDS = {
     "volume.restore": "volumes.commands:restore",
     "volume.download": "volumes.commands:download",
     "volume.key": "volumes.commands:key",
+    "volume.rename": "volumes.commands:rename",
     "volume.remove": "volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")

@@ -112,6 +112,7 @@ class Refusal(Enum):
 
     # Volumes
     VOLUME_IN_USE = auto()
+    VOLUME_NAME_TAKEN = auto()
     VOLUME_NOT_PLACED = auto()
     VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
     VOLUME_DATA_MISSING = auto()

@@ -12,7 +12,7 @@ from enum import Enum
 
 from nexus_agents.protocol.backups import BackupPolicy
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.volumes import VOLUME_NAME
+from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, sanitize_line
@@ -77,6 +77,8 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
     """
     placement, target = require_placement(survey, name), require_host(cluster, host)
     others = [other for volume in colocated_volumes(survey.specs, name)[1:] if (other := survey.placement(volume))]
+    for each in (placement, *others):
+        require_no_rename(survey, each.name)
     adopted = [p for p in (placement, *others) if survey.can_adopt(p, host)]
     to_move = [p for p in (placement, *others) if p.host != host and p not in adopted]
     errors = [error for p in to_move for error in move_errors(survey, p, target)]
@@ -167,6 +169,7 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
         RefusedError: The volume is in use, is on an unreachable host, or is on several hosts.
         InputError: The volume does not exist.
     """
+    require_no_rename(survey, name)
     users = survey.services(name) + survey.services(name, "each") + survey.services(name, "shared")
     placement = survey.placements.get(name)
     target = host or (placement.host if placement else "")
@@ -200,6 +203,14 @@ def require_placement(survey: VolumeSurvey, name: str) -> Placement:
     if placement is None:
         raise _unknown_volume_error(survey, name)
     return placement
+
+
+def require_no_rename(survey: VolumeSurvey, name: str) -> None:
+    """Raise RefusedError while a rename holds this name and another one, because either may have the data."""
+    commands = {p.name: p.command for p in survey.placements.values() if p.hold == RENAMING}
+    if name in commands and list(commands.values()).count(commands[name]) > 1:
+        hint = f"finish it: inv {sanitize_line(commands[name])}"
+        raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{name} is part of an unfinished rename", hint)
 
 
 def require_single_host(survey: VolumeSurvey, name: str) -> None:
@@ -241,6 +252,7 @@ class VolumeChange(Enum):
 
     REPLACE = "replace"
     MOVE = "move"
+    RENAME = "rename"
     REMOVE = "remove"
 
 
@@ -274,7 +286,7 @@ def parse_layout(lines: Iterable[str]) -> list[LayoutFinding]:
 def check_layout(name: str, host: str, findings: Iterable[LayoutFinding], change: VolumeChange) -> None:
     """Raise RefusedError, with the steps to take, if the change could delete or misplace data."""
     for finding in findings:
-        if obstacle := _layout_obstacle(name, finding, change):
+        if obstacle := _layout_obstacle(name, finding, VolumeChange.MOVE if change is VolumeChange.RENAME else change):
             problem, steps = obstacle
             raise RefusedError(
                 Refusal.VOLUME_LAYOUT_UNSAFE,

@@ -6,6 +6,7 @@ import shlex
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from invoke.context import Context
@@ -143,6 +144,29 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
             print_message(f"{name} is on {host}{'; cleaned up after an interrupted command' if cleaned_up else ' already'}")
             if cleaned_up:
                 _wait_for_services(context, name, None)
+
+
+@command(positional=["old", "new"], help={"old": "the volume's name in the cluster", "new": "its new name"})
+def rename(c: Context, old: str, new: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+    """Rename a volume, copy its backups and restart its services. Edit services.yml before or after. Safe to re-run."""
+    from .rename import prepare_rename, renaming
+    from .rename_plan import check_names
+
+    check_names(old, new)
+    with open_context(inventory_, f"volume.rename {old} {new}") as context:
+        if (plan := prepare_rename(context, old, new)) is None:
+            print_message(f"nothing to rename: {old} does not exist, and {new} is on {context.survey.placements[new].host}")
+            return
+        if plan.destinations:
+            print_message(f"its backups will be copied, which doubles their size in {', '.join(plan.destinations)}")
+        confirm(f"Rename {old} to {new} on {plan.source.host}? {_downtime_note(plan.services)}.", yes)
+        with renaming(context, plan) as stopped_at:
+            print_message(f"{old}: renamed to {new}")
+            _wait_for_services(replace(context, survey=replace(context.survey, specs=plan.specs)), new, stopped_at)
+        if plan.destinations:
+            print_message(f"the backups of {old} remain until you delete them: docs/guides/rename-volume.md")
+        if any(old in service.pinned_volumes for service in context.services):
+            print_message(f"hint: change {old} to {new} in services.yml before the next deploy")
 
 
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:

@@ -30,6 +30,8 @@ def download_backup(context: VolumeContext, name: str, file: str, *, at: str, de
     for other, error in listing.errors.items():
         context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
     context.report(f"{name}: {backup.describe(now)}")
+    if backup.snapshot.is_incomplete:
+        context.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
     source = StoredBackup(credentials=keyring.credentials(backup.destination, name, admin=True), snapshot=backup.snapshot)
     with open_backup_for_writing(file) as write:
         BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(

@@ -15,13 +15,13 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.volumes import VOLUME_NAME, VolumeHold, VolumePlacement
+from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement
 
 from ..common.formatting import format_local_time, sanitize_line
 
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
 COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
-PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE)  # a failed command does not release these
+PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not release these
 _OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 _STOPPED_STATES = ("inactive", "failed")  # the unit is not running; the worker's assignment determines whether it will start
 

@@ -12,9 +12,10 @@
 #                                        volume, or of the incoming copy ID
 #        volume.sh ROOT commit NAME ID OLD   replace the volume with the incoming copy; save the old content as NAME.OLD
 #        volume.sh ROOT aside NAME OLD   rename the volume to NAME.OLD; like commit, print `kept NAME.OLD` unless it was empty
+#        volume.sh ROOT rename NAME NEW  rename the volume, unless that has been done; never replaces NEW
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
-# Names that start with a dot are temporary. Only `commit`, `aside` and `drop` change a volume, by renaming it
+# Names that start with a dot are temporary. Only `commit`, `aside`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #
 # A volume that is a mount point cannot be renamed, so its entries are exchanged instead (see `exchange`). Incoming copies, and old
@@ -345,6 +346,19 @@ aside() {
   fi
 }
 
+rename() {
+  case "$2" in '' | .* | */*) exit 64 ;; esac
+  if exists "$1"; then
+    require_plain "$1"
+    require_replaceable "$1"
+    ! exists "$2" || fail "$volumes/$2 already exists"
+    mv -T "$1" "$2"
+  fi
+  is_directory "$2" || fail "$volumes/$1 not found"
+  rm -f ".disk-$1"
+  sync .
+}
+
 # `evict NAME COPY`: move an old copy off the disk if it fills at most half of the free space beside the volumes. Some
 # programs reject a data directory that has entries they do not know.
 evict() {
@@ -419,7 +433,7 @@ main() {
     [ "$verb" != list ] || for each in "$@"; do finish "$each"; done
   fi
   case "$verb" in
-    commit | aside | drop | clean)
+    commit | aside | rename | drop | clean)
       "$verb" "$@"
       close_store "$name"
       ;;

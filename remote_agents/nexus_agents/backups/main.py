@@ -67,6 +67,7 @@ _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "export": _export,
     "snapshots": _snapshots,
     "download": stored.download,
+    "copy": stored.copy,
     "stage": staging.stage,
     "drill": drill.drill,
     "consul-snapshot": _consul_snapshot,

@@ -72,7 +72,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
             copy = IsolatedCopy(workspace, spec, host_name())
             copy.prepare()
             warnings = load_dump(workspace, copy, staged.load, staged.source, progress)
-            unwritten = [v.source for v in spec.volumes if v.source != volume and not v.read_only]
+            unwritten = [v.source for v in spec.volumes if not (v.is_pinned or v.read_only)]
             warnings += [f"only {volume} is restored; the copy could not write to {source}" for source in unwritten]
         progress.step("writing to disk")
         workspace.keep(staged.copy_id)

@@ -1,4 +1,4 @@
-"""Read stored backups without their service or their volume's host. The operator runs these verbs on a manager."""
+"""Download and copy backups without their service or their volume's host. The operator runs these verbs on a manager."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import stat
 import subprocess
 import sys
 import tarfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import IO, cast
 
-from ..protocol.backup_runs import ExportResult
+from ..protocol.backup_runs import CopyRequest, ExportResult, SnapshotList, backup_identity
 from ..protocol.backups import DUMP_FILE, FailureReason, SnapshotInfo, SnapshotKind
 from ..protocol.codec import decode
 from ..protocol.restores import StoredBackup
@@ -17,6 +17,7 @@ from .errors import BackupError
 from .progress import Progress
 from .restic import Restic
 
+_COPY_BATCH = 100  # snapshots per restic command
 _GO_MODE_BITS = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_ISVTX}  # restic stores Go's fs.FileMode
 
 
@@ -59,3 +60,28 @@ def _write_archive(restic: Restic, snapshot: SnapshotInfo, output: IO[bytes]) ->
     entry.mode = root.mode & 0o777 | sum(bit for flag, bit in _GO_MODE_BITS.items() if root.mode & flag)
     output.write(entry.tobuf())
     restic.dump(f"{snapshot.id}:/{root.name}", "/", output)
+
+
+def copy(_volume: str, request: bytes, progress: Progress) -> SnapshotList:
+    """Run a `CopyRequest`, including the backups that are taken meanwhile. Safe to repeat. Raises BackupError."""
+    pair = decode(CopyRequest, request)
+    origin = {"RESTIC_FROM_REPOSITORY": pair.source.url, "RESTIC_FROM_PASSWORD": pair.source.password}
+    source, target = Restic(pair.source), Restic(replace(pair.target, login={**pair.target.login, **origin}))
+    try:
+        target.probe()
+    except BackupError as error:
+        if error.reason is not FailureReason.MISSING:
+            raise
+        target.run("init", "--copy-chunker-params")  # so that later backups are deduplicated against the copies
+    batch: list[str] = []
+    while True:
+        copies = tuple(snapshot for snapshot in target.snapshots() if snapshot.kind)
+        known = set(map(backup_identity, copies))
+        missing = [s.id for s in source.snapshots() if s.kind and backup_identity(s) not in known]
+        if not missing:
+            return SnapshotList(snapshots=copies)
+        if skipped := set(batch) & set(missing):  # restic only warns about a snapshot that it cannot load
+            raise BackupError(FailureReason.DAMAGED, f"restic did not copy snapshot {min(skipped)[:8]}")
+        progress.step(f"copying the backups in {source.destination} ({len(missing)} left)")
+        batch = missing[:_COPY_BATCH]
+        target.run("copy", "--quiet", "--retry-lock=5m", "--", *batch)

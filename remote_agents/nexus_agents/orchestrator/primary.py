@@ -15,6 +15,7 @@ from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, Remainin
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import DesiredHosts
 from ..protocol.spec import DesiredServices, ServiceSpec
+from ..protocol.volumes import RENAMING
 from .admission import Admission, next_admitted_job_step, plan_within_limits
 from .assignments import (
     MAX_TRANSACTION_BYTES,
@@ -83,6 +84,7 @@ class PrimaryLoop:
         self._unreadable: Unreadable = {}
         self._notices = Notices()
         self._approved: ApprovedVersions = {}
+        self._rename_index = 0  # of the published services, while a volume is being renamed
         self._report_ages = ReportAges()
         self._stale_reports: Mapping[str, float] = {}  # as stored
         self._network = NetworkStore(consul, lock)
@@ -124,7 +126,19 @@ class PrimaryLoop:
             self._view.changed.set()
             return "a record changed since it was read: planning again"
 
+    def _follow_renames(self) -> None:
+        """Reload after `volume.rename` has rewritten the stored versions. A cached one would start on an empty volume.
+
+        The watches deliver the parts of its transaction at different times, so this checks with a consistent read.
+        """
+        is_renaming = any(placement.hold == RENAMING for placement in self._view.volume_placements().values())
+        index = self._consul.read(keys.DESIRED_SERVICES, consistent=True)[0] if is_renaming else 0
+        if index != self._rename_index:
+            self._rename_index = index
+            self.invalidate()
+
     def _cycle(self) -> str:
+        self._follow_renames()
         if self._assignments is None or self._network.was_modified():
             # Between clouds, one request per key would take longer than the lease.
             with self._consul.prefetched(_RELOADED_PREFIXES):

@@ -53,6 +53,19 @@ class ConsulSnapshotRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CopyRequest:
+    """`copy`: add the missing backups to a repository with the same login. The result is the target's `SnapshotList`."""
+
+    source: Credentials
+    target: Credentials
+
+
+def backup_identity(snapshot: SnapshotInfo) -> tuple[object, ...]:
+    """Return what a backup has in common with its copy, which has another ID."""
+    return snapshot.at, snapshot.host, snapshot.kind, snapshot.size
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ExportResult:
     """The result of `export`."""
 

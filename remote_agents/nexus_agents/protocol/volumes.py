@@ -13,6 +13,7 @@ from .codec import (
 )
 
 VOLUME_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")  # also matches host names and the names of copies
+RENAMING = "volume.rename has not finished"  # the reason of its holds
 
 
 def _safe_name(value: Any) -> str:

@@ -6,10 +6,13 @@ from dataclasses import replace
 
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.health.services import ServiceHealth, parse_services_health
+from fabfile.volumes.rename_plan import renamed_records
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseState
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.reports import InstanceState, ReleaseReport, WorkerReport
-from nexus_agents.protocol.spec import Replicas, ServiceSpec
+from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
+from nexus_agents.protocol.volumes import RENAMING, VolumeHold, VolumePlacement
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
 from tests.unit.agents.orchestrator.test_network import JOB, Primary, service
@@ -196,3 +199,16 @@ def test_stop_first_service_keeps_its_old_version_while_it_has_no_instance(prima
     assert not versions(primary)
     primary.deploy(*updated(web))
     assert versions(primary) == {"web:r1"}
+
+
+def test_approved_version_does_not_return_to_the_old_name_of_its_volume(primary: Primary) -> None:
+    start(primary, DB, replace(API, volumes=(VolumeMount(source="old", target="/data"),)))
+    primary.put(keys.volume_key("old"), VolumePlacement(host="m1", hold=VolumeHold(reason=RENAMING)))
+    for _ in range(2):
+        report(primary, crashing="db:r1")
+    values = {key: encode(primary.get(key)) for key in (keys.DESIRED_SERVICES, keys.approved_version_key("api"))}
+    for key, message in {**renamed_records(values, "old", "new"), keys.volume_key("new"): {"host": "m1"}}.items():
+        primary.put(key, message)
+    primary.consul.transact([{"Verb": "delete", "Key": keys.volume_key("old")}])
+    primary.run()
+    assert [volume for spec in primary.assigned().values() for volume in spec.pinned_volumes] == ["new"]

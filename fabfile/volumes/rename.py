@@ -1,0 +1,135 @@
+"""Rename a volume: copy its backups, hold both names, rename the directory, and rewrite its records in one transaction.
+
+A repository's location and key follow from the volume's name alone, so that a recovery needs nothing but the secrets.
+That is why the backups are copied instead of being linked to the new name in Consul.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backup_runs import CopyRequest, SnapshotList
+from nexus_agents.protocol.volumes import RENAMING
+
+from ..common.errors import HostError, NexusError, RefusedError
+from ..common.refusals import Refusal
+from ..consul_client import lock
+from ..consul_client.api import query_first_server
+from ..consul_client.ownership import read_ownership
+from ..consul_client.published_services import encode_txn_value
+from .checks import VolumeChange
+from .host_runs import run_on_host
+from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_until_unused
+from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, renamed_records
+from .repositories import choose_reader, list_backups, load_keyring
+from .transfer import run_volume_script
+
+
+def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
+    """Check the rename, or return None if it is complete. Changes nothing. Raises RefusedError or InputError."""
+    plan = plan_rename(context.survey, _read(context)[0], old=old, new=new, command=context.command)
+    if plan is None or plan.stage is not RenameStage.NOT_STARTED:
+        return plan
+    for name in (old, new):
+        require_safe_layout(context, name, plan.source.host, VolumeChange.RENAME)
+    if not context.fleet.cluster.backups:
+        return plan
+    keyring = load_keyring(context.fleet.cluster)
+    own, existing = (list_backups(context, keyring, name) for name in (old, new))
+    if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
+        problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
+        raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
+    return replace(plan, destinations=plan_backup_copies(new, own, existing))
+
+
+@contextmanager
+def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
+    """Rename the volume, and yield the monotonic time at which its services began to stop, or None if resuming.
+
+    The block waits for the services. The old name stays held until then, so that a primary that has not yet read the
+    new specs cannot create an empty volume.
+
+    Raises:
+        RefusedError: Another command has changed the volume since it was planned.
+        HostError: A step failed. The same command resumes.
+    """
+    old, stopped_at = plan.source.name, None
+    with lock.renewing_cluster_lock(context.servers, context.command):
+        # The operator confirmed without the lock.
+        survey = replace(context.survey, placements=context.placements.all())
+        current = plan_rename(survey, _read(context)[0], old=old, new=plan.new, command=context.command)
+        if current != replace(plan, destinations=()):
+            problem = f"{old}: another process has changed its placement or its services"
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+        if plan.stage is RenameStage.NOT_STARTED:
+            _copy_backups(context, plan)
+            stopped_at = time.monotonic()
+        if plan.stage is not RenameStage.COMMITTED:
+            _stop_services(context, plan)
+            _switch(context, plan)
+        yield stopped_at
+        context.placements.delete_data_markers(old)
+        obsolete = keys.volume_key(old), keys.pending_restore_key(old), keys.backup_report_key(plan.source.host, old)
+        _update(context, lambda _: dict.fromkeys(obsolete))
+
+
+def _copy_backups(context: VolumeContext, plan: Rename) -> None:
+    for destination in plan.destinations:
+        keyring = load_keyring(context.fleet.cluster)
+        source, target = (keyring.credentials(destination, name, admin=True) for name in (plan.source.name, plan.new))
+        request = CopyRequest(source=source, target=target)
+        try:
+            run_on_host(choose_reader(context), "copy", plan.new, request, SnapshotList, context.report)
+        except HostError as error:
+            error.hint = f"{plan.source.name} is unchanged; {error.hint}"
+            raise
+
+
+def _stop_services(context: VolumeContext, plan: Rename) -> None:
+    """Hold both names, and wait until the volume is unused. A failure cancels a rename that this command started."""
+    source, remote = plan.source, context.fleet[plan.source.host]
+    held = replace(source, hold=RENAMING, since=round(time.time(), 3), command=context.command).value()
+    # With the marker, the worker never creates the directory, even if a restored snapshot drops the hold.
+    added = {keys.volume_key(plan.new): held, keys.volume_marker_key(source.host, plan.new): True}
+    users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
+    try:
+        _update(context, lambda _: {**added, keys.volume_key(source.name): held})
+        wait_until_unused(remote, source.name, users, context.report)
+    except BaseException:
+        if plan.stage is RenameStage.NOT_STARTED:
+            with suppress(NexusError):
+                _update(context, lambda _: {**dict.fromkeys(added), keys.volume_key(source.name): source.value()})
+        raise
+
+
+def _switch(context: VolumeContext, plan: Rename) -> None:
+    old, remote = plan.source.name, context.fleet[plan.source.host]
+    released = {keys.volume_key(plan.new): replace(plan.source, hold=None).value()}
+    try:
+        run_volume_script(remote, "rename", old, plan.new)
+        _update(context, lambda values: {**renamed_records(values, old, plan.new), **released})
+    except BaseException:
+        context.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
+        raise
+
+
+def _read(context: VolumeContext) -> tuple[Values, dict[str, int]]:
+    """Return the value and the ModifyIndex of each key, from one consistent read."""
+    _, entries = query_first_server(context.servers, lambda c: c.kv.get(keys.ROOT, recurse=True, consistency="consistent"))
+    return {e["Key"]: e["Value"] or b"" for e in entries or ()}, {e["Key"]: int(e["ModifyIndex"]) for e in entries or ()}
+
+
+def _update(context: VolumeContext, change: Callable[[Values], Mapping[str, object]]) -> None:
+    """Write the messages that `change` returns atomically, with check-and-set. None deletes a key."""
+    values, indexes = _read(context)
+    operations = [
+        {"KV": {"Verb": "delete", "Key": key}}
+        if message is None
+        else {"KV": {"Verb": "cas", "Key": key, "Index": indexes.get(key, 0), "Value": encode_txn_value(message)}}
+        for key, message in change(values).items()
+    ]
+    query_first_server(context.servers, lambda consul: [consul.request("PUT", "/v1/txn", operations)])

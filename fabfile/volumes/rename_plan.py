@@ -1,0 +1,212 @@
+"""Decide whether a volume can be renamed, and rewrite the records that refer to it. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import TypeVar
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
+from nexus_agents.protocol.backup_runs import backup_identity
+from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, RepositoryStatus, repository_name
+from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.rollouts import Rollout
+from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
+
+from ..common.errors import InputError, RefusedError
+from ..common.formatting import quote_value, sanitize_line
+from ..common.refusals import Refusal
+from ..config.model.service import desired_services_digest
+from ..config.model.versions import version_digest
+from .checks import plan_backup, require_single_host
+from .model import Placement, VolumeSurvey
+from .restore_plan import BackupListing
+
+T = TypeVar("T")
+Values = Mapping[str, bytes]  # by KV key
+
+_MAX_NAME_LENGTH = 63  # as in services.yml
+_MAX_RECORDS = 60  # Consul allows 64 operations per transaction
+
+
+class RenameStage(Enum):
+    """How far a rename has progressed, according to the placements of both names."""
+
+    NOT_STARTED = auto()
+    HELD = auto()  # both names are held, and the directory has either one
+    COMMITTED = auto()  # only the old name is still held
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rename:
+    """A rename that has passed its checks.
+
+    Attributes:
+        source: The placement of the old name.
+        specs: The published services that use the volume, with its new name.
+        destinations: Those with backups to copy.
+    """
+
+    source: Placement
+    new: str
+    stage: RenameStage
+    specs: tuple[ServiceSpec, ...]
+    destinations: tuple[str, ...] = ()
+
+    @property
+    def services(self) -> list[str]:
+        return sorted(spec.name for spec in self.specs)
+
+
+def check_names(old: str, new: str) -> None:
+    """Raise InputError unless the names differ and are valid in services.yml."""
+    for label, name in (("OLD", old), ("NEW", new)):
+        if not VOLUME_NAME.fullmatch(name) or len(name) > _MAX_NAME_LENGTH:
+            rule = f"must have up to {_MAX_NAME_LENGTH} letters, digits, . _ and -, and start with a letter or digit"
+            raise InputError([f"{label} {quote_value(name)}: {rule}"], "inv volume.list")
+    if old == new:
+        raise InputError(["NEW must differ from OLD"], "inv volume.list")
+
+
+def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, command: str) -> Rename | None:
+    """Return the rename that `command` starts or resumes, or None if only the new name exists.
+
+    Raises:
+        InputError: The volume does not exist.
+        RefusedError: It cannot be renamed now, or the new name is taken.
+    """
+    published = tuple(_desired(values).services.values())
+    survey = replace(survey, specs=published)  # services.yml may have either name
+    source, target = survey.placements.get(old), survey.placements.get(new)
+    if target and target.hold is None and not _exists(survey, old):
+        return None
+    require_single_host(survey, old)
+    if source and target and (source.hold, source.command) == (RENAMING, command):
+        stage = RenameStage.HELD if (target.hold, target.command) == (RENAMING, command) else RenameStage.COMMITTED
+    else:
+        stage, source = RenameStage.NOT_STARTED, _check_start(survey, values, old, new)
+    if stage is not RenameStage.COMMITTED:
+        if problem := survey.unavailable.get(source.host):
+            hint = f"recover it, or first run inv volume.restore {old} --host HOST"
+            raise RefusedError(Refusal.HOST_UNREACHABLE, f"{source.host}, the host of {old}, {problem}", hint)
+        if survey.services(old) and survey.services(new):
+            problem = f"{old} and {new} have both been deployed since the rename began, and would become one volume"
+            raise RefusedError(Refusal.VOLUME_NAME_TAKEN, problem, "deploy with only one of the names, then run it again")
+        renamed_records(values, old, new)  # to refuse before any service stops
+        published = tuple(_renamed_spec(spec, old, new) for spec in published)
+    return Rename(source=source, new=new, stage=stage, specs=tuple(s for s in published if new in s.pinned_volumes))
+
+
+def _exists(survey: VolumeSurvey, name: str) -> bool:
+    mounted = (mount.source for spec in survey.specs for mount in spec.volumes)
+    return name in (*survey.placements, *(directory.name for directory in survey.directories), *mounted)
+
+
+def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Placement:
+    if (held := survey.placements.get(old)) and held.hold is not None:
+        hint = f"finish it: inv {sanitize_line(held.command)}" if held.command else "inv volume.list"
+        raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{old} is held: {held.hold}", hint)
+    source = plan_backup(survey, old)
+    if _exists(survey, new):
+        hint = f"choose another name; or deploy without {new}, then delete it: inv volume.remove {new}"
+        raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"a volume named {new} already exists", hint)
+    if stale := [d.host for d in survey.directories if d.name == old and d.host != source.host]:
+        problem = f"{stale[0]} has an outdated copy of {old}, which a new volume of that name would use"
+        raise RefusedError(Refusal.VOLUME_AMBIGUOUS, problem, f"set it aside: inv volume.move {old} {source.host}")
+    if any(status.findings for status in _below(values, keys.repository_status_key(old, ""), RepositoryStatus).values()):
+        problem = f"the backups of {old} have an open finding, which a rename would hide"
+        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, problem, f"repair or accept it first: inv volume.check {old}")
+    return source
+
+
+def plan_backup_copies(new: str, own: BackupListing, existing: BackupListing) -> tuple[str, ...]:
+    """Return the destinations that have backups to copy, given those under the old name and under the `new` one.
+
+    The new name may have an earlier part of the same history, after an interrupted copy or when a rename is reversed.
+
+    Raises:
+        RefusedError: A destination is unreadable, or has another volume's backups under the new name.
+    """
+    if errors := {**existing.errors, **own.errors}:
+        lines = [f"cannot read the backups in {destination}: {error}" for destination, error in errors.items()]
+        raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(lines), "see docs/runbook/backup-errors.md")
+    history = {backup_identity(backup.snapshot) for backup in own.backups}
+    for destination, newest in {backup.destination: backup.snapshot for backup in existing.backups}.items():
+        if backup_identity(newest) not in history:
+            hint = f"choose another name, or move the directory {repository_name(new)} out of {destination}"
+            raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"{destination} has backups of an earlier volume {new}", hint)
+    return tuple(sorted({backup.destination for backup in own.backups}))
+
+
+def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
+    """Return the messages to write, by key, so that every version of every service and the backup policy use `new`.
+
+    Each version gets the revision that a deploy would compute, and its release command does not run again.
+
+    Raises:
+        RefusedError: A record cannot be rewritten safely.
+    """
+    desired, records = _desired(values), dict[str, object]()
+    for prefix in (keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS):
+        stored = _below(values, prefix, ServiceSpec).items()
+        records |= {prefix + name: _renamed_spec(spec, old, new) for name, spec in stored if old in spec.pinned_volumes}
+    specs = {name: _renamed_spec(spec, old, new) for name, spec in desired.services.items()}
+    for name, spec in desired.services.items():
+        records |= _renamed_progress(values, spec, old, new)
+        if spec.rolled_back_from and old in spec.pinned_volumes:
+            rejected = version_digest(_renamed_spec(_rejected_version(values, spec), old, new))
+            specs[name] = replace(specs[name], rolled_back_from=replace(spec.rolled_back_from, version=rejected))
+    if specs != desired.services:
+        routes = try_decode(RouteTable, values.get(keys.ROUTES)) or RouteTable(routes=())
+        records[keys.DESIRED_SERVICES] = DesiredServices(services=specs, digest=desired_services_digest(specs, routes))
+    if (policies := try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))) and old in policies.volumes:
+        volumes = {new if name == old else name: policy for name, policy in policies.volumes.items()}
+        records[keys.BACKUP_POLICIES] = replace(policies, volumes=volumes)
+    if drills := try_decode(DrillRecord, values.get(keys.drill_record_key(old))):
+        records[keys.drill_record_key(new)] = drills
+    if len(records) > _MAX_RECORDS:
+        raise RefusedError(Refusal.VOLUME_IN_USE, f"too many services use {old} to update them in one transaction")
+    return records
+
+
+def _renamed_spec(spec: ServiceSpec, old: str, new: str) -> ServiceSpec:
+    mounts = tuple(replace(mount, source=new) if mount.source == old else mount for mount in spec.volumes)
+    return replace(spec, volumes=mounts).with_computed_revision() if old in spec.pinned_volumes else spec
+
+
+def _renamed_progress(values: Values, spec: ServiceSpec, old: str, new: str) -> dict[str, object]:
+    """Return the records of the service's rollout and release command, if they change."""
+    revisions, records = {spec.revision: _renamed_spec(spec, old, new).revision}, dict[str, object]()
+    if rollout := try_decode(Rollout, values.get(key := keys.rollout_key(spec.name))):
+        revision = revisions.get(rollout.revision, rollout.revision)
+        if (renamed := replace(rollout, revision=revision, previous=_renamed_spec(rollout.previous, old, new))) != rollout:
+            records[key] = renamed
+    release = try_decode(ReleaseRecord, values.get(key := keys.release_key(spec.name)))
+    if release and old in spec.pinned_volumes:
+        if release.state is ReleaseState.RUNNING:
+            problem = f"the release command of {spec.name} is running"
+            raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "wait until it has finished: inv service.list")
+        records[key] = replace(release, revision=revisions.get(release.revision, release.revision))
+    return records
+
+
+def _rejected_version(values: Values, spec: ServiceSpec) -> ServiceSpec:
+    """Return the version that was rolled back. The next deploy must still recognize it, or would start it again."""
+    stored = try_decode(ServiceSpec, values.get(keys.previous_version_key(spec.name)))
+    if stored and spec.rolled_back_from and version_digest(stored) == spec.rolled_back_from.version:
+        return stored
+    problem = f"{spec.name} is rolled back, and after a rename, a deploy would start the rejected version again"
+    raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, "first deploy a working version with the volume's old name")
+
+
+def _desired(values: Values) -> DesiredServices:
+    return try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+
+
+def _below(values: Values, prefix: str, message_type: type[T]) -> dict[str, T]:
+    decoded = ((key, try_decode(message_type, value)) for key, value in values.items() if key.startswith(prefix))
+    return {key.removeprefix(prefix): message for key, message in decoded if message}

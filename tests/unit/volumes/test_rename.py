@@ -1,0 +1,191 @@
+"""Tests for `volume.rename`. The command runs with real Consul, restic and scripts, over real SSH."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.common.errors import HostError
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import BackupDestination
+from fabfile.config.model.service import Service, Services, desired_services
+from fabfile.config.model.versions import build_rollback_spec
+from fabfile.ssh import fleet
+from fabfile.volumes import rename, repositories, store
+from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
+from fabfile.volumes.rename_plan import plan_backup_copies, plan_rename, renamed_records
+from fabfile.volumes.restore_plan import Backup, BackupListing
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
+from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, Finding, FindingKind, RepositoryStatus, SnapshotInfo
+from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.ownership import Ownership, OwnershipState
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.volumes import RENAMING, VolumePlacement
+from tests.support.cli_types import RunCli
+from tests.support.consul.real_api import Api, real_consul
+from tests.support.hosts.script_host import tree
+from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, connect
+from tests.support.refusals import refused
+from tests.unit.volumes import test_restore
+
+hosts, back_up = test_restore.hosts, test_restore.back_up
+needs_mounts = pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+COMMAND = "volume.rename data notes"
+RENAME = (*COMMAND.split(), "--yes")
+SOURCE, DIRECTORY = Placement("data", "w1"), VolumeDirectory("data", "w1")
+SHRUNK = RepositoryStatus(findings=(Finding(kind=FindingKind.SHRUNK, at=1),))
+SURVEY = VolumeSurvey({"data": SOURCE}, (DIRECTORY,))
+
+
+def service(*volumes: str, version: str = "2", shared: bool = False) -> Service:
+    mounts = tuple(VolumeMount(source=name, target=f"/srv/{n}", shared=shared) for n, name in enumerate(volumes))
+    return Service(name="db", command=("db", version), volumes=mounts)
+
+
+def published(entry: Service) -> dict[str, object]:
+    return {keys.DESIRED_SERVICES: desired_services(Services((entry,)))}
+
+
+def deployed(volume: str) -> dict[str, object]:
+    """Return the records of a cluster in which the volume has always had this name."""
+    current, previous = service(volume), service(volume, version="1").spec()
+    policy = BackupPolicy(service="db", every=60, keep=600, destinations=("nearby",))
+    return published(current) | {
+        keys.previous_version_key("db"): previous,
+        keys.approved_version_key("db"): current.spec(),
+        keys.rollout_key("db"): Rollout(revision=current.revision, state=RolloutState.REVERTED, previous=previous),
+        keys.release_key("db"): ReleaseRecord(revision=current.revision, state=ReleaseState.DONE),
+        keys.BACKUP_POLICIES: BackupPolicies(volumes={volume: policy}),
+        keys.volume_key(volume): VolumePlacement(host="w1", fenced=("w9",)),
+        keys.volume_marker_key("w1", volume): True,
+    }
+
+
+def encoded(records: dict[str, object]) -> dict[str, bytes]:
+    return {key: encode(message) for key, message in records.items()}
+
+
+def test_rolled_back_version_stays_rejected() -> None:
+    def rolled_back(volume: str) -> dict[str, object]:
+        rejected = service(volume)
+        active = build_rollback_spec(rejected.spec(), service(volume, version="1").spec())
+        return published(replace(rejected, rollback_spec=active)) | {keys.previous_version_key("db"): rejected.spec()}
+
+    values = encoded(rolled_back("data"))
+    assert renamed_records(values, "data", "notes") == rolled_back("notes")
+    del values[keys.previous_version_key("db")]
+    with refused(Refusal.UNFINISHED_OPERATION):
+        renamed_records(values, "data", "notes")
+
+
+@pytest.mark.parametrize(
+    ("changes", "records", "reason"),
+    [
+        ({"placements": {"data": SOURCE, "notes": Placement("notes", "w2")}}, {}, Refusal.VOLUME_NAME_TAKEN),
+        ({"directories": (DIRECTORY, VolumeDirectory("notes", "w2"))}, {}, Refusal.VOLUME_NAME_TAKEN),
+        ({}, published(service("data", "notes")), Refusal.VOLUME_NAME_TAKEN),
+        (
+            {"placements": {name: Placement(name, "w1", RENAMING, command=COMMAND) for name in ("data", "notes")}},
+            published(service("data", "notes")),
+            Refusal.VOLUME_NAME_TAKEN,
+        ),
+        ({"directories": (DIRECTORY, VolumeDirectory("data", "w2"))}, {}, Refusal.VOLUME_AMBIGUOUS),
+        ({"directories": ()}, {}, Refusal.VOLUME_DATA_MISSING),
+        ({"dead": frozenset({"w1"})}, {}, Refusal.HOST_UNREACHABLE),
+        ({"placements": {"data": replace(SOURCE, hold="a move")}}, {}, Refusal.UNFINISHED_OPERATION),
+        ({}, {keys.release_key("db"): ReleaseRecord(state=ReleaseState.RUNNING)}, Refusal.UNFINISHED_OPERATION),
+        ({}, published(service("data", shared=True)), Refusal.VOLUME_SHARED),
+        ({}, {keys.repository_status_key("data", "nearby"): SHRUNK}, Refusal.VOLUME_BACKUP_SUSPECT),
+    ],
+)
+def test_unsafe_rename_is_refused(changes: dict[str, Any], records: dict[str, object], reason: Refusal) -> None:
+    with refused(reason):
+        plan_rename(
+            replace(SURVEY, **changes), encoded(deployed("data") | records), old="data", new="notes", command=COMMAND
+        )
+
+
+def test_histories_of_two_volumes_are_never_mixed() -> None:
+    def listing(*times: int) -> BackupListing:
+        return BackupListing(tuple(Backup("nearby", SnapshotInfo(id="", at=at)) for at in times))
+
+    assert plan_backup_copies("notes", listing(2, 4), listing(1, 2)) == ("nearby",)
+    with refused(Refusal.VOLUME_NAME_TAKEN):
+        plan_backup_copies("notes", listing(2, 4), listing(2, 3))
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED):
+        plan_backup_copies("notes", BackupListing(errors={"nearby": "down"}), listing())
+
+
+@pytest.fixture
+def api(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    (tmp_path / "consul").mkdir()
+    with real_consul(tmp_path / "consul") as server:
+        api: Any = Api(server)
+        for key, value in encoded(deployed("data")).items():
+            api.request("PUT", f"/v1/kv/{key}", value, {})
+        monkeypatch.setattr(fleet, "Fleet", lambda _: connect(hosts.fleet.cluster, api))
+        monkeypatch.setattr(store, "member_liveness", lambda _: hosts.consul.members)
+        yield api
+
+
+def stored(api: Api) -> dict[str, Any]:
+    def get(path: str) -> Any:
+        return json.loads(api.request("GET", f"/v1/kv/{path}", None, {}).body)
+
+    return {key: get(f"{key}?raw") for key in get("nexus/?keys") if key in deployed("data") | deployed("notes")}
+
+
+@needs_mounts
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["wait_until_unused", "_stop_services", "run_volume_script", "_switch"])
+def test_interrupted_rename_is_resumed(hosts: VolumeHosts, api: Api, run_cli: RunCli, step: str) -> None:
+    files, original = tree(hosts.volume_dir("w1", "data")), getattr(rename, step)
+
+    def fail_afterwards(*args: object) -> None:
+        original(*args)
+        raise HostError("w1", "the connection was lost")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(rename, step, fail_afterwards)
+        assert "the connection was lost" in run_cli(*RENAME)[2]
+    if step == "wait_until_unused":
+        assert stored(api) == to_data(deployed("data"))
+    elif step != "_switch":
+        assert run_cli("volume.remove", "notes", "--yes")[0] == run_cli("volume.move", "data", "w1", "--yes")[0] == 1
+        assert all(stored(api)[keys.volume_key(name)]["hold"] for name in ("data", "notes"))
+    for _ in range(2):
+        assert run_cli(*RENAME)[0] == 0
+        assert stored(api) == to_data(deployed("notes"))
+        assert (hosts.names("w1"), tree(hosts.volume_dir("w1", "notes"))) == (["notes"], files)
+
+
+@needs_mounts
+@pytest.mark.slow
+def test_backups_follow_a_rename_and_its_reversal(
+    hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def times(name: str) -> list[float]:
+        return [backup["at"] for backup in json.loads(run_cli("volume.backups", name, "--json")[1])["backups"]]
+
+    cluster = replace(hosts.fleet.cluster, backups={"nearby": BackupDestination(host="m1")})
+    monkeypatch.setattr(fleet, "Fleet", lambda _: connect(cluster, api))
+    monkeypatch.setattr(rename, "load_keyring", repositories.load_keyring)
+    back_up("first")
+    back_up("second")
+    history = times("data")
+    hosts.volume_dir("w1", "data/note").write_text("changed")
+    api.request("PUT", f"/v1/kv/{keys.OWNERSHIP}", encode(Ownership(cluster="c", state=OwnershipState.RECOVERED)), {})
+    assert (run_cli(*RENAME)[0], Path("repositories/volume-notes").exists()) == (1, False)
+    api.request("DELETE", f"/v1/kv/{keys.OWNERSHIP}", None, {})
+    code, _, err = run_cli(*RENAME)
+    assert (code, times("notes")) == (0, history), err
+    assert run_cli("volume.restore", "notes", "--yes")[0] == 0
+    assert run_cli("volume.rename", "notes", "data", "--yes")[0] == 0
+    assert (times("data"), hosts.volume_dir("w1", "data/note").read_text()) == (history, "second")
