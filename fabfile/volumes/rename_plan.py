@@ -10,7 +10,7 @@ from typing import TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backup_runs import backup_identity
-from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, RepositoryStatus, repository_name
+from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, FindingKind, RepositoryStatus, repository_name
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.routes import RouteTable
@@ -166,11 +166,22 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
     if (policies := try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))) and old in policies.volumes:
         volumes = {new if name == old else name: policy for name, policy in policies.volumes.items()}
         records[keys.BACKUP_POLICIES] = replace(policies, volumes=volumes)
+        for destination, status in _below(values, keys.repository_status_key(old, ""), RepositoryStatus).items():
+            records[keys.repository_status_key(new, destination)] = _inherited_status(status)
     if drills := try_decode(DrillRecord, values.get(keys.drill_record_key(old))):
         records[keys.drill_record_key(new)] = drills
     if len(records) > _MAX_RECORDS:
         raise RefusedError(Refusal.VOLUME_IN_USE, f"too many services use {old} to update them in one transaction")
     return records
+
+
+def _inherited_status(status: RepositoryStatus) -> RepositoryStatus:
+    """Return what the primary cannot learn from the copies: which shrinks are closed, and whether backups were lost.
+
+    A finding can open during the rename. A shrink is then detected again, so that it retains the copies by their new IDs.
+    """
+    lost = tuple(finding for finding in status.findings if finding.kind is FindingKind.LOST)
+    return RepositoryStatus(findings=lost, size_baseline=0 if status.finding(FindingKind.SHRUNK) else status.size_baseline)
 
 
 def _renamed_spec(spec: ServiceSpec, old: str, new: str) -> ServiceSpec:

@@ -41,6 +41,7 @@ COMMAND = "volume.rename data notes"
 RENAME = (*COMMAND.split(), "--yes")
 SOURCE, DIRECTORY = Placement("data", "w1"), VolumeDirectory("data", "w1")
 SHRUNK = RepositoryStatus(findings=(Finding(kind=FindingKind.SHRUNK, at=1),))
+LOST = RepositoryStatus(findings=(Finding(kind=FindingKind.LOST, at=1),))
 SURVEY = VolumeSurvey({"data": SOURCE}, (DIRECTORY,))
 
 
@@ -110,6 +111,19 @@ def test_unsafe_rename_is_refused(changes: dict[str, Any], records: dict[str, ob
         plan_rename(
             replace(SURVEY, **changes), encoded(deployed("data") | records), old="data", new="notes", command=COMMAND
         )
+
+
+@pytest.mark.parametrize(
+    ("status", "inherited"),
+    [
+        pytest.param(RepositoryStatus(count=3, size_baseline=7), RepositoryStatus(size_baseline=7), id="closed shrink"),
+        pytest.param(replace(SHRUNK, size_baseline=7), RepositoryStatus(), id="shrink during the rename"),
+        pytest.param(LOST, LOST, id="loss during the rename"),
+    ],
+)
+def test_rename_neither_reopens_nor_hides_findings(status: RepositoryStatus, inherited: RepositoryStatus) -> None:
+    values = encoded(deployed("data") | {keys.repository_status_key("data", "nearby"): status})
+    assert renamed_records(values, "data", "notes")[keys.repository_status_key("notes", "nearby")] == inherited
 
 
 def test_histories_of_two_volumes_are_never_mixed() -> None:
