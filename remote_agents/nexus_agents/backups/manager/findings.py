@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+from ...protocol.backup_runs import backup_identity
 from ...protocol.backup_sizes import find_shrinks, has_shrunk
 from ...protocol.backups import CLOCK_TOLERANCE, DrillRecord, Finding, FindingKind, SnapshotInfo
 from . import retention
@@ -51,8 +52,10 @@ def unprotected(
 ) -> list[SnapshotInfo]:
     """Return the expired backups, except the last proven one and the last from before a shrink or a failed drill."""
     protected = {backup.id for finding in ledger.findings for backup in finding.retained}
-    if drills.passed and drills.passed.snapshot:
-        protected.add(drills.passed.snapshot.id)
+    if drills.passed and (proven := drills.passed.snapshot):
+        # `volume.rename` changes the IDs. Only one match counts, so that forged ones cannot accumulate.
+        copies = [backup.id for backup in backups if backup_identity(backup) == backup_identity(proven)]
+        protected.update((proven.id, *copies[:1]))
     for failed in drills.failed.values():
         since = failed.snapshot.at if failed.snapshot else failed.at
         earlier = [backup for backup in backups if backup.at < since and not backup.is_incomplete]

@@ -84,6 +84,15 @@ def test_the_backup_before_the_first_failed_drill_is_retained() -> None:
     assert (history.snapshots[0], len(history.snapshots)) == (before, 4)
 
 
+def test_the_proven_backup_is_retained_after_a_rename_changes_its_id() -> None:
+    history = GuardedHistory(keep=HOUR)
+    copy = history.back_up()
+    history.drills = DrillRecord(passed=DrillResult(host="w2", at=history.now, snapshot=replace(copy, id="original")))
+    for _ in range(9):
+        history.back_up()
+    assert (history.snapshots[0], len(history.snapshots)) == (copy, 4)
+
+
 def shorten(history: GuardedHistory, *days: float) -> None:
     for keep in days:
         history.keep = keep * DAY
