@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
-from nexus_agents.protocol.backups import SnapshotKind, repository_name, repository_password
+from nexus_agents.protocol.backups import (
+    DrillRecord,
+    FailureReason,
+    RepositoryStatus,
+    SnapshotKind,
+    repository_name,
+    repository_password,
+)
 from nexus_agents.protocol.restores import StoredBackup
 
+from ..common.errors import HostError
 from ..config.model.cluster import Cluster
 from ..workspace.vault.backups import backup_master_key
 from .backup_file import BackupWriter, open_backup_for_writing
-from .host_runs import export_volume
+from .host_runs import HostRunError, export_volume
+from .integrity import fetch_drills, fetch_status
 from .operations import VolumeContext
 from .repositories import choose_reader, list_backups, load_keyring, load_secrets, select_destinations
-from .restore_plan import Backup, select_backup
+from .restore_plan import NEWEST, Backup, BackupListing, describe_doubts, select_backup
 from .transfer import TransferProgress
 
 
@@ -29,16 +39,35 @@ def download_backup(context: VolumeContext, name: str, file: str, *, at: str, de
     backup = select_backup(name, listing, at, now)
     for other, error in listing.errors.items():
         context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
+    if at in NEWEST:
+        _warn_about_newest(context, name, listing, now)
     context.report(f"{name}: {backup.describe(now)}")
     if backup.snapshot.is_incomplete:
         context.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
     source = StoredBackup(credentials=keyring.credentials(backup.destination, name, admin=True), snapshot=backup.snapshot)
-    with open_backup_for_writing(file) as write:
-        BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
-            backup.snapshot.kind or SnapshotKind.FILES,
-            lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
-        )
+    try:
+        with open_backup_for_writing(file) as write:
+            BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
+                backup.snapshot.kind or SnapshotKind.FILES,
+                lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
+            )
+    except HostRunError as error:
+        if error.failure.reason is FailureReason.DAMAGED:
+            error.hint = "try another with --at or --from, or see docs/runbook/backup-findings.md"
+        raise
     return backup
+
+
+def _warn_about_newest(context: VolumeContext, name: str, listing: BackupListing, now: float) -> None:
+    """Report what would make a restore refuse. A download replaces nothing, so it continues."""
+    statuses, drills = {backup.destination: RepositoryStatus() for backup in listing.backups}, DrillRecord()
+    with suppress(HostError):  # without a quorum, the listing still shows shrunk and incomplete backups
+        statuses = {destination: fetch_status(context, name, destination) for destination in statuses}
+        drills = fetch_drills(context, name)
+    if doubts := describe_doubts(name, listing, statuses, drills, now):
+        for line in doubts:
+            context.report(f"warning: {line}")
+        context.report(f"hint: --at ID selects another; inv volume.backups {name} lists all")
 
 
 def restic_environment(cluster: Cluster, name: str, destination: str) -> dict[str, str]:

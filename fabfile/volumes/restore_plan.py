@@ -118,9 +118,18 @@ def require_good_default(
     name: str, listing: BackupListing, statuses: Mapping[str, RepositoryStatus], drills: DrillRecord, now: float
 ) -> None:
     """Raise RefusedError if the newest backup may be bad, so that the operator chooses. `statuses` are by destination."""
+    if lines := describe_doubts(name, listing, statuses, drills, now):
+        hint = f"choose one: inv volume.restore {name} --at ID; inv volume.backups {name} lists all"
+        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, "\n".join(lines), hint)
+
+
+def describe_doubts(
+    name: str, listing: BackupListing, statuses: Mapping[str, RepositoryStatus], drills: DrillRecord, now: float
+) -> list[str]:
+    """Return lines that say why the newest backup may be bad and list the alternatives, or none if it is good."""
     past = [backup for backup in listing.backups if backup.snapshot.at <= now + CLOCK_TOLERANCE]
     if not past:
-        return
+        return []
     newest, doubts, choices = past[-1], [], []
     # A shrink concerns the volume, so it also counts if only another destination has the backups from before.
     for destination, status in statuses.items():
@@ -136,10 +145,9 @@ def require_good_default(
         doubts.append(f"the repository in {newest.destination} is damaged")
     if (failure := drills.failure([newest.destination])) and failure.reason in _FAILURES_OF_THE_BACKUP:
         doubts.append(f"a restore drill from {newest.destination} has failed")
-    if doubts:
-        lines = [f"the newest backup of {name} may be bad: {'; '.join(doubts)}", f"newest: {newest.describe(now)}", *choices]
-        hint = f"choose one: inv volume.restore {name} --at ID; inv volume.backups {name} lists all"
-        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, "\n".join(lines), hint)
+    if not doubts:
+        return []
+    return [f"the newest backup of {name} may be bad: {'; '.join(doubts)}", f"newest: {newest.describe(now)}", *choices]
 
 
 def check_partial(backup: Backup, *, partial: bool) -> list[str]:

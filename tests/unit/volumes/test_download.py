@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import HostError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Service, Services
 from fabfile.console.inputs import load_inventory
-from fabfile.volumes import download, repositories
+from fabfile.volumes import download, integrity, repositories
 from fabfile.volumes.backup_file import open_backup_for_writing, verify_backup
 from fabfile.volumes.checks import select_dump_loader
 from fabfile.workspace.vault.backups import keyring
@@ -102,11 +103,36 @@ def test_backups_of_a_removed_volume_are_downloaded(
 
     pack = max(Path("repositories/volume-data/data").glob("*/*"), key=lambda path: path.stat().st_size)
     pack.write_bytes(bytes(pack.stat().st_size))
-    assert (fetch("damaged"), os.listdir("out")) == (1, ["files"])
+    code, _, err = run_cli("volume.download", "data", "out/damaged", "--from", "nearby")
+    assert (code, os.listdir("out"), "backup-findings" in err) == (1, ["files"], True), err
 
     save_dump(repositories.load_keyring(hosts.fleet.cluster).credentials("nearby", "data"))
     assert (fetch("dump"), gzip.decompress(Path("out/dump").read_bytes())) == (0, b"rows\n")
     assert verify_backup("out/dump") == (5, SnapshotKind.DUMP)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+def test_download_warns_if_the_newest_backup_shrank(
+    back_up: test_restore.BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, hosts: VolumeHosts
+) -> None:
+    def warns(file: str) -> bool:
+        code, _, err = run_cli("volume.download", "data", file, "--from", "nearby")
+        assert code == 0, err
+        return "have shrunk" in err
+
+    def fail(*_: object) -> None:
+        raise HostError("m1", "No cluster leader")
+
+    monkeypatch.setattr(download, "load_keyring", repositories.load_keyring)
+    shutil.rmtree(hosts.volume_dir("w1", "data"))
+    hosts.volume_dir("w1", "data").mkdir()
+    back_up("rows")
+    assert not warns("full")
+    back_up("")
+    assert warns("empty")
+    monkeypatch.setattr(integrity, "read_message", fail)
+    assert warns("without-quorum")
 
 
 def create_cluster(directory: Path, destination: str) -> Cluster:
