@@ -206,8 +206,10 @@ def show_risks(risks: Sequence[DataRisk]) -> None:
     """Print the data risks to stdout, if there are any. They end a plan, so that they stay on the screen."""
     lines = []
     for risk in risks:
-        hint = [f"      hint: {substitute_program_name(risk.hint)}"] if risk.hint else []
-        lines += [f"  ! {risk.id}", f"      {risk.message}", *hint]
+        lines += [f"  ! {risk.id}", f"      {risk.message}"]
+        if risk.hint:  # its command or setting gets a line of its own, so that it can be copied
+            advice, _, code = substitute_program_name(risk.hint).partition(": ")
+            lines += [f"      hint: {advice}:", f"        {code}"] if code else [f"      hint: {advice}"]
     if lines:
         _print_colored(["data risks (each must be accepted by its ID)", *lines, ""], wrap=True)
 

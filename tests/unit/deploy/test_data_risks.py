@@ -13,6 +13,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Services
 from fabfile.deploy.data_risks import accept_risks, host_rollback_risks, refuse_unplanned_risks
 from fabfile.deploy.plan.diff import diff_host
+from fabfile.deploy.views import show_risks
 from fabfile.volumes.risks import DataRisk, RiskKind
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, desired_manifest, facts_for
@@ -68,3 +69,10 @@ def test_host_rollback_that_ends_backups_is_a_risk(host: str) -> None:
     on, off = desired_manifest(host, context=CONTEXT), desired_manifest(host, context=replace(CONTEXT, cluster=CLUSTER))
     assert [risk.id for risk in host_rollback_risks([diff_host(host, off, facts_for(on))])] == [f"backup-host:{host}"]
     assert not list(host_rollback_risks(diff_host(host, on, facts_for(current)) for current in (on, off)))
+
+
+def test_command_in_a_hint_is_not_split(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv("COLUMNS", "80")
+    show_risks([replace(RISKS[0], hint="to keep its data and backups, first run: inv volume.rename data calendars")])
+    assert "volume.rename data calendars" in capsys.readouterr().out
