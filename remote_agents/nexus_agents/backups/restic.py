@@ -60,7 +60,7 @@ _MESSAGE_REASONS = {
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
     FailureReason.DAMAGED: (
         r"verification failed|invalid data|not found in|unknown blob|damaged|too short|<data/\w+>.* does not exist"
-        r"|\(416\)|partial out of bounds read"
+        r"|\(416\)|partial out of bounds read|nonce is invalid"
     ),
 }
 _RETRY = re.compile(r"returned error, retrying after (?:(\d{1,4})m)?(\d{1,4}(?:\.\d+)?)s: ")
