@@ -1,6 +1,7 @@
 """Golden-file tests for a host's desired state, by roles, Consul version and architecture.
 
-`NEXUS_GOLDEN=write` regenerates the files in tests/golden. Review the diff like any other change.
+tests/golden/hosts has a list of files for each mix of roles, and each distinct content once, in `files`.
+`NEXUS_GOLDEN=write` regenerates them. Review the diff like any other change.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from dataclasses import replace
 import pytest
 
 from fabfile.common.templates import quote_hcl, render_template
-from fabfile.config.model.cluster import ARCHES, Arch
+from fabfile.config.model.cluster import ARCHES
 from fabfile.facts.manifest import Manifest, parse_manifest
 from fabfile.facts.paths import MANAGED_PATHS, MANAGED_UNITS
-from tests.support.golden import GOLDEN_DIR, assert_golden
+from tests.support.golden import GOLDEN_DIR, assert_golden_directory
 from tests.support.samples.cluster import CLUSTER, CONTEXT, VERSIONS, desired_manifest
 
-MIXES = {"manager": "m1", "worker": "w1", "loadbalancer": "lb1", "manager-worker": "mw1", "all-roles": "all1"}
+MIXES = {"all-roles": "all1", "manager": "m1", "worker": "w1", "loadbalancer": "lb1", "manager-worker": "mw1"}
 SINCE_1_9 = ("ui_config", "grpc_tls", "tls", "request_limits", "peering")
 
 
@@ -32,21 +33,32 @@ def sections(manifest: Manifest) -> str:
     return "".join(parts)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("mix", MIXES)
-def test_rendered_files_match_golden_files(mix: str, version: str) -> None:
-    assert_golden(GOLDEN_DIR / f"{mix}-{version}.txt", sections(desired_manifest(MIXES[mix], version)))
+def golden_files() -> dict[str, str]:
+    """Return the text of each golden file, by relative path. A variant is named after the first host that has it."""
+    names: dict[str, str] = {}  # by content
+    lists = {}
+    for mix, host in MIXES.items():
+        versions_by_line: dict[str, list[str]] = {}
+        for version in reversed(VERSIONS):
+            for file in desired_manifest(host, version).files:
+                source = f"(binary, {file.note})"
+                if file.content is not None:
+                    base = f"files/{file.path.rpartition('/')[2]}"
+                    candidates = (f"{base}.txt", f"{base}.{mix}.txt", f"{base}.{mix}-{version}.txt")
+                    text = file.content.decode()
+                    source = names[text] = names.get(text) or next(n for n in candidates if n not in names.values())
+                line = f"{file.path} {file.mode} {file.owner}:{file.group} {source}"
+                versions_by_line.setdefault(line, []).append(version)
+        lists[f"{mix}.txt"] = "".join(
+            f"{line}\n" if len(versions) == len(VERSIONS) else f"{line} (Consul {', '.join(versions)})\n"
+            for line, versions in versions_by_line.items()
+        )
+    manifests = {f"manifest-{arch}.tsv": desired_manifest("all1", arch=arch).serialize() for arch in ARCHES}
+    return {name: text for text, name in names.items()} | lists | manifests
 
 
-@pytest.mark.parametrize("arch", ARCHES)
-def test_manifest_matches_golden_file(arch: Arch) -> None:
-    assert_golden(GOLDEN_DIR / f"manifest-{arch}.tsv", desired_manifest("all1", arch=arch).serialize())
-
-
-def test_every_golden_file_is_used() -> None:
-    """Removing a role, version or architecture must not leave its golden file behind."""
-    expected = {f"{mix}-{version}.txt" for mix in MIXES for version in VERSIONS}
-    assert {p.name for p in GOLDEN_DIR.iterdir() if p.is_file()} == expected | {f"manifest-{arch}.tsv" for arch in ARCHES}
+def test_rendered_files_and_manifests_match_golden_files() -> None:
+    assert_golden_directory(GOLDEN_DIR / "hosts", golden_files())
 
 
 def test_architectures_differ_only_in_binaries() -> None:
