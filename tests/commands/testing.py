@@ -10,12 +10,15 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
+from xml.etree import ElementTree
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from fabfile.common.atomic_write import write_atomically
 from fabfile.common.errors import InputError
 from fabfile.common.formatting import quote_value
 from fabfile.common.resources import RESOURCES_DIR
@@ -23,7 +26,10 @@ from fabfile.console.command import command
 from fabfile.console.options import parse_comma_list
 from fabfile.console.output import print_message, print_table
 from fabfile.console.signals import TerminationInterrupt
+from fabfile.lab import apt
 from fabfile.lab.requirements import require_linux
+from fabfile.workspace.git import read_git_commit
+from nexus_agents.protocol.codec import encode, try_decode
 
 SIMULATION = "simulation"
 EXTENDED = "extended"
@@ -41,6 +47,7 @@ _TEST_PROGRAMS = {
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }
+_RESULTS_DIRECTORY = ".cache/full-tier"  # in the checkout; one file per finished part
 _SIMULATION_SECONDS = 1200
 _NO_TESTS_SELECTED = 5  # pytest's exit code
 
@@ -56,12 +63,20 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The exit code of a step and its wall-clock time in seconds. `skipped` is true if pytest skipped every test."""
+    """The exit code of a step and its wall-clock time in seconds.
+
+    Attributes:
+        skipped: Whether pytest skipped every test.
+        notes: A line for each test that failed or was skipped.
+        commit: What a part of the full tier ran on, with `+` for uncommitted changes.
+    """
 
     name: str
     code: int
     seconds: float
     skipped: bool = False
+    notes: tuple[str, ...] = ()
+    commit: str = ""
 
     @property
     def failed(self) -> bool:
@@ -129,6 +144,25 @@ def run_steps(steps: Sequence[Step], *, keep_going: bool) -> list[Result]:
     return results + run_steps(rest, keep_going=keep_going)
 
 
+def run_parts(steps: Sequence[Step], *, resume: bool) -> list[Result]:
+    """Run parts of the full tier and store each result. With `resume`, a part that has passed does not run again."""
+    directory = RESOURCES_DIR / _RESULTS_DIRECTORY
+    directory.mkdir(parents=True, exist_ok=True)
+    files = {step: directory / f"{step.name}.json" for step in steps}
+    if not resume:  # now, so that resuming this run cannot report the results of an earlier one
+        for file in files.values():
+            file.unlink(missing_ok=True)
+    results = []
+    for step, file in files.items():
+        result = try_decode(Result, file.read_bytes()) if file.exists() else None
+        if result is None or result.code or result.skipped:
+            commit = read_git_commit(RESOURCES_DIR, (".",))
+            result = replace(_run(step), commit=commit)
+            write_atomically(file, encode(result))
+        results.append(result)
+    return results
+
+
 def _run(step: Step, output: int | None = None) -> Result:
     if step.arguments[0] != "pytest":
         return _run_process(step, output)
@@ -136,16 +170,19 @@ def _run(step: Step, output: int | None = None) -> Result:
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory, "report.xml")
         result = _run_process(replace(step, arguments=(*step.arguments, f"--junitxml={report}")), output)
-        return replace(result, skipped=result.code == 0 and _all_skipped(report))
+        return _with_report(result, report) if report.exists() else result
 
 
-def _all_skipped(report: Path) -> bool:
-    """Return whether every test in a JUnit report was skipped. An expected failure counts as a test that ran."""
-    from xml.etree import ElementTree
-
-    root = ElementTree.parse(report).getroot()  # noqa: S314  pytest wrote the file
-    skips = [case.find("skipped") for case in root.iter("testcase")]
-    return all(skip is not None and skip.get("type") != "pytest.xfail" for skip in skips)
+def _with_report(result: Result, report: Path) -> Result:
+    """Add the failures and skips of a JUnit report. An expected failure counts as a test that ran."""
+    cases = list(ElementTree.parse(report).iter("testcase"))  # noqa: S314  pytest wrote the file
+    failures, skips = [], []
+    for case in cases:
+        if any(child.tag in ("failure", "error") for child in case):
+            failures.append(f"failed: {case.get('classname')}::{case.get('name')}")
+        elif (skip := case.find("skipped")) is not None and skip.get("type") != "pytest.xfail":
+            skips.append(f"skipped: {case.get('name')}: {skip.get('message')}")
+    return replace(result, skipped=result.code == 0 and len(skips) == len(cases), notes=(*failures, *skips))
 
 
 def _run_process(step: Step, output: int | None) -> Result:
@@ -172,8 +209,6 @@ def _run_process(step: Step, output: int | None) -> Result:
 
 def _run_together(background: Step, foreground: Step) -> list[Result]:
     """Run both steps at once, and print the output of the background step afterwards."""
-    from concurrent.futures import ThreadPoolExecutor
-
     with tempfile.TemporaryFile() as output, ThreadPoolExecutor(1) as pool:
         pending = pool.submit(_run, background, output.fileno())
         finished = _run(foreground)
@@ -186,8 +221,6 @@ def _run_together(background: Step, foreground: Step) -> list[Result]:
 
 def _install_test_programs() -> None:
     """Install missing programs where apt can be used. Parallel tests cannot do it, because apt allows one process."""
-    from fabfile.lab import apt
-
     path = f"{os.environ.get('PATH', '')}:/usr/sbin"
     missing = [package for program, package in _TEST_PROGRAMS.items() if shutil.which(program, path=path) is None]
     if missing and apt.can_install():
@@ -196,8 +229,20 @@ def _install_test_programs() -> None:
 
 def _summary_row(result: Result) -> list[str]:
     outcome = "FAIL" if result.failed else "no tests selected" if result.code else "SKIPPED" if result.skipped else "PASS"
-    minutes, seconds = divmod(round(result.seconds), 60)
-    return [result.name, outcome, f"{minutes}:{seconds:02}"]
+    return [result.name, outcome, _minutes(result.seconds)]
+
+
+def _minutes(seconds: float) -> str:
+    minutes, rest = divmod(round(seconds), 60)
+    return f"{minutes}:{rest:02}"
+
+
+def _print_full_summary(results: Sequence[Result]) -> None:
+    for result in results:
+        for note in result.notes:
+            print(f"{result.name}: {note}")
+    print(f"total time: {_minutes(sum(result.seconds for result in results))}\n")
+    print_table(["part", "result", "time", "commit"], [[*_summary_row(result), result.commit] for result in results])
 
 
 @command(
@@ -207,17 +252,21 @@ def _summary_row(result: Result) -> list[str]:
             "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (several hours). "
             f"The parts are {EXTENDED}, {SIMULATION} and the directories with tests in tests/e2e"
         ),
+        "resume": "with --full: run only the parts that have not passed yet",
         "only": "run only the tests that match this pytest -k expression",
         "seed": "replay one simulation run and print its history",
     },
 )
-def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: int = -1) -> None:
+def test(c: Context, unit: bool = False, full: str = "", resume: bool = False, only: str = "", seed: int = -1) -> None:
     """Run the linters, unit tests and smoke tests. Replaces and removes the lab."""
     given = [flag for flag, used in (("--unit", unit), ("--full", full), ("--seed", seed >= 0)) if used]
     if only and seed >= 0:
         given.append("--only")
     if len(given) > 1:
         raise InputError([f"{' and '.join(given)} cannot be used together"], "run one at a time")
+    runs_whole_parts = bool(full and not only)
+    if resume and not runs_whole_parts:
+        raise InputError(["--resume requires --full, without --only"], "inv test --full --resume")
     if seed >= 0:
         steps = [_pytest("replay", "invariants", "tests/sim/test_simulation.py", "-s", "-q", "--seed", str(seed))]
     elif full:
@@ -228,9 +277,12 @@ def test(c: Context, unit: bool = False, full: str = "", only: str = "", seed: i
         require_linux("run the tests that need no lab: ./inv test --unit")
     if seed < 0:
         _install_test_programs()
-    results = run_steps(steps, keep_going=bool(full))
+    results = run_parts(steps, resume=resume) if runs_whole_parts else run_steps(steps, keep_going=bool(full))
     print()
-    print_table(["step", "result", "time"], [_summary_row(result) for result in results])
+    if runs_whole_parts:
+        _print_full_summary(results)
+    else:
+        print_table(["step", "result", "time"], [_summary_row(result) for result in results])
     empty = [result.code == _NO_TESTS_SELECTED for result in results]
     # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.
     if any(result.failed for result in results) or (all(empty) if only else any(empty)):

@@ -45,6 +45,7 @@ def test_a_failed_background_step_is_reported_with_its_output(capfd: pytest.Capt
         (("--full", "volumes,volums"), "volums"),
         (("--unit", "--full"), "--unit and --full"),
         (("--full", "hosts,"), "empty"),
+        (("--full", "--resume", "--only", "x"), "--resume requires"),
         (("--seed", "1", "--only", "x"), "--seed and --only"),
     ],
 )
@@ -101,6 +102,26 @@ def test_a_part_is_reported_as_skipped_only_if_every_test_was_skipped(
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     code, out, _ = run_cli("test", "--full", "vm")
     assert (code, out.splitlines()[-1].split()[:2]) == (expected, ["vm", outcome])
+
+
+@pytest.mark.linux
+def test_a_resumed_run_repeats_only_what_has_not_passed(
+    run_cli: RunCli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(*options: str, **bodies: str) -> tuple[int, str]:
+        for part, body in bodies.items():
+            (tmp_path / "tests/e2e" / part).mkdir(parents=True, exist_ok=True)
+            source = f"import pytest\ndef test_vm(): pytest.skip('no qemu')\ndef test_it(): {body}"
+            (tmp_path / "tests/e2e" / part / "test_it.py").write_text(source)
+        return run_cli("test", "--full", ",".join(bodies), *options)[:2]
+
+    monkeypatch.setattr(testing, "RESOURCES_DIR", tmp_path)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    code, out = run(a="pass", b="assert False")
+    assert (code, "b: failed: tests.e2e.b.test_it::test_it" in out) == (1, True)
+    code, out = run("--resume", a="assert False", b="pass")
+    assert (code, "a: skipped: test_vm: no qemu" in out) == (0, True)
+    assert run(a="assert False")[0] == 1
 
 
 SLOW_TEARDOWN = """
