@@ -61,9 +61,6 @@ backups:
 # Snapshots of Consul's state on every manager, for nexus snapshot.restore. Default: hourly, keeping 24.
 snapshots: {every: 30m, keep: 48}
 
-# Run drills automatically on a schedule, in UTC. A drill is skipped if the cluster is unhealthy. Default: never.
-drills: {schedule: "Sun 04:00", only: [kill-service, kill-primary]}
-
 # Keep the services' domains pointed at the healthy load balancers. Default: you manage the DNS records.
 dns:
   zones: [example.org]
@@ -96,7 +93,7 @@ alerts:
   # All rules are enabled by default, with these thresholds. `false` disables a rule.
   rules:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
-     failover: true, loop: true, release: true, rollout: true, job: true, drift: true, drill: true, dns: 60s,
+     failover: true, loop: true, release: true, rollout: true, job: true, drift: true, dns: 60s,
      backup: 10s, restore_drill: true}
 
 # The addresses that can scrape metrics on port 8303, with TLS and a token. nexus metrics --prometheus DIRECTORY writes

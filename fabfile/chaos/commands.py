@@ -147,7 +147,6 @@ def report(
     directory = operations.records_directory(cluster)
     views.check_junit_path(junit)
     drill = get_fault(drill).name if drill else ""
-    operations.download_scheduled_records(cluster)
     if score:
         if junit:
             raise InputError(["--junit cannot be combined with --score"], "omit one of them")

@@ -13,10 +13,9 @@ from ..console.terminal import create_console
 from . import operations, views
 
 if TYPE_CHECKING:
-    from nexus_agents.protocol.drills import Verdict
-
     from ..ssh.fleet import Fleet
     from .faults.schedule import ScheduledDrill
+    from .limits import Verdict
     from .runner.plan import DrillPlan
     from .verdict.record import DrillRecord
 

@@ -1,4 +1,4 @@
-"""Prepare and run a drill, and download the records of scheduled drills."""
+"""Prepare and run a drill."""
 
 from __future__ import annotations
 
@@ -8,17 +8,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..common.errors import InputError, NexusError, RefusedError
+from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..console.command import self_argv
-from ..console.output import print_message
 
 if TYPE_CHECKING:
-    from nexus_agents.protocol.drills import DrillGuarantee
     from nexus_agents.protocol.timing import TimingProfile
 
     from ..ssh.fleet import Fleet
+    from .limits import DrillGuarantee
     from .runner.drivers import PowerSwitch
     from .runner.plan import DrillPlan, DrillRequest
     from .verdict.record import DrillRecord
@@ -56,10 +55,9 @@ def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) ->
     Args:
         timing: The deployed profile. The default is the one that hosts.yml sets, or LAN.
     """
-    from nexus_agents.protocol.drills import guarantee_for
-
     from ..network.timing import choose_profile
     from .faults.guarantees import GUARANTEES, tighten_guarantees
+    from .limits import guarantee_for
 
     timing = timing or choose_profile(cluster, None, ())
     table = {key: guarantee_for(key, guarantee, timing) for key, guarantee in GUARANTEES.items()}
@@ -100,22 +98,3 @@ def run_prepared_drill(fleet: Fleet, drill: PreparedDrill) -> tuple[DrillRecord,
 def records_directory(cluster: Cluster) -> Path:
     """Return the directory that stores drill records and reports."""
     return cluster.state / "drills"
-
-
-def download_scheduled_records(cluster: Cluster) -> None:
-    """Save the records of new scheduled drills, if hosts.yml has `drills`. Prints a note if they cannot be read."""
-    if cluster.drills is None:
-        return
-    from ..ssh.fleet import Fleet
-    from .report import files
-    from .store import read_scheduled_runs
-    from .verdict.record_schema import parse_valid_records
-
-    try:
-        with Fleet(cluster) as fleet:
-            values = read_scheduled_runs(fleet)
-    except NexusError as error:
-        print_message(f"note: the scheduled drills of {cluster.name} are not included: {error.first_line}")
-        return
-    if count := files.save_missing_records(records_directory(cluster), parse_valid_records(values)):
-        print_message(f"new records of scheduled drills on {cluster.name}: {count}")

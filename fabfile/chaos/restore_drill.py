@@ -15,7 +15,6 @@ from typing import Any
 from nexus_agents.protocol import backups, keys
 from nexus_agents.protocol.backups import DrillResult, FailureReason
 from nexus_agents.protocol.capacity import can_run_on, request_mb
-from nexus_agents.protocol.drills import Verdict
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
@@ -32,6 +31,7 @@ from ..volumes.operations import VolumeContext
 from ..volumes.repositories import fetch_policy, list_backups, load_keyring
 from ..volumes.restore_plan import Backup, select_backup
 from ..volumes.store import read_message, write_message
+from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 
 NAME = "restore-volume"

@@ -37,7 +37,6 @@ from .sources import (
     load_recent_drills,
     read_audit_records,
     read_cpu_history,
-    sync_scheduled_drills,
     watch_changes,
     watch_events,
 )
@@ -245,11 +244,9 @@ class Collector:
             read_audit_records(self._fleet),
             read_cpu_history(self._fleet),
         )
-        failed = sync_scheduled_drills(self._fleet, self._fleet.cluster.state / "drills")
         changes: dict[str, Any] = {"diagnostics": diagnostics, "stale": stale, "diagnostics_error": ""}
         # Retain the previous value of anything that cannot be read now.
         changes |= {name: value for name, value in (("audit", records), ("cpu_history", cpu_history)) if value}
-        changes |= {} if failed is None else {"failed_drills": failed}
         self._state.update(lambda state: replace(state, **changes))
         return {(problem.check, host) for problem in diagnose(diagnostics).problems for host in problem.hosts or ("",)}
 

@@ -36,7 +36,6 @@ SELECTABLE_UNITS = (
     "nexus-mesh",
     "nexus-snapshot",
     "nexus-check",
-    "nexus-drill",
 )
 
 

@@ -20,8 +20,6 @@ from ..audit import store as audit_store
 from ..audit.model import AuditRecord
 from ..audit.store import PendingRecords
 from ..chaos.report import files
-from ..chaos.store import read_scheduled_runs
-from ..chaos.verdict.record_schema import parse_valid_records
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..health.history import LoggedEvent, parse_event
 from ..health.queries import manager_remotes
@@ -104,24 +102,6 @@ def read_audit_records(fleet: Fleet) -> tuple[AuditRecord, ...] | None:
     except NexusError:
         return None
     return tuple({record.id: record for record in (*stored, *PendingRecords(fleet.cluster.state).all())}.values())
-
-
-def sync_scheduled_drills(fleet: Fleet, directory: Path) -> dict[str, float] | None:
-    """Save the records of the cluster's scheduled drills in `directory`.
-
-    Returns:
-        The Unix time of failure of each scheduled drill that has not passed since, whether scheduled or manual.
-        None if the records cannot be read.
-    """
-    if fleet.cluster.drills is None:
-        return {}
-    try:
-        records = parse_valid_records(read_scheduled_runs(fleet))
-    except NexusError:
-        return None
-    files.save_missing_records(directory, records)
-    failed = {r.drill: r.began for r in sorted(records, key=lambda r: r.began) if r.verdict == "FAIL"}
-    return {drill: at for drill, at in failed.items() if not _has_passed_since(directory, drill, at)}
 
 
 def _has_passed_since(directory: Path, drill: str, at: float) -> bool:

@@ -161,16 +161,6 @@ BACKUP_PATHS = (
     *(SYSTEMD_DIRECTORY + unit for unit in BACKUP_UNITS),
 )
 
-# Scheduled drills
-DRILL_TIMER = "nexus-drill.timer"
-DRILL_SETTINGS_FILE = "/etc/nexus/drills.json"
-DRILL_SCRIPTS = {name: f"/usr/local/lib/nexus/{name}.sh" for name in ("fault", "lock")}
-DRILL_PATHS = (
-    DRILL_SETTINGS_FILE,
-    *DRILL_SCRIPTS.values(),
-    f"{SYSTEMD_DIRECTORY}nexus-drill.service",
-    SYSTEMD_DIRECTORY + DRILL_TIMER,
-)
 
 # Daily check
 CHECK_TIMER = "nexus-check.timer"
@@ -178,7 +168,7 @@ CHECK_TOKEN_FILE = "/etc/nexus/secret-check-token"
 CHECK_PATHS = (CHECK_TOKEN_FILE, f"{SYSTEMD_DIRECTORY}nexus-check.service", SYSTEMD_DIRECTORY + CHECK_TIMER)
 
 # The units and paths of all roles. The probe inspects all of them, because a host may have had other roles before.
-MANAGED_TIMERS = (SNAPSHOT_TIMER, DRILL_TIMER, CHECK_TIMER)
+MANAGED_TIMERS = (SNAPSHOT_TIMER, CHECK_TIMER)
 MANAGED_SERVICE_UNITS = (
     FIREWALL_UNIT,
     NETWORK_UNIT,
@@ -200,7 +190,6 @@ PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UN
 # These lists already include their unit files.
 _COMPONENT_PATHS = (
     *SNAPSHOT_PATHS,
-    *DRILL_PATHS,
     *CHECK_PATHS,
     *ALERTS_PATHS,
     *RECORDS_PATHS,

@@ -31,7 +31,6 @@ AGENTS = (
     "records",
     "backup-manager",
     "backup-server",
-    "drill",
     "backup-scheduler",
 )
 USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version"
@@ -137,10 +136,6 @@ def main(argv: list[str]) -> int:
         from .router import agent as router_agent
 
         return router_agent.main(settings, token)
-    if argv[0] == "drill":
-        from .chaos import agent as chaos_agent
-
-        return chaos_agent.main(settings, token)
     if argv[0] == "alerts":
         from .alerts import agent as alerts_agent
 

@@ -23,7 +23,7 @@ GAMEDAY_FAULTS: Mapping[str, Fault] = {
         *resources.RESOURCE_FAULTS,
     )
 }
-# Adds the faults that only an operator's commands repair. They run individually, never in a gameday or on a schedule.
+# Adds the faults that only an operator's commands repair. They run individually, never in a gameday.
 ALL_FAULTS: Mapping[str, Fault] = {
     **GAMEDAY_FAULTS,
     **{fault.name: fault for fault in operator_actions.MANUAL_RECOVERY_FAULTS},

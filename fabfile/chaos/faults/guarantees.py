@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
 from ...common.errors import InputError
 from ...common.formatting import quote_value
 from ...config.model.cluster import Cluster
 from ...config.yaml.schema import did_you_mean
+from ..limits import DrillGuarantee
 from .catalog import ALL_FAULTS
 from .model import Condition, Detection, Fault, Recovery
 from .targets import Target

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
+from ..limits import DrillGuarantee
 from .model import ANY_TARGET, Fault, FaultArgument, GamedayRun, SpecialCase
 
 HOST_FAULTS = (

@@ -11,9 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
 from ...config.model.cluster import Role
+from ..limits import DrillGuarantee
 
 # The forms of `--target`: a host name, `one`, ..., `minority[:ROLE]`, `majority[:ROLE]`, `two[:ROLE]`,
 # `all:ROLE`, `label:NAME=VALUE`, `service:NAME[@HOST]`.

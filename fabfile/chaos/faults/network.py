@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
+from ..limits import DrillGuarantee
 from .model import ANY_TARGET, Fault, FaultArgument, GamedayRun, SpecialCase, steady_after_undo
 
 _ENDPOINT_PATTERN = r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}(:[1-9][0-9]{0,4})?"

@@ -6,8 +6,7 @@ the host can undo those, so the drill runs the same commands that an operator wo
 
 from __future__ import annotations
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
+from ..limits import DrillGuarantee
 from .model import Fault
 
 DEPLOY_FAULTS = (

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol.drills import SCHEDULED_FAULTS, DrillGuarantee
-
 from ...config.model.cluster import Role
 from ...facts.paths import DNS_UNIT, MESH_UNIT
+from ..limits import DrillGuarantee
 from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun, steady_after_undo
 
 _ORCHESTRATOR_UNIT = "nexus-orchestrator.service"
@@ -26,14 +25,14 @@ PROCESS_FAULTS = (
         measures="How quickly the instance restarts and passes its check.",
         target_kinds=("service", "one", "host"),
         default_target="one",
-        targets_instance=SCHEDULED_FAULTS["kill-service"].on_service,
+        targets_instance=True,
         unit="nexus-svc-{instance}.service",
         losses=frozenset({"instances"}),
         recovers_in_place=True,
-        ttl=SCHEDULED_FAULTS["kill-service"].ttl,
+        ttl=60,
         detection="unit_restarted",
         recovery="steady",
-        guarantee=SCHEDULED_FAULTS["kill-service"].guarantee,
+        guarantee=DrillGuarantee("restarted and passing within 10 s", 10),
         gameday_position=10,
     ),
     Fault(
@@ -191,10 +190,10 @@ PROCESS_FAULTS = (
         role="manager",
         unit=_ORCHESTRATOR_UNIT,
         losses=frozenset({"primary"}),
-        ttl=SCHEDULED_FAULTS["stop-primary"].ttl,
+        ttl=60,
         detection="primary_changed",
         recovery="steady_elsewhere",
-        guarantee=SCHEDULED_FAULTS["stop-primary"].guarantee,
+        guarantee=DrillGuarantee("a standby takes over within 2 s", 2),
         gameday_position=140,
     ),
     Fault(
@@ -206,10 +205,10 @@ PROCESS_FAULTS = (
         default_target="primary",
         role="manager",
         unit=_ORCHESTRATOR_UNIT,
-        ttl=SCHEDULED_FAULTS["kill-primary"].ttl,
+        ttl=60,
         detection="primary_changed",
         recovery="steady_elsewhere",
-        guarantee=SCHEDULED_FAULTS["kill-primary"].guarantee,
+        guarantee=DrillGuarantee("a primary is active again within 5 s", 5),
         gameday_position=150,
     ),
     Fault(

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
 from ...config.model.cluster import Role
 from ...facts.diagnostics import AGENT_EXPIRY_PREFIX
+from ..limits import DrillGuarantee
 from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, SpecialCase, steady_after_undo
 
 _CONSUL_CONFIG = "/etc/consul.d/consul.hcl"

@@ -11,10 +11,9 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
 from ...console.output import substitute_program_name
 from ..faults.model import Fault
+from ..limits import DrillGuarantee
 
 _MAX_WIDTH = 100
 

@@ -38,14 +38,6 @@ def save_record(directory: Path, record: DrillRecord) -> Path:
     return _write_page(path.with_suffix(".html"), [record], history)
 
 
-def save_missing_records(directory: Path, records: Sequence[DrillRecord]) -> int:
-    """Save the records that are not in the directory yet, such as those of scheduled drills, and return their number."""
-    new = [record for record in records if not _record_path(directory, record).exists()]
-    for record in new:
-        save_record(directory, record)
-    return len(new)
-
-
 def load_records(directory: Path, drill: str | None = None, limit: int | None = None) -> list[tuple[Path, DrillRecord]]:
     """Return the saved records with their paths, oldest first.
 

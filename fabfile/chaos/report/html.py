@@ -13,9 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nexus_agents.protocol.drills import Verdict
-
 from ...common import formatting
+from ..limits import Verdict
 from ..verdict.measures import Measure, MeasureKind, build_measures, compare_with_earlier, format_latencies
 from ..verdict.record import DrillRecord, count_verdicts, earlier_runs
 from ..verdict.soak import RECOVERY_COLUMNS, SoakSummary, summarize_soak

@@ -9,9 +9,8 @@ from collections.abc import Sequence
 from datetime import datetime, timezone
 from xml.etree import ElementTree as Xml
 
-from nexus_agents.protocol.drills import Verdict
-
 from ...common.formatting import format_exact_seconds, format_seconds, sanitize_line
+from ..limits import Verdict
 from ..verdict.measures import build_measures, format_latencies
 from ..verdict.record import DrillRecord
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from nexus_agents.protocol.drills import LimitResult
-
 from ...common.formatting import format_exact_seconds, format_seconds
+from ..limits import LimitResult
 from ..verdict.record import DrillRecord
 from .svg import Axis, Line, Path, Picture, Rect, Shape, Text, spread_apart
 

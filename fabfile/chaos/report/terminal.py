@@ -10,8 +10,6 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 from rich.table import Table
 from rich.text import Text
 
-from nexus_agents.protocol.drills import Verdict
-
 from ...common.formatting import (
     format_count,
     format_exact_seconds,
@@ -22,6 +20,7 @@ from ...common.formatting import (
     sanitize_line,
 )
 from ...console.output import substitute_program_name
+from ..limits import Verdict
 from ..verdict.measures import Measure, MeasureKind, build_measures, compare_with_earlier, format_latencies
 from ..verdict.record import DrillRecord, count_verdicts, earlier_runs
 from .html import VERDICT_SYMBOLS

@@ -12,8 +12,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 
-from nexus_agents.protocol.drills import Verdict
-
 from ...common.errors import HostError, NexusError
 from ...config.model.service import Objective
 from ...consul_client import lock
@@ -24,6 +22,7 @@ from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ..faults import catalog, targets
+from ..limits import Verdict
 from ..verdict.evaluate import decide_verdict, measurement_errors
 from ..verdict.record import DrillRecord, RequestStats, Sample, summarize_requests
 from .drivers import AutoRevertDriver, FaultDriver, ManualRecoveryDriver, PowerSwitch

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from nexus_agents.protocol.drills import DrillGuarantee
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
 from nexus_agents.protocol.timing import LAN, TimingProfile
@@ -21,6 +20,7 @@ from ..faults import bad_version, blast_radius, catalog, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault
 from ..faults.targets import Target
+from ..limits import DrillGuarantee
 from .load import DEFAULT_RATE, MAX_RATE, LoadTarget
 
 UNDO_MARGIN = 10  # seconds between the end of a drill's wait and the host's automatic undo

@@ -16,10 +16,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import TypeAlias
 
-from nexus_agents.protocol.drills import DrillGuarantee, Verdict, compare_to_limit
-
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
 from ...config.model.service import Objective
+from ..limits import DrillGuarantee, Verdict, compare_to_limit
 from .record import RequestStats, Sample
 
 # (event, measured seconds, limit in seconds)

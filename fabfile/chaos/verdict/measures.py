@@ -7,10 +7,9 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from statistics import median
 
-from nexus_agents.protocol.drills import LimitResult, compare_to_limit
-
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds, pluralize
 from ...health.history import Trace
+from ..limits import LimitResult, compare_to_limit
 from .evaluate import evaluate_objective
 from .record import DrillRecord, RequestStats
 

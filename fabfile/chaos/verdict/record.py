@@ -13,10 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, NamedTuple, TypeAlias, get_args
 
-from nexus_agents.protocol.drills import DrillGuarantee, Verdict
-
 from ...config.model.service import Objective
 from ...health.history import Trace
+from ..limits import DrillGuarantee, Verdict
 
 EventKind: TypeAlias = Literal["phase", "fault", "detected", "recovered", "healed", "primary", "event", "abort", "note"]
 VERDICTS: tuple[Verdict, ...] = get_args(Verdict)

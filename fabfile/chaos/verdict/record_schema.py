@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from voluptuous import REMOVE_EXTRA, Invalid, MultipleInvalid, Optional, Required, Schema
 
-from nexus_agents.protocol.drills import DrillGuarantee
-
 from ...common.errors import InputError
 from ...config.model.service import Objective
 from ...health.history import LeadershipTerm, PrimaryAction, Trace
+from ..limits import DrillGuarantee
 from .record import EVENT_KINDS, VERDICTS, DrillRecord, PrimaryChange, RequestStats, Sample, TimelineEvent
 
 _MAX_NUMBER = 1e12  # larger than any time in a record, and small enough that arithmetic cannot overflow
@@ -211,12 +209,3 @@ def _validate_record(value: object) -> dict[str, Any]:
 def _error_path(error: Invalid) -> str:
     """Format the location of an error, such as `record.timeline[3].at_s`."""
     return "record" + "".join(f"[{p}]" if isinstance(p, int) else f".{p}" for p in error.path)
-
-
-def parse_valid_records(values: Iterable[Any]) -> list[DrillRecord]:
-    """Parse the records, skipping those that are corrupt or incompatible."""
-    records = []
-    for value in values:
-        with suppress(InputError):
-            records.append(parse_record(value))
-    return records

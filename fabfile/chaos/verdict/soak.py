@@ -6,10 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from nexus_agents.protocol.drills import Verdict
-
 from ...common.formatting import format_count, format_exact_seconds, format_seconds, pluralize
 from ...health.history import Trace, merge_traces
+from ..limits import Verdict
 from .record import DrillRecord, count_verdicts, nearest_rank
 
 _PERCENTILES = (50, 90, 99, 100)

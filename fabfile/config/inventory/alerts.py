@@ -39,7 +39,6 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "agent": 60,
     "dns": 60,
     "drift": 0,
-    "drill": 0,
     "job": 0,
     "backup": 10,
     "restore_drill": 0,
@@ -264,7 +263,6 @@ _RULE_KEYS = (
     _duration_rule("agent", "a Nexus Ops unit has been down, or its agent has been unable to reach Consul,", "60 s"),
     _duration_rule("dns", "the records that `dns` maintains could not be checked or updated", "60 s"),
     _boolean_rule("drift", "a host has drifted from its deployed state"),
-    _boolean_rule("drill", "a scheduled drill has failed"),
     _duration_rule("backup", "a backup or its repository has been failing, or a backup has been overdue,", "10 s"),
     _boolean_rule("restore_drill", "a volume's restore drill has failed or is overdue"),
 )

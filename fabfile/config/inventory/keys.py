@@ -11,7 +11,6 @@ import re
 
 from voluptuous import Invalid, MultipleInvalid
 
-from nexus_agents.protocol.drills import SCHEDULED_FAULTS
 from nexus_agents.protocol.timing import PROFILES
 
 from ..model.cluster import ROLES
@@ -27,30 +26,8 @@ from .registries import REGISTRIES_KEY
 
 MIN_CONSUL_VERSION = (1, 8, 7)
 MIN_CADDY_VERSION = (2, 6, 2)
-SCHEDULABLE_DRILLS = tuple(SCHEDULED_FAULTS)
 
 _PRIVATE_BLOCKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15")
-_WEEKDAY_PATTERN = "(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)"
-_DRILL_TIME_PATTERN = rf"(?:({_WEEKDAY_PATTERN}(?:(?:\.\.|,){_WEEKDAY_PATTERN})*) )?([01][0-9]|2[0-3]):([0-5][0-9])"
-
-
-@validator({"type": "string", "pattern": f"^{_DRILL_TIME_PATTERN}$"}, "`Sun 04:00`, `Mon..Fri 04:00`, `04:00` for every day")
-def _validate_drill_time(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(_DRILL_TIME_PATTERN, value):
-        raise Invalid("is not a UTC time such as Sun 04:00, Mon..Fri 04:00, or 04:00 for every day")
-    return value
-
-
-@validator(
-    {"type": "array", "items": {"enum": list(SCHEDULABLE_DRILLS)}, "minItems": 1, "uniqueItems": True},
-    ", ".join(f"`{name}`" for name in SCHEDULABLE_DRILLS),
-)
-def _validate_drill_names(value: object) -> tuple[str, ...]:
-    if not isinstance(value, list) or not value:
-        raise Invalid(f"is not a list of one or more of {', '.join(SCHEDULABLE_DRILLS)}")
-    if unknown := next((name for name in value if name not in SCHEDULABLE_DRILLS), None):
-        raise Invalid(f"contains {unknown!r}; only these drills can be scheduled: {', '.join(SCHEDULABLE_DRILLS)}")
-    return tuple(name for name in SCHEDULABLE_DRILLS if name in value)
 
 
 @validator(
@@ -242,23 +219,6 @@ SNAPSHOTS_KEY = Key(
     "hourly, 24 retained",
     keys=_SNAPSHOT_KEYS,
 )
-_DRILL_KEYS = (
-    Key(
-        "schedule",
-        _validate_drill_time,
-        "when to run a drill, in UTC; one drill runs each time",
-        "required",
-        "is required: a time such as Sun 04:00",
-    ),
-    Key("only", _validate_drill_names, "the drills to run in rotation", "all"),
-)
-DRILLS_KEY = Key(
-    "drills",
-    schema_for_keys(_DRILL_KEYS),
-    "enables [scheduled drills](../guides/schedule-drills.md), which the cluster runs unattended",
-    "disabled",
-    keys=_DRILL_KEYS,
-)
 _HTTPS_KEYS = (
     Key("email", validators.validate_email, "the email address of the ACME account", "none"),
     Key(
@@ -371,7 +331,6 @@ INVENTORY_KEYS = (
     ),
     BACKUPS_KEY,
     SNAPSHOTS_KEY,
-    DRILLS_KEY,
     ALERTS_KEY,
     Key(
         "metrics_from",

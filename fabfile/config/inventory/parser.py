@@ -15,7 +15,7 @@ from voluptuous import Invalid, Schema
 
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
-from ..model.cluster import ROLES, BinarySource, Cluster, DrillSchedule, Host, RegistryLogin, SnapshotSettings, SshDefaults
+from ..model.cluster import ROLES, BinarySource, Cluster, Host, RegistryLogin, SnapshotSettings, SshDefaults
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.schema import schema_for_keys
@@ -201,7 +201,6 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
         registries={name: RegistryLogin(**entry) for name, entry in value.get("registries", {}).items()},
         trusted_proxies=tuple(value.get("trusted_proxies", ())),
         snapshots=snapshots,
-        drills=DrillSchedule(**value["drills"]) if "drills" in value else None,
         alerts=alerts.build_alert_settings(value["alerts"], snapshots.every) if "alerts" in value else None,
         dns=dns.build_dns_settings(value["dns"]) if "dns" in value else None,
         backups=backups.build_destinations(value.get("backups", {})),

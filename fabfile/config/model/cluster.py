@@ -109,14 +109,6 @@ class SnapshotSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class DrillSchedule:
-    """Scheduled drills. `schedule` is a UTC time such as `Sun 04:00`, and each run injects one of the faults in `only`."""
-
-    schedule: str
-    only: tuple[str, ...] = ("kill-service", "stop-primary", "kill-primary")
-
-
-@dataclass(frozen=True, slots=True)
 class AlertSettings:
     """Alert channels and rules. Strings may contain `${secret:NAME}`.
 
@@ -158,7 +150,6 @@ class Cluster:
         promises: Stricter guarantees, as drill -> limit name -> value. `chaos.faults.guarantees` validates the names.
         registries: Credentials by registry name, as written in image names.
         trusted_proxies: The networks of proxies in front of the load balancers whose X-Forwarded-* headers are trusted.
-        drills: The drill schedule, or None if scheduled drills are disabled.
         metrics_from: The networks from which Prometheus may scrape the hosts. Empty allows none.
         network_range: The configured range of the cluster network. `network` applies the default.
         dns: The settings of DNS failover. `secret` is a `${secret:NAME}` and `owner` is empty; a deploy resolves both.
@@ -184,7 +175,6 @@ class Cluster:
     registries: Mapping[str, RegistryLogin] = field(default_factory=dict)
     trusted_proxies: tuple[str, ...] = ()
     snapshots: SnapshotSettings = SnapshotSettings()
-    drills: DrillSchedule | None = None
     alerts: AlertSettings | None = None
     metrics_from: tuple[str, ...] = ()
     network_range: str | None = None

@@ -94,9 +94,6 @@ def build_page(state: DashboardState, now: float) -> Page:
 
 def _dashboard_findings(evaluated: EvaluatedState) -> Iterator[Finding]:
     """Yield the findings that `inv doctor` does not report."""
-    for drill, at in evaluated.state.failed_drills.items():
-        fix_steps = (f"inv chaos.report --drill {drill}", f"after fixing the cause: inv chaos.{drill}")
-        yield Finding("scheduled drill", Severity.SOON, f"the scheduled drill {drill} has failed", fix_steps, since=at)
     if (diagnostics := evaluated.state.diagnostics) and (age := evaluated.now - diagnostics.now) > _DIAGNOSTICS_MAX_AGE:
         text = f"findings may be out of date: the last full check was {age // 60:.0f} minutes ago"
         yield Finding("full check", Severity.UNKNOWN, text, ("inv doctor",))

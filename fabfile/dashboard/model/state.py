@@ -72,7 +72,6 @@ class DashboardState:
         cpu_history: Each host's CPU usage in percent, oldest first.
         stale: Whether hosts.yml has changed since the dashboard started.
         diagnostics_error: Why the last full check failed. Empty if it succeeded.
-        failed_drills: The time of failure of each scheduled drill that has not passed since.
     """
 
     cluster: Cluster
@@ -89,7 +88,6 @@ class DashboardState:
     cpu_history: Mapping[str, tuple[float | None, ...]] = field(default_factory=dict)
     stale: bool = False
     diagnostics_error: str = ""
-    failed_drills: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def consul(self) -> ConsulStatus | None:

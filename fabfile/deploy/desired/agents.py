@@ -277,7 +277,6 @@ def alerts_manifest(
         "channels": _alert_channels(alerts, values),
         "rules": dict(alerts.rules),
         "repeat": alerts.repeat,
-        "drills": list(cluster.drills.only) if cluster.drills else [],
         "heartbeat": substitute_secrets(alerts.heartbeat, values),
         "secrets": [values[name] for name in alert_secret_names(alerts)],
     }

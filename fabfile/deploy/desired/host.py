@@ -34,7 +34,7 @@ from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
 from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
-from .timers import drift_check_manifest, scheduled_drills_manifest, snapshots_manifest
+from .timers import drift_check_manifest, snapshots_manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,6 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         if dns := context.cluster.dns:
             parts.append(records_manifest(context.cluster, dns, context.cluster_id, host, context.secrets, context.agents))
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
-        parts.append(scheduled_drills_manifest(context.cluster, host, context.timing))
     if host.has_role("worker"):
         parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
         existing = context.existing_service_files.get(host.name, ())

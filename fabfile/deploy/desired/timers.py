@@ -1,11 +1,8 @@
-"""The systemd timers for drift checks, Consul snapshots and scheduled drills."""
+"""The systemd timers for drift checks and Consul snapshots."""
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
-
-from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
@@ -16,9 +13,6 @@ from ...facts.paths import (
     AGENT_ZIPAPP,
     CHECK_TIMER,
     CHECK_TOKEN_FILE,
-    DRILL_SCRIPTS,
-    DRILL_SETTINGS_FILE,
-    DRILL_TIMER,
     SNAPSHOT_SCRIPT,
     SNAPSHOT_TIMER,
     SNAPSHOT_TOKEN_FILE,
@@ -87,36 +81,3 @@ def snapshots_manifest(cluster: Cluster, host: Host, secrets: Secrets) -> Manife
         timer,
     )
     return Manifest(files=files, units=(Unit(SNAPSHOT_TIMER, compute_stamp((timer.sha256,))),))
-
-
-@dataclass(frozen=True, slots=True)
-class DrillTimerView:
-    """Template context of the drill timer. `schedule` is a systemd calendar expression without a time zone."""
-
-    name: str
-    schedule: str
-
-
-def scheduled_drills_manifest(cluster: Cluster, host: Host, timing: TimingProfile = LAN) -> Manifest:
-    """Return a manager's drill timer and fault injection scripts, or an empty manifest unless hosts.yml enables drills.
-
-    Every manager gets them, but only the primary runs drills.
-    """
-    if cluster.drills is None:
-        return Manifest()
-    settings = {
-        "token": "/etc/nexus/secret-orchestrator-token",
-        "cluster": cluster.name,
-        "host": host.name,
-        "only": list(cluster.drills.only),
-        "timing": timing.name,
-    }
-    view = DrillTimerView(cluster.name, cluster.drills.schedule)
-    timer = text_file(SYSTEMD_DIRECTORY + DRILL_TIMER, render_template("systemd/nexus-drill.timer.j2", view))
-    files = (
-        text_file(DRILL_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
-        *(text_file(path, load_shell_script(name), "0755") for name, path in DRILL_SCRIPTS.items()),
-        text_file(f"{SYSTEMD_DIRECTORY}nexus-drill.service", render_template("systemd/nexus-drill.service.j2", cluster)),
-        timer,
-    )
-    return Manifest(files=files, units=(Unit(DRILL_TIMER, compute_stamp((timer.sha256,))),))

@@ -30,7 +30,6 @@ _KV_PREFIXES = (
     keys.HOST_REQUESTS,
     keys.ALERTS,
     keys.DRIFT_REPORTS,
-    keys.DRILL_RUNS,
     keys.JOBS,
     keys.DNS_STATUS,
     keys.VOLUMES,

@@ -146,9 +146,7 @@ class Evaluator:
         return replace(cluster, alive={**dict.fromkeys(known, False), **cluster.alive})
 
     def _is_configured(self, condition: Condition) -> bool:
-        """Return whether hosts.yml still has the condition's rule, host and drill. If not, it is dropped silently."""
-        if condition.rule == "drill" and condition.id.removeprefix("drill:") not in self._settings["drills"]:
-            return False
+        """Return whether hosts.yml still has the condition's rule and host. If not, it is dropped silently."""
         return condition.rule in self._settings["rules"] and condition.host in ("", *self._settings["hosts"])
 
     def _conditions(self, cluster: ClusterState, state: AlertState, previous: Incidents, at: float) -> Iterator[Condition]:

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from ..common.runtime import format_utc
-from ..protocol import keys, legacy
+from ..protocol import keys
 from ..protocol.alerts import Condition, HostFacts
 from ..protocol.assignments import ReleaseRecord, ReleaseState
 from ..protocol.dns import DnsStatus
-from ..protocol.drills import DrillRun
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
@@ -333,7 +332,7 @@ def _shortage_action(cluster: ClusterState, name: str) -> str:
 
 
 def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:
-    """Yield the conditions for disks, agents, snapshots, certificates, drift and drills.
+    """Yield the conditions for disks, agents, snapshots, certificates and drift.
 
     The facts of dead hosts are ignored because they are stale.
 
@@ -361,7 +360,6 @@ def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, no
         if served and "certificate" in rules:
             yield from _served_certificate_conditions(endpoint, served, rules["certificate"], now)
     yield from _drift_conditions(cluster, rules)
-    yield from _drill_conditions(cluster, rules)
 
 
 def _disk_conditions(host: str, disks: Mapping[str, float], rules: Rules, previous: Incidents) -> Iterator[Condition]:
@@ -477,23 +475,4 @@ def _drift_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition
                 action="nothing is reverted automatically",
                 next_command=f"nexus plan --hosts {host}; nexus deploy --hosts {host}",
                 host=host,
-            )
-
-
-def _drill_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
-    """Yield a condition for each scheduled drill whose latest run failed. Aborted runs prove nothing and are ignored."""
-    runs = [run for run in cluster.values.below(DrillRun, keys.DRILL_RUNS).values() if run.verdict != "ABORTED"]
-    newest = {single_line(run.drill): run for run in runs}
-    for name, run in sorted(newest.items()):
-        if run.verdict == "FAIL" and "drill" in rules:
-            action, next_command = "the fault was reverted", "nexus chaos.report"
-            if legacy.undo_failed(run):
-                action, next_command = "the host keeps trying to revert the fault", "nexus chaos.heal"
-            yield Condition(
-                id=f"drill:{name}",
-                rule="drill",
-                text=f"drill {name} failed: {single_line(run.why)}".rstrip(": "),
-                resolved_text=f"drill {name} passed",
-                action=action,
-                next_command=next_command,
             )

@@ -1,1 +1,1 @@
-"""Scheduled drills that the cluster runs without an operator."""
+"""The part of the `bad-release` drill that runs on a manager."""

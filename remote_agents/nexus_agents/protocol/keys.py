@@ -68,8 +68,6 @@ DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRIFT_REPORTS = "nexus/checks/"  # monitoring.DriftReport
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
-LAST_SCHEDULED_DRILL = "nexus/drills/turn"  # monitoring.ScheduledDrill
-DRILL_RUNS = "nexus/drills/runs/"  # drills.DrillRun, by Unix time
 
 # Used only by the operator.
 AUDIT = "nexus/audit/"

@@ -12,7 +12,6 @@ from typing import Any
 
 from . import keys
 from .drift import DAILY_CHECK_ONLY
-from .drills import DrillRun
 from .hosts import Drain, DrainPurpose
 from .monitoring import ConsulAccess, DriftReport
 from .reports import InstanceReport, WaitReason, WorkerReport
@@ -75,11 +74,6 @@ def daily_check_only(report: DriftReport) -> tuple[str, ...]:
         return tuple(text for text, kind in zip(report.differences, report.kinds, strict=True) if kind in DAILY_CHECK_ONLY)
     pattern = r"is changed by|is masked|would not start at boot|^the (user|package) "
     return tuple(text for text in report.differences if re.search(pattern, text))
-
-
-def undo_failed(run: DrillRun) -> bool:
-    """Return whether a scheduled drill could not revert its fault."""
-    return run.undo_failed or "undo failed" in run.why
 
 
 def with_catalog_checks(reports: Mapping[str, WorkerReport], checks: Iterable[Mapping[str, Any]]) -> dict[str, WorkerReport]:

@@ -1,4 +1,4 @@
-"""Define metrics, agent statistics, drift reports and the coordination of drills."""
+"""Define metrics, agent statistics, drift reports and the hold on drills."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from .codec import (
-    LENIENT,
     TIMESTAMP,
     wire,
 )
@@ -109,12 +108,3 @@ class DriftReport:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillHold(OperatorRequest):
     """Prevents drills from starting. The operator writes it to `keys.DRILL_HOLD`. A damaged value is also a hold."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduledDrill:
-    """The last drill that the cluster started itself. A manager writes it to `keys.LAST_SCHEDULED_DRILL`."""
-
-    at: float  # Unix seconds
-    host: str = field(default="", metadata=LENIENT)
-    drill: str = field(default="", metadata=LENIENT)

@@ -30,7 +30,6 @@ _ALERT_RESPONSES = {
     "agent": ("no", "run `nexus doctor`"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "drift": ("no", "see [Drift](../runbook/drift.md)"),
-    "drill": ("no", "read `nexus chaos.report`"),
     "backup": (
         "once it is overdue, or if backups are damaged, shrunk or lost",
         "see [Backup errors](../runbook/backup-errors.md)",

@@ -24,7 +24,6 @@ from tests.e2e.support.timings import Timings
 from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_receiver
 
 OPERATOR = "198.18.7.1"  # this machine's address on the lab network
-DRILLS = 'drills: {schedule: "Sun 04:00", only: [stop-primary]}'
 ALERTS = """
 alerts:
   webhook: {{url: "{http}/hook"}}
@@ -299,42 +298,11 @@ def test_host_that_stays_off_after_a_full_outage_is_reported(inbox: Inbox, power
     inbox.wait_for("w2 is back")
 
 
-def test_full_disk_triggers_an_alert_and_blocks_drills(inbox: Inbox, tmp_path: Path) -> None:
+def test_full_disk_triggers_an_alert(inbox: Inbox, tmp_path: Path) -> None:
     """The hosts share this machine's disk, so the test lowers the threshold instead of filling it."""
-    lab = inbox.lab.variant(tmp_path, "{disk: false}", f"{{disk: 1}}\n{DRILLS}")
+    lab = inbox.lab.variant(tmp_path, "{disk: false}", "{disk: 1}")
     try:
         lab.deploy()
         inbox.wait_for("disk / on ")
-        eventually(lambda: "an alert is open: disk" in run_scheduled_drill(lab), describe=lambda: run_scheduled_drill(lab))
     finally:
-        inbox.lab.deploy()
-
-
-def run_scheduled_drill(lab: Lab) -> str:
-    """Run the scheduled drill on the primary's host and return the end of its log."""
-    lab.consul("m1", f"kv delete {keys.LAST_SCHEDULED_DRILL}")
-    command = "systemctl reset-failed nexus-drill; systemctl start nexus-drill; journalctl --sync"
-    return lab.run(lab.status()["primary"], f"{command}; journalctl -u nexus-drill -n 9")
-
-
-def test_failed_scheduled_drill_triggers_an_alert(inbox: Inbox, tmp_path: Path) -> None:
-    """A drop-in makes the primary take longer to stop than the guarantee allows."""
-    lab = inbox.lab.variant(tmp_path, "{disk: false}", f"{{disk: false}}\n{DRILLS}")
-    directory = "/run/systemd/system/nexus-orchestrator.service.d"
-    try:
-        lab.deploy()
-        lab.wait_healthy()
-        primary = str(lab.status()["primary"])
-        slow = "[Service]\nExecStop=/bin/sleep 4\n"
-        lab.run(primary, f"mkdir -p {directory}; cat >{directory}/slow.conf; systemctl daemon-reload", stdin=slow)
-        eventually(lambda: "FAIL" in run_scheduled_drill(lab), describe=lambda: run_scheduled_drill(lab))
-        inbox.wait_for("drill stop-primary failed")
-    finally:
-        for host in MANAGERS:
-            undo = (
-                f"rm {directory}/slow.conf && rmdir {directory}; systemctl daemon-reload; systemctl reset-failed nexus-drill"
-            )
-            lab.run(host, undo, check=False)
-        for key in (keys.LAST_SCHEDULED_DRILL, keys.DRILL_RUNS):
-            lab.consul("m1", f"kv delete -recurse {key}")
         inbox.lab.deploy()

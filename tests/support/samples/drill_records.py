@@ -6,8 +6,8 @@ from dataclasses import replace
 from functools import cache
 from random import Random
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import DrillRecord, PrimaryChange, RequestStats, Sample, TimelineEvent, summarize_requests
-from nexus_agents.protocol.drills import DrillGuarantee
 
 STARTED_AT = 1_795_464_904.0  # 2026-11-23 20:15:04 UTC
 HOSTILE = "</text><script>alert(1)</script>&\"' \x1b[31m\x00\u202e\ud800\nend"

@@ -7,6 +7,7 @@ from typing import TypeAlias
 from hypothesis import settings
 from hypothesis import strategies as st
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import (
     EVENT_KINDS,
     VERDICTS,
@@ -18,7 +19,6 @@ from fabfile.chaos.verdict.record import (
 )
 from fabfile.config.model.service import Objective
 from fabfile.health.history import LeadershipTerm, PrimaryAction, Trace
-from nexus_agents.protocol.drills import DrillGuarantee
 
 TEXT = st.text(max_size=40)  # with control characters; a lone surrogate is in `drill_records.HOSTILE`
 NUMBER = st.floats(-1e12, 1e12, allow_nan=False)

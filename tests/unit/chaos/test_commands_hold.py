@@ -17,7 +17,6 @@ from fabfile.cli.namespace import namespace
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.ssh import fleet
-from nexus_agents.protocol import keys
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.refusals import refused
 
@@ -72,15 +71,3 @@ def test_hold_blocks_drills_until_unhold(run_cli: RunCommand) -> None:
     assert "previously: drills are on hold" in run_cli("chaos.unhold")[1]
     with pytest.raises(AttributeError, match="probe"):
         read_cluster_state(run_cli.fleet)  # type: ignore[attr-defined]
-
-
-def test_report_imports_scheduled_drill_records_once(run_cli: RunCommand) -> None:
-    """Corrupt records are skipped, and a cluster without records is not an error."""
-    Path("hosts.yml").write_text(f'{Path("hosts.yml").read_text()}drills: {{schedule: "Sun 04:00"}}\n')
-    assert run_cli("chaos.report") == (0, "next: inv chaos.list, inv chaos.kill-service --dry-run\n")
-    api = run_cli.fleet.api  # type: ignore[attr-defined]
-    for key, value in (("1", '{"drill": "kill-primary", "verdict": "PASS", "began": 1800000000}'), ("2", "{"), ("3", "{}")):
-        assert api.request("PUT", f"/v1/kv/{keys.DRILL_RUNS}{key}", value, {}).status == 200
-    assert run_cli("chaos.report") == (0, "new records of scheduled drills on c: 1\n")
-    assert run_cli("chaos.report") == (0, "")
-    assert [path.name for path in Path("state/c/drills").glob("*.json")] == ["20270115T080000Z-kill-primary.json"]

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from fabfile.chaos.faults.catalog import ALL_FAULTS
+from fabfile.chaos.limits import Verdict
 from fabfile.chaos.runner.plan import DrillRequest, plan_drill
 from fabfile.chaos.verdict.record import DrillRecord
 from fabfile.chaos.views import drill_exit_code, plan_json, plan_lines, record_json
-from nexus_agents.protocol.drills import Verdict
 from tests.support.samples.drill_cluster import SNAPSHOT, plan
 
 

@@ -72,7 +72,6 @@ def make_agent(
         "hosts": {name: HOSTS[name] for name in TOKENS},
         "order": list(TOKENS),
         "rules": RULES,
-        "drills": [],
         "repeat": 14400.0,
         "channels": {"webhook": {"url": receiver.address}, **channels},
         "heartbeat": None,

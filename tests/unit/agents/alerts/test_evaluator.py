@@ -17,7 +17,6 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import AlertState, HostFacts, Notification, NotificationState, Silence
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.codec import from_data, to_data
-from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.monitoring import DriftReport
@@ -48,7 +47,6 @@ RULES = {
     "snapshot": 3600,
     "certificate": 86400,
     "drift": 0,
-    "drill": 0,
     "job": 0,
     "backup": 0,
     "restore_drill": 0,
@@ -70,7 +68,6 @@ class Cluster:
             "hosts": HOSTS,
             "order": list(HOSTS),
             "rules": RULES,
-            "drills": ["kill-service", "stop-host", "stop-primary"],
             "repeat": 14400.0,
             "channels": {"webhook": {"url": f"{self.receiver.address}/hook"}},
             "heartbeat": f"{self.receiver.address}/ping",
@@ -202,7 +199,7 @@ def test_next_manager_reports_a_missing_primary(cluster: Cluster) -> None:
     assert cluster.messages()[0].title == "prod: no orchestrator is primary"
 
 
-def test_service_job_drill_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> None:
+def test_service_job_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> None:
     specs = {name: make_spec(name, replicas=Replicas(min=2, max=2)) for name in ("web", "new")}
     facts = HostFacts(
         at=cluster.clock.now(), disks={"/": 91}, failing_units={"nexus-worker": "cannot write x since then: 403"}
@@ -229,15 +226,6 @@ def test_service_job_drill_and_drift_rules_fire_unless_silenced(cluster: Cluster
             for result in results
         )
         cluster.put(keys.job_key(job), JobState(history=history))
-    for at, drill, verdict in (
-        (1, "kill-service", "FAIL"),
-        (2, "kill-service", "PASS"),
-        (3, "stop-host", "FAIL"),
-        (4, "stop-host", "ABORTED"),
-    ):
-        cluster.put(f"{keys.DRILL_RUNS}{at}", {"drill": drill, "verdict": verdict, "why": "too slow"})
-    not_reverted = DrillRun(drill="stop-primary", verdict="FAIL", undo_failed=True)
-    cluster.put(f"{keys.DRILL_RUNS}5", not_reverted)
     cluster.clock.until(lambda: "is down" in " ".join(m.text for m in cluster.messages()), lambda: cluster.tick("m1"))
     text = " ".join(m.text for m in cluster.messages())
     for part in (
@@ -246,8 +234,6 @@ def test_service_job_drill_and_drift_rules_fire_unless_silenced(cluster: Cluster
         "exit code 3",
         "nexus-worker on w1 cannot write",
         "w1 differs from its last deploy",
-        "drill stop-host failed: too slow",
-        "keeps trying to revert the fault",
     ):
         assert part in text
     assert "job report failed with exit code 4: full" in text
@@ -256,7 +242,6 @@ def test_service_job_drill_and_drift_rules_fire_unless_silenced(cluster: Cluster
     assert "service new" not in text  # it may still be pulling its image
     assert "disk" not in text
     assert "release command of new" not in text
-    assert "kill-service" not in text  # its latest run passed
 
 
 def test_malformed_host_facts_do_not_block_notifications(cluster: Cluster) -> None:
@@ -312,14 +297,6 @@ def test_recovered_cluster_labels_its_alerts_and_sends_no_heartbeat(cluster: Clu
     cluster.clock.until(cluster.messages, lambda: cluster.tick("m1"))
     assert "(recovered)" in str(cluster.messages())
     assert keys.ALERT_HEARTBEAT not in [entry["Key"] for entry in cluster.entries()]
-
-
-def test_failed_drill_alert_is_dropped_when_no_longer_scheduled(cluster: Cluster) -> None:
-    cluster.put(f"{keys.DRILL_RUNS}1", DrillRun(drill="stop-primary", verdict="FAIL", why="too slow"))
-    for drills in (["stop-primary"], ["kill-service"], ["stop-primary"], []):
-        cluster.evaluators["m1"] = Evaluator(cluster.api.clone(), {**cluster.settings("m1"), "drills": drills}, ["m1"])
-        cluster.tick("m1")
-        assert ("drill:stop-primary" in cluster.state().incidents) == ("stop-primary" in drills)
 
 
 def test_an_unreadable_spec_does_not_resolve_its_alert(cluster: Cluster) -> None:

@@ -12,7 +12,6 @@ from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_c
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
-from nexus_agents.protocol.drills import DrillRun
 from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
@@ -60,20 +59,6 @@ def test_replicas_all_service_is_down_without_live_workers(
 def test_expiring_or_missing_certificate_raises_a_condition(served: Certificate | None, expected: list[str]) -> None:
     conditions = host_conditions(ClusterState(certificates={"lb1 a.org": served}), {"certificate": 14 * DAY}, {}, 48 * DAY)
     assert [condition.action for condition in conditions] == expected
-
-
-@pytest.mark.parametrize(
-    ("reason", "undo_failed", "command"),
-    [
-        ("any text", True, "nexus chaos.heal"),
-        ("The undo failed: no answer.", False, "nexus chaos.heal"),  # from release 0.2.0
-        ("any text", False, "nexus chaos.report"),
-    ],
-)
-def test_a_failed_undo_changes_the_suggested_command(reason: str, undo_failed: bool, command: str) -> None:
-    run = DrillRun(drill="kill-primary", verdict="FAIL", why=reason, undo_failed=undo_failed)
-    [condition] = host_conditions(ClusterState(kv_snapshot({f"{keys.DRILL_RUNS}1": run})), {"drill": 0}, {}, 0)
-    assert condition.next_command == command
 
 
 @pytest.mark.parametrize(

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.report.html import render_report
 from fabfile.chaos.report.sparklines import draw_bullet_chart, draw_sparkline
 from fabfile.chaos.report.svg import Axis, Picture
 from fabfile.chaos.report.timeline import LEFT, RIGHT, build_marks, close_up_windows, draw_timeline, draw_timelines
 from fabfile.chaos.verdict.record import DrillRecord, PrimaryChange, TimelineEvent
-from nexus_agents.protocol.drills import DrillGuarantee
 from tests.support.samples import drill_records
 from tests.support.samples.drill_strategies import SHORT_DURATION, examples, records
 

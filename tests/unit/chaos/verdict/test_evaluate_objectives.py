@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.evaluate import decide_verdict
 from fabfile.chaos.verdict.measures import build_measures
 from fabfile.chaos.verdict.record import DrillRecord, RequestStats
 from fabfile.config.model.service import Objective
-from nexus_agents.protocol.drills import DrillGuarantee
 
 OBJECTIVE = Objective(500.0, 0.1)
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.measures import Measure, build_measures, compare_with_earlier, format_latencies
 from fabfile.chaos.verdict.record import DrillRecord, RequestStats
 from fabfile.health.history import Trace
-from nexus_agents.protocol.drills import DrillGuarantee
 from tests.support.samples import drill_records
 
 BASE = DrillRecord(

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import DrillRecord, count_verdicts, earlier_runs, nearest_rank, summarize_requests
 from fabfile.chaos.verdict.record_schema import parse_record
 from fabfile.common.errors import InputError
-from nexus_agents.protocol.drills import DrillGuarantee
 from tests.support.samples import drill_records
 from tests.support.samples.drill_strategies import examples, records
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import DrillRecord
 from fabfile.chaos.verdict.score import FaultScore, Score, compute_score
-from nexus_agents.protocol.drills import DrillGuarantee
 
 DAY = 86400.0
 NOW = 1000 * DAY

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import DrillRecord
 from fabfile.chaos.verdict.soak import RecoveryTimes, summarize_soak
 from fabfile.health.history import ELECTED, LeadershipTerm, PrimaryAction, Trace
-from nexus_agents.protocol.drills import DrillGuarantee
 
 
 def make_term(epoch: int, **changes: object) -> LeadershipTerm:

@@ -160,12 +160,6 @@ def test_pause_is_a_note_and_not_a_problem() -> None:
     assert (result.level, result.notes) == ("ok", ("placement is paused until 14:00; inv resume",))
 
 
-def test_failed_scheduled_drill_is_a_warning() -> None:
-    """It ran unattended, so the page may be the first place where the operator sees it."""
-    result = build_page(replace(six_hosts(NOW), failed_drills={"kill-primary": NOW - 60}), NOW)
-    assert (result.level, result.headline) == ("warn", "the scheduled drill kill-primary has failed")
-
-
 def test_stale_findings_are_a_warning() -> None:
     """The full check is failing, although Consul and the hosts still respond."""
     old = replace(six_hosts(NOW), diagnostics=six_hosts(NOW - 240).diagnostics, diagnostics_error="no space left")

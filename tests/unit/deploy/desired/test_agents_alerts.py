@@ -32,7 +32,6 @@ def test_every_host_gets_private_alert_settings(host: str) -> None:
     settings = json.loads(settings_file.content or b"")
     assert settings["channels"] == {"slack": {"url": "https://x.example/s3cr3t"}}
     assert settings["secrets"] == ["s3cr3t"]  # listed so that the agent can redact them in its log
-    assert settings["drills"] == []
     assert settings["order"][:3] == ["m1", "mw1", "all1"]
     assert settings["balancers"] == {"lb1": "10.77.3.1", "all1": "10.77.5.1"}
     assert ALERTS_UNIT in {unit.name for unit in manifest.units} <= set(MANAGED_UNITS)

@@ -1,0 +1,49 @@
+"""The limits that a drill checks, and the comparison of a measurement with its limit."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Literal, TypeAlias
+
+from nexus_agents.protocol.timing import TimingProfile
+
+Verdict: TypeAlias = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
+# How a measurement compares to its limit. `kept`: met; `close`: met within the error bar; `broken`: exceeded; `never`: the
+# event was not observed; `free`: there is no limit; `void`: not evaluated, because the drill has no verdict.
+LimitResult: TypeAlias = Literal["kept", "close", "broken", "never", "free", "void"]
+
+
+@dataclass(frozen=True, slots=True)
+class DrillGuarantee:
+    """A drill's limits, in seconds since the fault and in failed requests. None means no limit."""
+
+    text: str = ""
+    recover_s: float | None = None
+    detect_s: float | None = None
+    failed_requests: int | None = None
+
+
+_HANDOVER_DRILLS = ("stop-primary", "kill-primary", "freeze-primary")
+
+
+def guarantee_for(key: str, guarantee: DrillGuarantee, timing: TimingProfile) -> DrillGuarantee:
+    """Return the built-in guarantee with this key as it applies under a timing profile."""
+    if key not in _HANDOVER_DRILLS or not timing.handover_allowance or guarantee.recover_s is None:
+        return guarantee
+    limit = guarantee.recover_s + timing.handover_allowance
+    return replace(guarantee, text=f"{guarantee.text} ({limit:g} s with {timing.name} timing)", recover_s=limit)
+
+
+def compare_to_limit(measured: float | None, limit: float | None, error_s: float) -> LimitResult:
+    """Compare a time with its limit, in seconds.
+
+    Returns `free` if there is no limit, `never` if nothing was measured, and `close` if the time exceeds the limit by
+    no more than `error_s`. Otherwise returns `kept` or `broken`.
+    """
+    if limit is None:
+        return "free"
+    if measured is None:
+        return "never"
+    if measured <= limit:
+        return "kept"
+    return "broken" if measured - error_s > limit else "close"
