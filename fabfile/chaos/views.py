@@ -58,7 +58,7 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
 
 def _format_command(argv: Sequence[str], plan: DrillPlan) -> str:
     """Format an operator command, with placeholders for the values that are not known yet."""
-    placeholders = {"{hosts}": ",".join(plan.target.hosts), "{file}": "FILE", "{snapshot}": "NEWEST"}
+    placeholders = {"{hosts}": ",".join(plan.target.hosts), "{file}": "FILE"}
     return " ".join(placeholders.get(argument, argument) for argument in argv).removeprefix("-")
 
 

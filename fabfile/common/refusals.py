@@ -75,7 +75,6 @@ class Refusal(Enum):
     SECRET_IN_USE = auto()
     SNAPSHOT_KEY_MISSING = auto()
     SNAPSHOT_MISSING = auto()
-    SNAPSHOT_TOO_OLD = auto()
 
     # Deploys
     PLAN_OUTDATED = auto()

@@ -14,10 +14,6 @@ from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import sanitize_line
 from .tar_reader import read_tar_files
 
-AGENT_CERTIFICATE = "the Consul agent"
-CERTIFICATE_EXPIRY_MESSAGE = "the certificate of {what} expires on {when}"
-# The finding up to its date. The expire-certificate drill checks that `inv doctor` prints it.
-AGENT_EXPIRY_PREFIX = CERTIFICATE_EXPIRY_MESSAGE.partition("{when}")[0].format(what=AGENT_CERTIFICATE).strip()
 OUTPUT_HEADER = "nexus-doctor 1"
 _MAX_TEXT_LENGTH = 200  # characters; limits untrusted text from a host
 _KERNEL_VERSION = re.compile(r"\d+(?:[.-]\d+)*")

@@ -9,7 +9,6 @@ import fcntl
 import os
 import shutil
 import signal
-import stat
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -34,7 +33,6 @@ pytestmark = [
 ]
 WEB = "nexus-svc-web.service"
 ORCHESTRATOR = "nexus-orchestrator.service"
-CONFIG = "/etc/consul.d/consul.hcl"
 MALICIOUS = ["a b", "$(touch x)", "`id`", "a;b", "a\nb", "ä", "a'b", 'a"b', "*", "a|b", "", "\\"]
 
 
@@ -44,13 +42,10 @@ def host(shell: str, tmp_path: Path) -> Iterator[FaultyHost]:
         yield fault_host
 
 
-def write_consul_config(host: FaultyHost, mode: int = 0o640) -> Path:
-    path = host.root / CONFIG[1:]
-    path.parent.mkdir()
-    path.write_bytes(b'node_name = "w1"\n\xff')
-    path.chmod(mode)
-    host.unit("consul.service")
-    return path
+def prepare_disk(host: FaultyHost) -> Path:
+    """Give the host enough free space for `fill-disk 20`, and return the file that the fault creates."""
+    report_free_space(host, megabytes=22)
+    return host.fault_dir / "fill"
 
 
 # --- families ----------------------------------------------------------------------------------------------------------
@@ -97,9 +92,9 @@ def test_arm_stores_record_and_script_and_starts_timer(host: FaultyHost) -> None
 
 
 def test_arm_and_revert_without_inject_change_nothing(host: FaultyHost) -> None:
-    write_consul_config(host)
+    prepare_disk(host)
     before = tree(host.root)
-    assert host.arm("corrupt-config", CONFIG).lines == ("armed",)
+    assert host.arm("fill-disk", 20).lines == ("armed",)
     assert host.observe() == "absent"
     assert host.revert() == ("reverted",)
     assert tree(host.root) == before
@@ -114,7 +109,7 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
         host.unit(unit)
     host.unit("nexus-mesh.service")
     host.unit("nexus-dns.service")
-    write_consul_config(host)
+    prepare_disk(host)
     args = script_arguments(fault, resolve_arguments(fault, {}), "web", ["198.18.9.2"] if fault.peers != "none" else [])
     result = host.arm(name, *args)
     assert result.lines == ("armed",) or result.lines[0].startswith(
@@ -142,8 +137,6 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
         (("burn-cpu", "1000"), "cores must be an integer from 1 to 256, not 1000"),
         (("eat-memory", "999999"), "MB of memory are free"),
         (("eat-memory", "010"), "mb must be an integer from 1 to 1000000, not 010"),
-        (("corrupt-config", "/etc/passwd"), "balancer.json, not /etc/passwd"),
-        (("corrupt-config", CONFIG), "is not a regular file"),
         (("partition", "sideways", "198.18.9.2"), "way must be both, in, out or udp, not sideways"),
         (("packet-loss", "0", "198.18.9.2"), "percent must be an integer from 1 to 100, not 0"),
         (("stop-host", "none"), "no recovery method is set"),
@@ -256,11 +249,11 @@ def test_revert_of_unknown_fault_succeeds(host: FaultyHost) -> None:
 
 
 def test_timer_reverts_fault_and_removes_its_files(host: FaultyHost) -> None:
-    path = write_consul_config(host)
+    path = prepare_disk(host)
     before = tree(host.root)
     with host.timers_held():
-        host.arm_and_inject("corrupt-config", CONFIG, ttl=77)
-        assert b"deliberately invalid configuration" in path.read_bytes()
+        host.arm_and_inject("fill-disk", 20, ttl=77)
+        assert path.exists()
     assert any(" --on-active=77 " in line for line in host.log)
     assert wait_until(lambda: not host.fault_dir.parent.exists())  # the last thing that the undo removes
     after = tree(host.root)
@@ -343,13 +336,12 @@ def update_record(host: FaultyHost, **values: object) -> None:
 
 
 def test_boot_revert_undoes_only_faults_from_previous_boot(host: FaultyHost) -> None:
-    path = write_consul_config(host)
+    path = prepare_disk(host)
     before = tree(host.root)
-    host.arm_and_inject("corrupt-config", CONFIG)
-    broken = path.read_bytes()
+    host.arm_and_inject("fill-disk", 20)
     with fault_locked(host):
         assert host.run("revert", host.id, "--boot").lines == ("armed",)
-    assert path.read_bytes() == broken
+    assert path.exists()
     simulate_reboot(host)
     assert host.run("revert", host.id, "--boot").lines == ("reverted",)
     assert tree(host.root) == before
@@ -366,29 +358,27 @@ def test_boot_revert_starts_units_without_blocking(host: FaultyHost) -> None:
 
 def test_fault_without_timer_is_lost_and_reverted_when_overdue(host: FaultyHost) -> None:
     """The recovery unit reverts it once it is more than a minute past its TTL."""
-    path = write_consul_config(host)
-    before = path.read_bytes()
-    host.arm_and_inject("corrupt-config", CONFIG, ttl=50)
+    path = prepare_disk(host)
+    host.arm_and_inject("fill-disk", 20, ttl=50)
     (host.fake / f"timers/nexus-fault-{host.id}.timer").unlink()
-    assert host.run("list").lines[0].startswith(f"left {host.id} corrupt-config lost ")
+    assert host.run("list").lines[0].startswith(f"left {host.id} fill-disk lost ")
     assert host.run("revert", host.id, "--boot").lines == ("armed",)
     update_record(host, since=int(float(Path("/proc/uptime").read_text().split()[0])) - 50 - 70)
     assert host.run("revert", host.id, "--boot").lines == ("reverted",)
-    assert path.read_bytes() == before
+    assert not path.exists()
 
 
 def test_revert_during_another_command_keeps_record_for_retry(host: FaultyHost, shell: str) -> None:
     """The other command may still inject the fault, so the revert must run again."""
-    path = write_consul_config(host)
-    before = path.read_bytes()
-    host.arm_and_inject("corrupt-config", CONFIG)
+    path = prepare_disk(host)
+    host.arm_and_inject("fill-disk", 20)
     short_timeout = host.script.read_text().replace("lock_fault 20", "lock_fault 0.2")
     host.script.write_text(short_timeout)
     with fault_locked(host):
         result = host.run("revert", host.id)
         assert result.code == 3
         assert result.lines[0].endswith("but another command is still running on it")
-        assert path.read_bytes() == before
+        assert not path.exists()
         assert host.fault_dir.exists()
     assert host.revert() == ("reverted",)
     assert not host.fault_dir.exists()
@@ -396,8 +386,8 @@ def test_revert_during_another_command_keeps_record_for_retry(host: FaultyHost, 
 
 def test_concurrent_reverts_all_succeed(host: FaultyHost, shell: str) -> None:
     """The timer and the operator may revert at the same time."""
-    write_consul_config(host)
-    host.arm_and_inject("corrupt-config", CONFIG)
+    prepare_disk(host)
+    host.arm_and_inject("fill-disk", 20)
     argv = [shell, str(host.script), str(host.root), "revert", host.id]
     processes = [subprocess.Popen(argv, stdout=subprocess.PIPE, env={**os.environ, **host.env}) for _ in range(8)]
     assert {process.communicate(timeout=30)[0] for process in processes} == {b"reverted\n"}
@@ -622,77 +612,6 @@ def test_fill_disk_leaves_requested_free_space(host: FaultyHost) -> None:
     assert host.observe() == "present"
     assert host.revert() == ("reverted",)
     assert not host.fault_dir.parent.exists()
-
-
-def test_corrupt_config_revert_restores_content_and_metadata(host: FaultyHost) -> None:
-    path = write_consul_config(host)
-    before = tree(host.root)
-    host.arm_and_inject("corrupt-config", CONFIG)
-    assert path.read_bytes().startswith(b"node_name")
-    assert path.read_bytes().endswith(f"}}}}{{{{ nexus fault {host.id}: deliberately invalid configuration\n".encode())
-    assert stat.S_IMODE(path.stat().st_mode) == 0o640
-    assert host.observe() == "present"
-    assert host.revert() == ("reverted",)
-    assert tree(host.root) == before
-    assert host.revert() == ("reverted",)
-    assert tree(host.root) == before
-
-
-def test_corrupt_config_revert_preserves_redeployed_file(host: FaultyHost) -> None:
-    path = write_consul_config(host)
-    host.arm_and_inject("corrupt-config", CONFIG)
-    path.write_text("new = 1\n")
-    assert host.observe() == "absent"
-    assert host.revert() == ("reverted",)
-    assert path.read_text() == "new = 1\n"
-
-
-def test_corrupt_config_reloads_consul_without_restart(host: FaultyHost) -> None:
-    write_consul_config(host)
-    pid = host.pid("consul.service")
-    host.arm_and_inject("corrupt-config", CONFIG)
-    assert host.injection_detail.startswith("consul.service was reloaded and kept its previous configuration")
-    assert host.revert() == ("reverted",)
-    assert [line for line in host.log if " reload " in line] == ["systemctl reload consul.service"] * 2
-    assert host.pid("consul.service") == pid
-    assert not [line for line in host.log if " restart " in line]
-
-
-def test_crash_on_reload_is_reported_and_revert_restarts_unit(host: FaultyHost) -> None:
-    write_consul_config(host)
-    (host.fake / "fragile").touch()
-    assert host.arm("corrupt-config", CONFIG).lines == ("armed",)
-    host.reap_on_exit()
-    assert host.run("inject", host.id).lines == ("injected consul.service did not survive the reload",)
-    assert host.revert() == ("reverted",)
-    assert "systemctl restart --no-block consul.service" in host.log
-    assert is_running(host.pid("consul.service"))
-
-
-@pytest.mark.parametrize("agent", ["worker", "orchestrator", "balancer"])
-def test_corrupt_config_restarts_agent_and_revert_recovers_it(host: FaultyHost, agent: str) -> None:
-    """Agents read their configuration only at startup."""
-    path = host.root / f"etc/nexus/{agent}.json"
-    path.parent.mkdir()
-    path.write_text('{"host": "w1"}\n')
-    unit = f"nexus-{agent}.service"
-    host.unit(unit)
-    assert host.arm("corrupt-config", f"/etc/nexus/{agent}.json").lines == ("armed",)
-    host.reap_on_exit()
-    [line] = host.run("inject", host.id).lines
-    assert line == f"injected {unit} was restarted and cannot start with this file; systemd keeps retrying"
-    assert host.pid(unit) == 0
-    assert host.revert() == ("reverted",)
-    assert path.read_text() == '{"host": "w1"}\n'
-    assert is_running(host.pid(unit))
-
-
-def test_corrupt_config_is_refused_if_unit_is_not_running(host: FaultyHost) -> None:
-    write_consul_config(host)
-    (host.fake / "units/consul.service").write_text("0\n")
-    assert host.arm("corrupt-config", CONFIG).lines == (
-        "refused consul.service is not running on this host, so the file would not be read",
-    )
 
 
 # --- load and clock ----------------------------------------------------------------------------------------------------

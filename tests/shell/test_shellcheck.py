@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.resources import RESOURCES_DIR, SCRIPTS_DIR
-from fabfile.common.scripts import DIRECTORIES, FIRST_PART, LAST_PART, LIBRARY, load_python_script, load_shell_script
+from fabfile.common.scripts import DIRECTORIES, FIRST_PART, LAST_PART, LIBRARY, load_shell_script
 from tests.support.hosts.fake_programs import PATH_LINE
 from tests.support.hosts.script_host import SHELLS
 
@@ -144,13 +144,12 @@ def test_script_names_are_unique() -> None:
 
 @pytest.mark.parametrize("directory", path_params(MULTIPART_DIRS))
 def test_assembled_script_is_independent_of_listing_order(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The order is head.sh, the other parts by name, then main.sh. Referenced Python programs are embedded."""
+    """The order is head.sh, the other parts by name, then main.sh. Referenced scripts are embedded."""
     paths = {path.name: path for path in directory.rglob("*") if path.is_file()}
     assert len(paths) == sum(path.is_file() for path in directory.rglob("*")), "two parts have the same name"
     names = sorted(paths)
     middle = [name for name in names if name not in (FIRST_PART, LAST_PART)]
     expected = "\n".join(paths[name].read_text() for name in (FIRST_PART, *middle, LAST_PART))
-    expected = expected.replace("@expire_certificate.py@\n", load_python_script("expire_certificate"))
     expected = expected.replace("@remove_routing.sh@\n", (LIBRARY / "remove_routing.sh").read_text())
     assert all(name.endswith(".sh") and not name.startswith(".") for name in names)
     for order in (sorted, lambda paths: sorted(paths, reverse=True)):

@@ -68,13 +68,7 @@ def required_role(fault: Fault, values: Mapping[str, str]) -> Role | None:
 
 def affected_unit(fault: Fault, values: Mapping[str, str], instance: str | None = None) -> str | None:
     """Return the systemd unit that the fault affects, or None if it affects no particular unit."""
-    unit = fault.unit_by_value.get(next(iter(values.values()), ""), fault.unit)
-    return None if unit is None else unit.format_map({**values, "instance": instance})
-
-
-def affected_file(fault: Fault, values: Mapping[str, str]) -> str | None:
-    """Return the file that the fault affects, or None if it affects no particular file."""
-    return None if fault.file is None else fault.file.format_map(values)
+    return None if fault.unit is None else fault.unit.format_map({**values, "instance": instance})
 
 
 def script_arguments(

@@ -1,4 +1,4 @@
-"""Faults that take away a host or its snapshots."""
+"""Faults that take away a host."""
 
 from __future__ import annotations
 
@@ -93,27 +93,5 @@ HOST_FAULTS = (
             25,
         ),
         gameday_position=175,
-    ),
-    Fault(
-        name="lose-snapshot",
-        summary="Remove a manager's snapshots",
-        description="Removes all snapshots stored on a manager, then restores them.",
-        measures="Whether inv snapshot.get can fetch the newest snapshot from another location.",
-        target_kinds=("host", "one", "primary", "raft-leader"),
-        default_target="one",
-        role="manager",
-        commands=(("snapshot.get", "{snapshot}", "{file}"),),
-        ttl=60,
-        hold=1,
-        detection="none",
-        recovery="steady_after",
-        # The limit is an estimate.
-        guarantee=DrillGuarantee(
-            "another manager or this machine has a snapshot as recent as the schedule requires; the cluster is steady "
-            "within 10 s of the undo",
-            10,
-            failed_requests=0,
-        ),
-        gameday_position=105,
     ),
 )

@@ -42,14 +42,13 @@ TARGET_FORMS: Mapping[str, str] = {
     "service": "service:NAME[@HOST]",
 }
 # A host requirement. The fault script checks it before it changes anything.
-Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "way-back", "prlimit"]
+Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "way-back"]
 # How a drill detects that the fault took effect:
 #   instance_not_passing: the target instance is not reported as passing.
 #   member_failed: Consul reports every target host as failed.
 #   primary_changed: a newer epoch has a primary.
 #   unit_restarted: the unit's main PID changed, or systemd counted another restart.
 #   service_waits: the cluster reports why the target service is waiting, as shown in `service.list` and the events.
-#   config_differs: the checksum of `file` changed. Afterwards the file must be restored, with the same main PID.
 #   version_reverted: the primary has reverted the target service's new version and removed its instances.
 #   none: no detection is required.
 Detection: TypeAlias = Literal[
@@ -58,7 +57,6 @@ Detection: TypeAlias = Literal[
     "primary_changed",
     "unit_restarted",
     "service_waits",
-    "config_differs",
     "version_reverted",
     "none",
 ]
@@ -175,8 +173,6 @@ class Fault:
         stateful_only: Only services that store data in a volume can be targets.
         publishes_version: The target host is a manager, which publishes a new version of a service.
         unit: The affected systemd unit. `{instance}` and `{ARGUMENT}` are substituted.
-        unit_by_value: Overrides `unit`, keyed by the value of the first argument.
-        file: The affected file. `{ARGUMENT}` is substituted.
         peers: The hosts that a target host is partitioned from.
         power_off_when: The (argument, value) that powers the host off, which is possible only in the lab.
         no_power_switch_hint: The alternative to suggest outside the lab.
@@ -188,9 +184,7 @@ class Fault:
         no_moves_for: No instance may move, and the drill observes that for at least this many seconds. 0 allows moves.
         commands_before: Like `commands`, but run before the fault.
         commands: Operator commands to run in order while the fault is active. They repair a fault that no script
-            undoes. `{hosts}` is the target, `{file}` a new file, and `{snapshot}` the newest snapshot stored elsewhere.
-            With a `-` prefix, exit code 1 is not a failure.
-        expected_output: Text that the last of `commands` must print. Use a constant shared with the code that prints it.
+            undoes. `{hosts}` is the target, and `{file}` a new file. With a `-` prefix, exit code 1 is not a failure.
         ttl: Seconds until the host undoes the fault automatically, or 0 if it never does.
         hold: Seconds that the fault stays active when `recovery` is `steady_after`.
         guarantee: With `detection` and `recovery`, the expectation for an ordinary target. Limits come from the design,
@@ -216,8 +210,6 @@ class Fault:
     stateful_only: bool = False
     publishes_version: bool = False
     unit: str | None = None
-    unit_by_value: Mapping[str, str] = field(default_factory=dict)
-    file: str | None = None
     peers: PeerScope = "none"
     power_off_when: tuple[str, str] | None = None
     no_power_switch_hint: str = ""
@@ -230,7 +222,6 @@ class Fault:
     injected_by: Injection = "script"
     commands_before: tuple[tuple[str, ...], ...] = ()
     commands: tuple[tuple[str, ...], ...] = ()
-    expected_output: str = ""
     ttl: int
     hold: int = 15
     detection: Detection

@@ -1,4 +1,4 @@
-"""Faults that kill, stop or starve a process."""
+"""Faults that kill, stop or freeze a process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from ...config.model.cluster import Role
 from ...facts.paths import DNS_UNIT, MESH_UNIT
 from ..limits import DrillGuarantee
-from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun, steady_after_undo
+from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, GamedayRun
 
 _ORCHESTRATOR_UNIT = "nexus-orchestrator.service"
 _AGENT_ROLES: Mapping[str, Role] = {
@@ -53,45 +53,6 @@ PROCESS_FAULTS = (
             "out of the load balancer within 5 s; restarted only after restart_after, and passing 30 s later", 30, 5
         ),
         gameday_position=20,
-    ),
-    Fault(
-        name="exhaust-service",
-        summary="Exhaust an instance's files or processes",
-        description="Prevents one instance from opening more files or connections, or from starting more processes.",
-        measures="Whether the cluster stays up, the impact on requests, and how quickly the instance is healthy again.",
-        target_kinds=("service", "one", "host"),
-        default_target="one",
-        arguments=(FaultArgument("what", "files", "resource to exhaust", ("files", "processes")),),
-        capabilities=("prlimit",),
-        targets_instance=True,
-        unit="nexus-svc-{instance}.service",
-        losses=frozenset({"instances"}),
-        ttl=120,
-        hold=30,
-        detection="none",
-        recovery="steady_after",
-        guarantee=steady_after_undo(30),  # estimate
-        gameday_position=22,
-    ),
-    Fault(
-        name="slow-disk",
-        summary="Throttle an instance's disk I/O",
-        description="Throttles the disk I/O of one instance with cgroup limits. Not supported for containers.",
-        measures="Whether the cluster stays up, the impact on requests, and how quickly the instance is healthy again.",
-        target_kinds=("service", "one", "host"),
-        default_target="one",
-        arguments=(
-            FaultArgument("kb", "200", "bandwidth limit for reads and for writes", low=1, high=1000000, unit="kB/s"),
-        ),
-        targets_instance=True,
-        unit="nexus-svc-{instance}.service",
-        losses=frozenset({"instances"}),
-        ttl=120,
-        hold=30,
-        detection="none",
-        recovery="steady_after",
-        guarantee=steady_after_undo(30),  # estimate
-        gameday_position=23,
     ),
     Fault(
         name="kill-agent",

@@ -1,42 +1,12 @@
-"""Faults of a host's disk, CPU, memory, clock, Docker engine and configuration.
+"""Faults of a host's disk, CPU, memory, clock and Docker engine.
 
 All limits in these guarantees are estimates.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
-from ...config.model.cluster import Role
-from ...facts.diagnostics import AGENT_EXPIRY_PREFIX
 from ..limits import DrillGuarantee
-from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, SpecialCase, steady_after_undo
-
-_CONSUL_CONFIG = "/etc/consul.d/consul.hcl"
-_AGENT_CONFIG_ROLES: Mapping[str, Role] = {
-    "/etc/nexus/worker.json": "worker",
-    "/etc/nexus/orchestrator.json": "manager",
-    "/etc/nexus/balancer.json": "loadbalancer",
-}
-
-# An agent reads its configuration only at startup, so the fault restarts it, and it fails to start until the undo.
-_AGENT_CASES = tuple(
-    SpecialCase(
-        path.rpartition("/")[2].removesuffix(".json"),
-        ("path", path),
-        f"of {path}",
-        DrillGuarantee(
-            f"{effect}; the agent is running and the cluster is steady within 10 s of the undo", 10, failed_requests=0
-        ),
-        "unit_restarted",
-        "steady_after",
-    )
-    for path, effect in (
-        ("/etc/nexus/worker.json", "no service stops"),
-        ("/etc/nexus/orchestrator.json", "a standby takes over and no service stops"),
-        ("/etc/nexus/balancer.json", "requests are still served"),
-    )
-)
+from .model import ANY_TARGET, SINGLE_HOST, Fault, FaultArgument, steady_after_undo
 
 RESOURCE_FAULTS = (
     Fault(
@@ -122,50 +92,5 @@ RESOURCE_FAULTS = (
         recovery="steady",
         guarantee=DrillGuarantee("containerized services are restarted and passing within 30 s", 30),
         gameday_position=130,
-    ),
-    Fault(
-        name="corrupt-config",
-        summary="Corrupt a configuration file",
-        description="Corrupts a configuration file and makes its program read it: Consul reloads, and an agent restarts.",
-        measures="Whether Consul and services keep running, and how quickly the cluster is steady after the undo.",
-        target_kinds=SINGLE_HOST,
-        default_target="one",
-        arguments=(FaultArgument("path", _CONSUL_CONFIG, "file to corrupt", (_CONSUL_CONFIG, *_AGENT_CONFIG_ROLES)),),
-        role_by_value=_AGENT_CONFIG_ROLES,
-        file="{path}",
-        unit="consul.service",
-        ttl=120,
-        unit_by_value={
-            path: f"nexus-{path.rpartition('/')[2].removesuffix('.json')}.service" for path in _AGENT_CONFIG_ROLES
-        },
-        detection="config_differs",
-        recovery="steady_after",
-        guarantee=DrillGuarantee(
-            "Consul rejects the file without restarting; the cluster is steady within 10 s of the undo",
-            10,
-            failed_requests=0,
-        ),
-        special_cases=_AGENT_CASES,
-        gameday_position=60,
-    ),
-    Fault(
-        name="expire-certificate",
-        summary="Install a Consul certificate that expires soon",
-        description="Replaces a host's Consul certificate on disk with one that expires soon. Consul does not reload it.",
-        measures="Whether inv doctor reports it.",
-        target_kinds=SINGLE_HOST,
-        default_target="one",
-        arguments=(FaultArgument("days", "10", "time until it expires", low=1, high=59, unit="days"),),
-        commands=(("-doctor",),),
-        expected_output=AGENT_EXPIRY_PREFIX,
-        unit="consul.service",
-        ttl=60,
-        hold=1,
-        detection="none",
-        recovery="steady_after",
-        guarantee=DrillGuarantee(
-            "inv doctor reports it; the cluster is steady within 10 s of the undo", 10, failed_requests=0
-        ),
-        gameday_position=65,
     ),
 )

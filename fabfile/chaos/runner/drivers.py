@@ -40,7 +40,7 @@ class ScriptResult:
 
     Attributes:
         status: One of `SCRIPT_STATUSES`, or `nothing` if the script was interrupted.
-        reason: The cause for `refused` and `failed`. For `injected`, the effects that the host observed.
+        reason: The cause for `refused` and `failed`.
     """
 
     status: str
@@ -94,7 +94,7 @@ class PowerSwitch(Protocol):
 
 
 class FaultDriver(Protocol):
-    """An injector of one fault. `inject` returns the effects that the host observed, and `revert` is idempotent."""
+    """An injector of one fault. `inject` returns a note for the timeline, and `revert` is idempotent."""
 
     def arm(self, remote: Remote, arguments: Sequence[str]) -> None: ...
     def inject(self, remote: Remote) -> str: ...
@@ -142,11 +142,12 @@ class AutoRevertDriver:
             raise HostError(remote.host.name, "arming the undo failed; nothing was injected")
 
     def inject(self, remote: Remote) -> str:
-        """Inject the fault and return the effects that the host observed, often an empty string."""
+        """Inject the fault. There is no note for the timeline."""
         if self._power:
             self._power.power_off(remote.host.name)
-            return ""
-        return run_fault_script(remote, script_argv("inject", self._id)).reason
+        else:
+            run_fault_script(remote, script_argv("inject", self._id))
+        return ""
 
     def revert(self, remote: Remote) -> None:
         """Undo the fault. Idempotent."""

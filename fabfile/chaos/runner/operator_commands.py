@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from ...common.errors import NexusError, RefusedError
-from ...common.formatting import pluralize, sanitize
+from ...common.formatting import sanitize
 from ...common.refusals import Refusal
-from ...consul_client import snapshots
 from ...consul_client.ownership import read_ownership
 from ...health.ownership import owner_duties
 from ...ssh import sudo
@@ -22,7 +20,6 @@ from .waits import elapsed_seconds
 
 _PLAIN_OUTPUT_ENV = {"NO_COLOR": "1", "TERM": "dumb", "COLUMNS": "200"}
 _MAY_FAIL_PREFIX = "-"  # marks a command that may exit with 1, similar to a systemd unit file
-_MAX_MISSED_SNAPSHOTS = 2  # maximum age of the newest snapshot on another host, in snapshot intervals
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +51,11 @@ class OperatorCommands:
     def run_after_fault(self) -> None:
         """Run the fault's commands in order. Stop at the first failure and record it as a problem of the run."""
         fault = self.run.plan.fault
-        if fault.commands and fault.injected_by != "script":
+        if fault.commands:
             self.run.repair_started_s = elapsed_seconds(self.run)
             self.unlock()
         for command in fault.commands:
-            if failure := self._run(command, fault.expected_output if command == fault.commands[-1] else ""):
+            if failure := self._run(command):
                 self.run.problems.append(failure)
                 self.run.add_event(elapsed_seconds(self.run), "abort", failure)
                 return
@@ -70,21 +67,21 @@ class OperatorCommands:
         if self.run.fault_at_s is None:
             self.file.unlink(missing_ok=True)
 
-    def _run(self, command: Sequence[str], expected_output: str = "") -> str:
-        """Run one command and return its error, or an empty string if it succeeded and printed `expected_output`."""
+    def _run(self, command: Sequence[str]) -> str:
+        """Run one command and return its error, or an empty string if it succeeded."""
         try:
-            return self._run_and_check([self._interpolate(argument) for argument in command], expected_output)
+            return self._run_and_check([self._interpolate(argument) for argument in command])
         except (NexusError, OSError) as error:  # must not propagate: the fault still has to be undone
             return f"inv {command[0].removeprefix(_MAY_FAIL_PREFIX)}: {error}"
 
-    def _run_and_check(self, argv: list[str], expected_output: str) -> str:
+    def _run_and_check(self, argv: list[str]) -> str:
         allowed = (0, 1) if argv[0].startswith(_MAY_FAIL_PREFIX) else (0,)
         argv[0] = argv[0].removeprefix(_MAY_FAIL_PREFIX)
         self.run.add_event(elapsed_seconds(self.run), "note", f"inv {' '.join(argv)}")
         code, lines = self._run_subprocess(argv)
         self.fleet.reload_tokens()
         if code in allowed:
-            return "" if expected_output in " ".join(lines) else f"inv {' '.join(argv)} did not print: {expected_output}"
+            return ""
         return f"inv {' '.join(argv)} exited with code {code}: {' '.join(lines[-3:]) or 'no output'}"
 
     def _run_subprocess(self, argv: Sequence[str]) -> tuple[int, list[str]]:
@@ -113,23 +110,4 @@ class OperatorCommands:
         return process.returncode, [line.strip() for line in lines if line.strip()]
 
     def _interpolate(self, argument: str) -> str:
-        if argument == "{snapshot}":
-            return self._newest_snapshot_elsewhere()
         return argument.replace("{hosts}", ",".join(self.run.plan.target.hosts)).replace("{file}", str(self.file))
-
-    def _newest_snapshot_elsewhere(self) -> str:
-        """Return the name of the newest snapshot outside the target hosts. Raises RefusedError if it is missing or old."""
-        cluster, targets = self.run.cluster, self.run.plan.target.hosts
-        others = [host for host in cluster.hosts_with_role("manager") if host.name not in targets]
-        remote, errors = snapshots.list_remote_snapshots(self.fleet.select(others))
-        candidates = [*remote, *snapshots.list_local_snapshots(cluster.state)]
-        if not candidates:
-            details = "".join(f"; {error.message}" for error in errors)
-            raise RefusedError(Refusal.SNAPSHOT_MISSING, f"no snapshot found outside {', '.join(targets)}{details}")
-        newest = max(candidates, key=lambda snapshot: snapshot.modified_at)
-        if (intervals := (time.time() - newest.modified_at) / cluster.snapshots.every) > _MAX_MISSED_SNAPSHOTS:
-            raise RefusedError(
-                Refusal.SNAPSHOT_TOO_OLD,
-                f"the newest snapshot elsewhere, {newest.name}, is {pluralize(int(intervals), 'snapshot interval')} old",
-            )
-        return newest.name

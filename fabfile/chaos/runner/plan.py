@@ -113,11 +113,6 @@ class DrillPlan:
         return self.fault.hold if self.expectation.recovery == "steady_after" else 0
 
     @property
-    def watched_file(self) -> str | None:
-        """The file whose checksum reveals the fault on the target hosts, or None if the fault affects no file."""
-        return catalog.affected_file(self.fault, self.values)
-
-    @property
     def watched_hosts(self) -> tuple[str, ...]:
         """The hosts on which each probe runs `watch_command`."""
         return (self.client_host,) if self.client_host else self.target.hosts
@@ -134,9 +129,6 @@ class DrillPlan:
             return ("unshare", "--mount", *lookup, *unit_state)
         if self.expectation.detection == "unit_restarted":
             return unit_state
-        if self.expectation.detection == "config_differs":
-            script = 'sha256sum "$1" && systemctl show -p MainPID "$2"'
-            return ("sh", "-c", script, "look", str(self.watched_file), unit)
         return ()
 
     @property

@@ -203,7 +203,7 @@ class DrillRun:
                 return bool(reason)
             case "service_waits":
                 return any(s.waiting_reason for s in health.services if s.name == self.plan.target.service)
-            case _:  # unit_restarted, config_differs
+            case _:  # unit_restarted
                 output = observation.watch_output
                 return any(h in output and output[h] != baseline.watch_output.get(h) for h in hosts)
 
@@ -222,12 +222,6 @@ class DrillRun:
                 f"the unit on {h} is not active"
                 for h in plan.target.hosts
                 if "ActiveState=active" not in output.get(h, "").split("\n")
-            ]
-        if plan.expectation.detection == "config_differs" and self.baseline:
-            missing += [
-                f"{plan.watched_file} or the process that reads it has changed on {h}"
-                for h in plan.target.hosts
-                if output.get(h) != self.baseline.watch_output.get(h)
             ]
         rescheduled = fault_active and plan.exempt_hosts and "instances" in plan.fault.losses
         services = (

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...common.formatting import format_local_time
-from ...facts.diagnostics import AGENT_CERTIFICATE, CERTIFICATE_EXPIRY_MESSAGE
 from ..model import Certificate, Check, Diagnostics, Issue, Severity
 
 DAY = 86_400
@@ -21,7 +20,7 @@ def _check_consul_certificates(diagnostics: Diagnostics) -> Iterator[Issue]:
         if (
             warning_days := _CONSUL_WARNING_DAYS.get(certificate.kind)
         ) and certificate.not_after - diagnostics.now < warning_days * DAY:
-            subject = AGENT_CERTIFICATE if certificate.kind == "agent" else "the cluster's CA"
+            subject = "the Consul agent" if certificate.kind == "agent" else "the cluster's CA"
             yield Issue(
                 (certificate.host,),
                 {"what": subject, **_expiry_values(certificate)},
@@ -82,7 +81,7 @@ CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
         "certificates",
         "Consul's agent certificates are valid for at least 60 more days",
         Severity.SOON,
-        CERTIFICATE_EXPIRY_MESSAGE,
+        "the certificate of {what} expires on {when}",
         "inv secrets.rotate certs",
         _check_consul_certificates,
     ),

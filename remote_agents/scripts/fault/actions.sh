@@ -128,9 +128,7 @@ inject() {
   reason=
   # shellcheck disable=SC2086  # the arguments contain no spaces: see validate_args
   if "${family}_inject" $fault_args >"$fault_dir/said" && wait_until_applied 5; then
-    effects=
-    if [ -s "$fault_dir/met" ]; then read -r effects <"$fault_dir/met" || :; fi
-    say "injected${effects:+ $effects}"
+    say injected
     return
   fi
   reason=$(head -n 1 "$fault_dir/said")

@@ -2,7 +2,7 @@
 # Manage one injected fault on this host: arm its undo timer first, then inject, observe and revert it.
 #
 # usage: fault.sh ROOT arm ID FAULT SECONDS [ARG...]    prints `armed`; run it from a file, which is copied for the undo
-#        fault.sh ROOT inject ID                        prints `injected [OBSERVED EFFECTS]`
+#        fault.sh ROOT inject ID                        prints `injected`
 #        fault.sh ROOT observe ID                       prints `present` or `absent`, checked independently of the injection
 #        fault.sh ROOT revert ID                        prints `reverted`; safe to repeat
 #        fault.sh ROOT revert ID --boot                 the same after a reboot; otherwise prints `armed` and undoes nothing
@@ -27,7 +27,6 @@ export LC_ALL PATH
 #   NAME_handles ARG...   succeed if $fault belongs to this family, and set `unit` if the fault targets a unit
 #   NAME_check ARG...     while arming: refuse invalid arguments and unsupported hosts; may save state in $fault_dir
 #   NAME_inject ARG...    inject the fault; on failure, the first line of output is the reason
-#                         may write one line about the observed effects to $fault_dir/met, for the operator
 #   NAME_applied          succeed if the injection took effect
 #   NAME_present          succeed if the fault is present, checked independently of the injection
 #   NAME_undo             undo the fault; safe to repeat

@@ -12,8 +12,6 @@ from tests.commands.reference.markup import facts, link, page, paragraph, senten
 _NOTES = {
     "kill-service": "A failure usually means that the service starts slowly, or that its check has a long `interval`.",
     "hang-service": "A `tcp` or `ttl` check cannot detect a hang, so use `http`. Requests in the first 5 s may fail.",
-    "exhaust-service": "`--what processes` is refused for a service that runs as root.",
-    "slow-disk": "Services in containers are refused.",
     "bad-release": "Jobs, stop-first services and those with `auto_revert: false` or a `ttl` check are not eligible.",
     "kill-balancer": "With a single load balancer, requests fail until it has restarted.",
     "kill-mesh": "A single host has no mesh, and refuses this drill.",

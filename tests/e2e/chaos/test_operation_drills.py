@@ -1,25 +1,12 @@
-"""Drills of operator procedures: rebooting a host, and recovering from the loss of snapshots, a manager or all managers."""
+"""Drills of operator procedures: rebooting a host, and recovering from the loss of a manager or all managers."""
 
 from __future__ import annotations
-
-import json
 
 from tests.e2e.chaos.test_services_drills import run_drill, steady_lab
 from tests.e2e.support.cluster_state import voters
 from tests.e2e.support.lab import MANAGERS, Lab
 
 __all__ = ["steady_lab"]
-
-
-def test_lose_snapshot_drill_fetches_a_copy_from_another_host(steady_lab: Lab) -> None:
-    """The drill also restores the snapshots that it removed."""
-    for host in ("m1", "m2"):
-        steady_lab.run(host, "systemctl start nexus-snapshot")
-    before = steady_lab.run("m2", "ls /var/lib/nexus-snapshots")
-    record = run_drill(steady_lab, "lose-snapshot", "--target", "m2")
-    assert record["verdict"] == "PASS", (record["why"], steady_lab.inv("snapshot.list").stdout)
-    assert "inv snapshot.get" in json.dumps(record)
-    assert set(before.split()) <= set(steady_lab.run("m2", "ls /var/lib/nexus-snapshots").split())
 
 
 def test_reboot_host_drill_fails_no_request(steady_lab: Lab) -> None:

@@ -160,21 +160,6 @@ _CONNECT_TO_M1 = f"python3 -c 'import socket; socket.create_connection((\"{_M1}\
 FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("kill-service", {}, "hello", ""),
     ("hang-service", {}, "hello", "ps -o stat= -p $(systemctl show -P MainPID $unit) | grep -q ^T"),
-    (
-        "exhaust-service",
-        {},
-        "hello",
-        "awk '/Max open files/ && $4 < 100 { found = 1 } END { exit !found }' "
-        "/proc/$(systemctl show -P MainPID $unit)/limits",
-    ),
-    (
-        "slow-disk",
-        {},
-        "hello",
-        "grep -q ' 200000$' /sys/fs/cgroup/blkio/nexus.slice/$unit/"
-        "blkio.throttle.read_bps_device "
-        "|| grep -q 'rbps=200000 ' /sys/fs/cgroup/nexus.slice/$unit/io.max",
-    ),
     ("kill-agent", {}, "w2", ""),
     ("kill-balancer", {}, "lb1", ""),
     ("kill-consul", {}, "w1", "! systemctl is-active -q consul"),
@@ -191,9 +176,6 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("lose-dependency", {"to": _M1}, "w1", f"! {_CONNECT_TO_M1}"),
     ("break-dns", {}, "w2", "nft list ruleset | grep -q 'sport 53 drop'"),
     ("stop-docker", {}, "w1", "! systemctl is-active -q docker.service docker.socket"),
-    ("expire-certificate", {}, "w2", "! openssl x509 -checkend 1000000 -noout -in /etc/consul.d/tls/cert.pem"),
-    ("corrupt-config", {}, "w1", "! consul validate -quiet /etc/consul.d/"),
-    ("corrupt-config", {"path": "/etc/nexus/worker.json"}, "w2", "! python3 -m json.tool /etc/nexus/worker.json"),
 )
 
 

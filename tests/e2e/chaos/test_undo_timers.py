@@ -17,7 +17,7 @@ from fabfile.lab.keys import known_hosts_file
 from fabfile.lab.power import LabPowerSwitch
 from tests.e2e.support.lab import HOSTS, Lab, eventually
 
-CONFIG = "/etc/nexus/worker.json"
+UNUSED_ADDRESS = "198.19.255.254"
 HOST = "w2"
 
 
@@ -40,12 +40,8 @@ def partition_host(lab: Lab, direction: str, seconds: float) -> None:
         assert run_fault_script(lab, "revert", name) == "reverted"
 
 
-def is_corrupt(lab: Lab) -> bool:
-    return "deliberately invalid configuration" in lab.run(HOST, f"cat {CONFIG}")
-
-
-def config_fingerprint(lab: Lab) -> str:
-    return lab.run(HOST, f"sha256sum {CONFIG}; stat -c '%U %G %a' {CONFIG}")
+def is_injected(lab: Lab) -> bool:
+    return "nexus_fault" in lab.run(HOST, "nft list tables")
 
 
 def problems(lab: Lab) -> list[str]:
@@ -54,34 +50,33 @@ def problems(lab: Lab) -> list[str]:
 
 
 @contextmanager
-def corrupted_config(lab: Lab) -> Iterator[str]:
-    """Inject `corrupt-config` with a TTL that outlasts the test. Yields the fault's ID."""
+def harmless_partition(lab: Lab) -> Iterator[str]:
+    """Partition the host from an unused address, with a TTL that outlasts the test. Yields the fault's ID."""
     name = f"t{secrets.token_hex(4)}"
-    before = config_fingerprint(lab)
-    assert run_fault_script(lab, "arm", name, "corrupt-config", "900", CONFIG) == "armed"
+    assert run_fault_script(lab, "arm", name, "partition", "900", "both", UNUSED_ADDRESS) == "armed"
     try:
         assert run_fault_script(lab, "inject", name).startswith("injected")
-        assert is_corrupt(lab)
+        assert is_injected(lab)
         yield name
     finally:
         assert run_fault_script(lab, "revert", name) == "reverted"
-    assert config_fingerprint(lab) == before
+    assert not is_injected(lab)
 
 
 @pytest.fixture
 def fault_id(lab: Lab) -> Iterator[str]:
-    with corrupted_config(lab) as name:
+    with harmless_partition(lab) as name:
         yield name
 
 
 def test_boot_undoes_a_fault_left_on_disk(lab: Lab, fault_id: str) -> None:
-    """A power loss also removes the timer. The file must be restored before the worker agent reads it."""
+    """A power loss also removes the timer, but not the fault's directory."""
     docker = engine.find_engine(nodes.STATE_DIRECTORY)
     assert docker is not None
     power = LabPowerSwitch(docker)
     power.power_off(HOST)
     power.power_on(HOST)
-    eventually(lambda: not is_corrupt(lab))
+    eventually(lambda: run_fault_script(lab, "list") == "")
     lab.wait_active(HOST, "consul", "nexus-worker")
     assert lab.run(HOST, "ls /var/lib/nexus/faults 2>/dev/null", check=False) == ""
     assert "reverted" in lab.run(HOST, "journalctl -b -u nexus-recover --no-pager")
@@ -93,23 +88,23 @@ def test_systemd_reload_and_unit_restart_do_not_trigger_the_undo(lab: Lab, fault
     """Restarting a managed unit also starts nexus-recover, which must not undo an active fault."""
     for command in ("daemon-reload", "daemon-reexec", "reset-failed", "restart consul"):
         lab.run(HOST, f"systemctl {command}")
-    assert is_corrupt(lab)
-    assert f"left {fault_id} corrupt-config injected " in run_fault_script(lab, "list")
+    assert is_injected(lab)
+    assert f"left {fault_id} partition injected " in run_fault_script(lab, "list")
     status = lab.inv("status")
-    assert f"{HOST}: a drill is in progress: corrupt-config" in status.stdout + status.stderr
+    assert f"{HOST}: a drill is in progress: partition" in status.stdout + status.stderr
 
 
 def test_stopped_timer_is_reported_and_heal_undoes_the_fault(lab: Lab, fault_id: str) -> None:
     lab.run(HOST, f"systemctl stop nexus-fault-{fault_id}.timer")
     [line] = [text for text in problems(lab) if "leftover fault from a drill" in text]
-    assert line.startswith(f"{HOST}: leftover fault from a drill: corrupt-config (its automatic undo was lost")
-    assert "corrupt-config was undone (its automatic undo was lost" in lab.inv_ok("chaos.heal")
-    assert not is_corrupt(lab)
+    assert line.startswith(f"{HOST}: leftover fault from a drill: partition (its automatic undo was lost")
+    assert "partition was undone (its automatic undo was lost" in lab.inv_ok("chaos.heal")
+    assert not is_injected(lab)
 
 
 def test_parse_leftovers_reads_the_output_of_a_real_host(lab: Lab) -> None:
     started_at = time.monotonic()
-    with corrupted_config(lab) as fault_id:
+    with harmless_partition(lab) as fault_id:
         [leftover] = drivers.parse_leftovers(run_fault_script(lab, "list").encode())
     assert (leftover.id, leftover.state, leftover.is_abandoned) == (fault_id, "injected", False)
     assert 900 - (time.monotonic() - started_at) - 2 <= leftover.seconds <= 900  # the host counts in whole seconds

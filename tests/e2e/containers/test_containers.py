@@ -288,21 +288,3 @@ def test_stop_docker_refuses_unmanaged_container_started_with_rm(services_lab: L
         assert services_lab.run(host, "docker inspect -f '{{.State.Running}}' theirs").strip() == "true"
     finally:
         services_lab.run(host, "docker rm -f theirs", check=False)
-
-
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [
-        ((), "consul.service was reloaded and kept its previous configuration"),
-        (("--path", "/etc/nexus/worker.json"), "nexus-worker.service was restarted and cannot start with this file"),
-    ],
-)
-def test_corrupt_config_drill_reports_how_the_unit_reacted(
-    services_lab: Lab, options: tuple[str, ...], expected: str
-) -> None:
-    """Services keep running, and the cluster is steady after the undo."""
-    result = services_lab.inv("chaos.corrupt-config", "--target", "w1", *options, "--yes", "--json", timeout=300)
-    record = json.loads(result.stdout)
-    assert record["verdict"] == "PASS", record["why"]
-    [note] = [m["text"] for m in record["timeline"] if m["kind"] == "note"]
-    assert note.startswith(f"w1: {expected}")

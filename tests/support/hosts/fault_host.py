@@ -37,7 +37,6 @@ case "$verb" in
   is-active) [ -f "$FAKE/timers/$unit" ] || alive "$unit" ;;
   is-enabled) [ -f "$FAKE/enabled/$unit" ] ;;
   kill) kill "-${1#--signal=}" "$(cat "$FAKE/units/$unit")" ;;
-  reload) [ ! -e "$FAKE/fragile" ] || kill -s KILL -- "-$(cat "$FAKE/units/$unit")" ;;
   restart)
     if alive "$unit"; then kill -s KILL -- "-$pid"; fi
     if grep -qs "deliberately invalid configuration" "$FAKE/../root/etc/nexus/"*.json; then

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from fabfile.chaos.faults.catalog import GAMEDAY_FAULTS
+from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.runner.plan import ClusterState, DrillPlan, DrillRequest, plan_drill
 from fabfile.config.services.parser import parse_services
 from fabfile.facts.addresses import HostAddress
@@ -52,4 +52,4 @@ WITH_VOLUMES = replace(
 
 
 def plan(name: str, target: str = "", snapshot: ClusterState = SNAPSHOT, **options: object) -> DrillPlan:
-    return plan_drill(GAMEDAY_FAULTS[name], DrillRequest(target, **options), snapshot)  # type: ignore[arg-type]
+    return plan_drill(ALL_FAULTS[name], DrillRequest(target, **options), snapshot)  # type: ignore[arg-type]

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from fabfile.chaos.faults.catalog import (
     GAMEDAY_FAULTS,
     MAX_TTL,
-    affected_file,
     affected_unit,
     get_fault,
     required_role,
@@ -51,7 +50,6 @@ REQUIRED_FAULTS = {
     "eat-memory",
     "skew-clock",
     "stop-docker",
-    "corrupt-config",
 }
 
 
@@ -131,7 +129,6 @@ def test_all_invalid_arguments_are_reported_together() -> None:
         ("skew-clock", "seconds", ["60", "-60", "86400", "-86400"], ["0", "-0", "86401", "+60", "--6"]),
         ("stop-host", "way-back", ["none", "reboot"], ["1", "yes"]),
         ("lose-volume-host", "way", ["cut", "power"], ["both", ""]),
-        ("corrupt-config", "path", ["/etc/nexus/worker.json"], ["/etc/passwd", "/etc/nexus/../passwd"]),
     ],
 )
 def test_argument_accepts_only_choices_and_integers_in_range(
@@ -156,23 +153,15 @@ def test_argument_describes_expected_choices_range_and_unit() -> None:
     assert expected["seconds"] == "a non-zero integer from -86400 to 86400 (seconds)"
 
 
-def test_script_arguments_unit_file_and_role_derive_from_values() -> None:
-    service, agent, partition, config = (
-        GAMEDAY_FAULTS[n] for n in ("kill-service", "kill-agent", "partition", "corrupt-config")
-    )
+def test_script_arguments_unit_and_role_derive_from_values() -> None:
+    service, agent, partition = (GAMEDAY_FAULTS[n] for n in ("kill-service", "kill-agent", "partition"))
     assert script_arguments(service, {}, "web") == ("web",)
     assert script_arguments(partition, {"way": "in"}, None, ("10.0.0.1", "10.0.0.2")) == ("in", "10.0.0.1", "10.0.0.2")
     assert script_arguments(partition, {"way": "in"}, "web", ("10.0.0.1",)) == ("in", "10.0.0.1")
     assert affected_unit(service, {}, "web") == "nexus-svc-web.service"
     assert affected_unit(agent, {"agent": "nexus-balancer"}) == "nexus-balancer.service"
     assert affected_unit(partition, {"way": "in"}) is None
-    assert affected_unit(config, {"path": "/etc/consul.d/consul.hcl"}) == "consul.service"
-    assert affected_unit(config, {"path": "/etc/nexus/balancer.json"}) == "nexus-balancer.service"
-    assert affected_file(config, {"path": "/etc/nexus/worker.json"}) == "/etc/nexus/worker.json"
-    assert affected_file(partition, {"way": "in"}) is None
     assert required_role(agent, {"agent": "nexus-balancer"}) == "loadbalancer"
-    assert required_role(config, {"path": "/etc/consul.d/consul.hcl"}) is None
-    assert required_role(config, {"path": "/etc/nexus/orchestrator.json"}) == "manager"
     assert required_role(GAMEDAY_FAULTS["stop-docker"], {}) == "worker"
 
 

@@ -42,7 +42,7 @@ def test_every_fault_has_guarantee_and_none_is_unused() -> None:
     keys = set(ALL_FAULTS) | {
         f"{name}-{variant}" for name in ("stop-host", "partition") for variant in ("primary", "quorum")
     }
-    keys |= {"partition-udp", *(f"corrupt-config-{agent}" for agent in ("worker", "orchestrator", "balancer"))}
+    keys |= {"partition-udp"}
     assert set(GUARANTEES) == keys
     measured_from_undo = {name for name, fault in ALL_FAULTS.items() if fault.recovery == "steady_after"}
     for key, guarantee in GUARANTEES.items():

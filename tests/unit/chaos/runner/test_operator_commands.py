@@ -17,10 +17,8 @@ from tests.support.samples.drill_cluster import CLUSTER, plan
 FAKE_INV = "import sys; print('inv', *sys.argv[1:3]); sys.exit({})"
 
 
-def make_commands(
-    directory: Path, *program: str, name: str = "expire-certificate", reload_tokens: Any = lambda: None
-) -> OperatorCommands:
-    run = DrillRun(CLUSTER, plan(name), lambda *_: None, started_at=0.0)
+def make_commands(directory: Path, *program: str, reload_tokens: Any = lambda: None) -> OperatorCommands:
+    run = DrillRun(CLUSTER, plan("reboot-host", "w1"), lambda *_: None, started_at=0.0)
     fleet: Any = SimpleNamespace(reload_tokens=reload_tokens)
     return OperatorCommands(run, fleet, program, directory / "drill.snap", lambda: None)
 
@@ -44,7 +42,7 @@ def test_command_that_cannot_run_is_recorded_as_problem(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("refused", [True, False])
 def test_clean_up_removes_snapshot_only_if_no_fault_was_injected(tmp_path: Path, refused: bool) -> None:
-    commands = make_commands(tmp_path, sys.executable, "-c", FAKE_INV.format(0), name="expire-certificate")
+    commands = make_commands(tmp_path, sys.executable, "-c", FAKE_INV.format(0))
     commands.file.write_text("a snapshot")
     if refused:
         commands.clean_up()

@@ -224,23 +224,6 @@ def test_held_fault_recovers_only_after_undo() -> None:
     assert run.max_fault_s == 30
 
 
-def test_corrupt_config_recovers_only_with_original_file_and_process() -> None:
-    run = injected_run(
-        plan("corrupt-config", "w1"),
-        observation(2.5, watch_output={"w1": "bad"}),
-        baseline=observation(1, watch_output={"w1": "good"}),
-    )
-    assert run.detected_s == 0.5
-    assert run.plan.watch_command[-2:] == ("/etc/consul.d/consul.hcl", "consul.service")
-    commands = ('sha256sum "$1"', 'systemctl show -p MainPID "$2"')
-    assert all(part in run.plan.watch_command[2] for part in commands)
-    run.mark_healed(20.0)
-    run.observe(observation(21, watch_output={"w1": "other"}))
-    assert run.recovered_s is None
-    run.observe(observation(22, watch_output={"w1": "good"}))
-    assert run.recovered_s == 2.0
-
-
 def test_drill_stops_on_failing_requests_or_loss_of_other_host() -> None:
     """Thresholds: over half of at least 20 requests in 10 s, or a non-target host down in three observations."""
     failing = [RequestSample(5 + n / 20, 1.0, n % 4 == 0) for n in range(60)]
@@ -333,8 +316,6 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
     assert [drill.title for drill in DEFAULT_SCHEDULE] == [
         "kill-service",
         "hang-service",
-        "exhaust-service",
-        "slow-disk",
         "bad-release",
         "kill-agent",
         "kill-balancer",
@@ -342,13 +323,10 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
         "kill-consul on raft-leader",
         "kill-mesh",
         "kill-dns",
-        "corrupt-config",
-        "expire-certificate",
         "burn-cpu",
         "eat-memory",
         "fill-disk",
         "skew-clock",
-        "lose-snapshot",
         "packet-loss",
         "latency",
         "lose-dependency",
