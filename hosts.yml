@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=docs/schema/hosts.schema.json
 # The cluster's hosts and their roles. This example describes the lab (`./inv lab.up`): six local containers that
 # behave like servers, so that no real host is changed by accident.
-# To use your own servers, see README.md, "Deploy to your servers", and docs/examples/.
+# To use your own servers, run `nexus init` in your project's directory.
 cluster: lab
 
 # Defaults for every host. Omit settings that ~/.ssh/config already provides.

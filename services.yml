@@ -1,17 +1,12 @@
 # yaml-language-server: $schema=docs/schema/services.schema.json
-# The services to run, and their routes on the load balancer. For all keys, see docs/examples/services.yml.
+# The services to run, and their routes on the load balancer. `./inv service.keys` lists all keys.
 # This example is the lab's demo, which `./inv demo` deploys and tests:
 #   curl --insecure --resolve hello.lab.test:443:127.0.7.6 https://hello.lab.test/
 services:
+  # A program from a project directory, which the deploy uploads to the workers.
   hello:
-    command:
-      - python3
-      - -c
-      - >-
-        import http.server as h, os; C = type("C", (h.BaseHTTPRequestHandler,), {"do_GET": lambda s:
-        (s.send_response(200), s.end_headers(), s.wfile.write(("hello from " + os.environ["NEXUS_HOST"] +
-        chr(10)).encode())), "log_message": lambda *a: None}); h.ThreadingHTTPServer(("", int(os.environ["PORT"])),
-        C).serve_forever()
+    source: ./examples/hello
+    command: [python3, hello.py]
     port: 8080
     check: {http: /health, interval: 1s, timeout: 1s}
     replicas: 2
@@ -25,7 +20,7 @@ services:
     domain: boxed.lab.test
     memory: 64M
 
-  # A program from a project directory, which the deploy uploads to the workers. It finds its database by name.
+  # A visit counter. It finds its database by name: redis.
   visits:
     source: ./examples/visits
     command: [python3, visits.py]

@@ -9,12 +9,12 @@ from pathlib import Path
 from ..common.paths import home_directory
 from ..common.resources import IS_INSTALLED, RESOURCES_DIR
 
-_EXAMPLE = "examples/visits/visits.py"
+_PROGRAMS = ("examples/hello/hello.py", "examples/visits/visits.py")
 # The lab's files: the path relative to its directory -> the shipped original.
 EXAMPLE_FILES = {
     "hosts.yml": Path(__file__).with_name("hosts.yml"),
     "services.yml": Path(__file__).with_name("services.yml"),
-    _EXAMPLE: RESOURCES_DIR / _EXAMPLE,
+    **{name: RESOURCES_DIR / name for name in _PROGRAMS},
 }
 
 

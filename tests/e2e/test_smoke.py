@@ -168,7 +168,7 @@ def test_rolling_update_and_service_rollback_lose_no_request(cluster: Lab) -> No
     original = file.read_text()
     try:
         with no_failed_request():
-            file.write_text(original.replace('"hello from "', '"updated from "'))
+            file.write_text(original.replace("hello from ", "updated from "))
             cluster.inv_ok("service.deploy", "--yes")
             eventually(lambda: serves(b"updated"))
             cluster.inv_ok("service.rollback", "hello", "--yes")

@@ -92,7 +92,7 @@ def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
         for p in (RESOURCES_DIR / "fabfile").rglob("*")
         if p.is_file()
     }
-    for subdirectory in ("remote_agents", "templates", "examples/visits"):
+    for subdirectory in ("remote_agents", "templates", "examples/hello", "examples/visits"):
         expected |= {
             f"nexus_ops/{p.relative_to(RESOURCES_DIR)}" for p in (RESOURCES_DIR / subdirectory).rglob("*") if p.is_file()
         }

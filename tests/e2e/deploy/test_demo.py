@@ -19,7 +19,8 @@ def shipped_lab(services_lab: Lab) -> Iterator[Lab]:
     """All of the shipped services, deployed."""
     lab, directory = services_lab, services_lab.inventory.parent
     before = (directory / "services.yml").read_text()
-    shutil.copytree(ROOT / "examples/visits", directory / "examples/visits", ignore=shutil.ignore_patterns("__pycache__"))
+    for source in ("examples/hello", "examples/visits"):
+        shutil.copytree(ROOT / source, directory / source, ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "services.yml", directory / "services.yml")
     (directory / "password").write_text("of-the-lab")
     lab.inv_ok("secrets.set", "REDIS_PASSWORD", "--file", str(directory / "password"))
@@ -31,7 +32,7 @@ def shipped_lab(services_lab: Lab) -> Iterator[Lab]:
         lab.deploy_accepting_risks()
         lab.inv_ok("secrets.unset", "REDIS_PASSWORD")
         eventually(lambda: lab.inv("volume.remove", "visits", "--yes").returncode == 0)
-        shutil.rmtree(directory / "examples/visits")
+        shutil.rmtree(directory / "examples")
 
 
 def visit() -> tuple[int, str]:

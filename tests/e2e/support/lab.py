@@ -265,9 +265,16 @@ def remove_volumes(lab: Lab, *names: str) -> None:
 
 
 def plain_services() -> str:
-    """Return the shipped services.yml with only hello and boxed. The other services would slow down every deploy."""
+    """Return the shipped services.yml with only hello and boxed. The other services would slow down every deploy.
+
+    The program of hello is passed as an argument, so that the text is valid in any directory and needs no upload.
+    """
     text, separator, _ = (ROOT / "services.yml").read_text().partition("\n  visits:\n")
     assert separator
+    uploaded = "source: ./examples/hello\n    command: [python3, hello.py]"
+    assert uploaded in text
+    program = (ROOT / "examples/hello/hello.py").read_text()
+    text = text.replace(uploaded, f"command: {json.dumps(['python3', '-c', f'exec({program!r})'])}")
     return text.rpartition("\n\n")[0] + "\n"  # drop the comment above `visits`
 
 

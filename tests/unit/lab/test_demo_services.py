@@ -10,6 +10,7 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+import yaml
 
 from examples.visits import visits
 from fabfile.cli.demo import collect_responses
@@ -103,8 +104,9 @@ def test_demo_secret_is_not_set_for_another_cluster(tmp_path: Path, monkeypatch:
 
 def test_installed_copy_puts_the_example_next_to_services_yml(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paths, "lab_directory", lambda: tmp_path / "lab")
-    paths.ensure_lab_inventory()
-    assert (tmp_path / "lab/examples/visits/visits.py").read_text() == (
-        RESOURCES_DIR / "examples/visits/visits.py"
-    ).read_text()
-    assert not (tmp_path / "lab/examples/visits/visits.py").is_symlink()
+    services = yaml.safe_load(paths.ensure_lab_inventory().with_name("services.yml").read_text())["services"]
+    programs = [Path(service["source"], service["command"][-1]) for service in services.values() if "source" in service]
+    assert programs
+    for program in programs:
+        assert (tmp_path / "lab" / program).read_text() == (RESOURCES_DIR / program).read_text()
+        assert not (tmp_path / "lab" / program).is_symlink()
