@@ -308,7 +308,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
     prefixes = tuple(f"{keys.instance_id(service)}." for service in services)  # of the units in all slots
     users = []
     for kind, _, rest in (line.partition(" ") for line in lines):
-        if kind == "orders":
+        if kind == "assignments":
             assignment = decode(Assignment, rest)
             assignment.require_complete()  # an unreadable spec may use the volume
             assigned = assignment.services.items()

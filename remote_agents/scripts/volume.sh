@@ -5,7 +5,7 @@
 #                                        MTIME in Unix time; a mount point has its disk's free bytes as an extra field
 #        volume.sh ROOT layout NAME      print `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`,
 #                                        `linked PATH` or `overlap PATH` lines
-#        volume.sh ROOT users NAME       print possible writers: `orders JSON`, `unit NAME STATE`, `process PID NAME`
+#        volume.sh ROOT users NAME       print possible writers: `assignments JSON`, `unit NAME STATE`, `process PID NAME`
 #        volume.sh ROOT pack NAME        write the content to stdout as tar.gz; exit code 1 if a file changed meanwhile
 #        volume.sh ROOT unpack NAME ID   extract a tar.gz from stdin into an incoming copy next to the volume
 #        volume.sh ROOT sum NAME [ID]    print a checksum of the names, types, modes, owners, times and contents of the
@@ -212,8 +212,8 @@ mount_source() {
 }
 
 users() {
-  assignments=$root/var/lib/nexus-worker/orders.json # the worker starts these assignments after a reboot
-  [ ! -s "$assignments" ] || printf 'orders %s\n' "$(tr -d '\n' <"$assignments")"
+  assignments=$root/var/lib/nexus-worker/assignments.json # the worker starts these assignments after a reboot
+  [ ! -s "$assignments" ] || printf 'assignments %s\n' "$(tr -d '\n' <"$assignments")"
   systemctl list-units --all --plain --no-legend --full 'nexus-svc-*.service' | awk '{ print "unit", $1, $3 }'
   # Find processes that bind-mount the volume in their own mount namespace. Ignore mounts that PID 1 also sees, which are disks,
   # and Docker's own mount of the volume, which a container that monitors the whole host retains long after it is unmounted.

@@ -77,7 +77,7 @@ def test_old_managed_images_are_pruned(shell: str, host: Path) -> None:
         (managed / name).touch()
         (host / "has" / name.replace(":7@", "@")).write_text("used" if name == "app:2" else "")
     (host / "has/theirs:1").touch()
-    (host / "var/lib/nexus-worker/orders.json").write_text(json.dumps({"services": {"web": {"image": "app:1"}}}))
+    (host / "var/lib/nexus-worker/assignments.json").write_text(json.dumps({"services": {"web": {"image": "app:1"}}}))
     (managed / "db:7").touch()
     (host / "has/db:7@sha256:1").hardlink_to(host / "has/db@sha256:1")
     (host / "has/db:7").hardlink_to(host / "has/db@sha256:1")  # another name of a needed image

@@ -140,7 +140,7 @@ def test_stored_epochs_are_printed_and_can_be_set(shell: str, root: Path, tmp_pa
     """`memory` prints one line each for the orchestrator, the worker and the balancer."""
     assert orchestrator(shell, tmp_path, root, "memory").stdout == "\n\n\n\n"
     (root / "var/lib/nexus-worker").mkdir()
-    (root / "var/lib/nexus-worker/orders.json").write_text('{"epoch":\n7}')
+    (root / "var/lib/nexus-worker/assignments.json").write_text('{"epoch":\n7}')
     assert orchestrator(shell, tmp_path, root, "epoch", "107").returncode == 0
     epoch = root / "var/lib/nexus-orchestrator/epoch"
     assert epoch.read_text() == "107\n"

@@ -145,14 +145,14 @@ def test_users_lists_assignments_units_and_processes_with_bind_mount(shell: str,
     volumes(tmp_path)
     (tmp_path / "var/lib/nexus-worker").mkdir()
     assignments = json.dumps({"epoch": 1, "services": {"db": {"volumes": []}}})
-    (tmp_path / "var/lib/nexus-worker/orders.json").write_text(assignments)
+    (tmp_path / "var/lib/nexus-worker/assignments.json").write_text(assignments)
     disk = "40 25 8:1 /nexus-volumes/data /var/lib/nexus-volumes/data rw - ext4 /dev/sdb rw\n"
     bound = "41 30 8:1 /var/lib/nexus-volumes/{} /data rw - ext4 /dev/sda rw\n"
     inside = "42 30 8:1 /var/lib/nexus-volumes/data/in /in rw - ext4 /dev/sda rw\n"
     watched = bound.format("data").replace(" /data ", " /host/var/lib/docker/volumes/nexus-data/_data ")
     mount_tables = {1: disk, 20: disk, 21: watched, 30: disk + bound.format("data"), 31: bound.format("data2"), 32: inside}
     assert users(shell, tmp_path, mount_tables).lines == (
-        f"orders {assignments}",
+        f"assignments {assignments}",
         "unit nexus-svc-db.service active",
         "process 30 program 30",
         "process 32 program 32",

@@ -177,7 +177,7 @@ def record_assignments(history: History, commit: Any) -> str | None:
     kind, operations, _ = commit
     for operation in operations if kind == "transaction" else ():
         key = operation["Key"]
-        if key.startswith(keys.ASSIGNMENTS) and key.endswith("/orders") and operation["Verb"] == "set":
+        if key.startswith(keys.ASSIGNMENTS) and key.endswith(keys.ASSIGNMENT_SUFFIX) and operation["Verb"] == "set":
             services = frozenset((_value(operation) or {})["services"])
             history.assignments.setdefault(keys.host_of(key), []).append((history.cluster.scheduler.now, services))
     return None
@@ -254,7 +254,7 @@ def _new_assignments(commit: Any) -> dict[str, Mapping[str, Any]]:
     return {
         keys.host_of(o["Key"]): _value(o)["services"]
         for o in (operations if kind == "transaction" else ())
-        if o["Verb"] == "set" and o["Key"].startswith(keys.ASSIGNMENTS) and o["Key"].endswith("/orders")
+        if o["Verb"] == "set" and o["Key"].startswith(keys.ASSIGNMENTS) and o["Key"].endswith(keys.ASSIGNMENT_SUFFIX)
     }
 
 

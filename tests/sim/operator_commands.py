@@ -113,7 +113,7 @@ class Operator:
         assigned = [
             committed.kv[k].decoded()["services"]
             for k in committed.prefixes.get(keys.ASSIGNMENTS, ())
-            if k.endswith("/orders")
+            if k.endswith(keys.ASSIGNMENT_SUFFIX)
         ]
         assigned += [
             agent._assignments.services if (agent := h.agents["worker"].agent) and agent._assignments else {"db": 0}

@@ -51,7 +51,7 @@ def _continue_restore(cluster: Cluster, managers: list[Host]) -> None:
 
 
 def _disk_state(host: Host) -> HostDiskState:
-    epoch, assignments = host.disk / "epoch", host.disk / "orders.json"
+    epoch, assignments = host.disk / "epoch", host.disk / "assignments.json"
     stored = json.loads(assignments.read_text()) if assignments.exists() else {"epoch": 0, "services": None}
     network = host.disk / "network.json"
     return HostDiskState(

@@ -27,7 +27,7 @@ from .staging import failure_of, has_data, host_name, load_dump, restore_files
 from .workspace import Workspace, hold_lock, open_workspace
 
 MIN_HEALTHY_TIME = 3.0  # seconds; a database can open its port before it finds that its files are corrupt
-_ASSIGNMENTS = Path("/var/lib/nexus-worker/orders.json")
+_ASSIGNMENTS = Path("/var/lib/nexus-worker/assignments.json")
 _RETRY_DELAY = 5.0  # seconds
 
 

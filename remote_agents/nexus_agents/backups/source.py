@@ -26,7 +26,7 @@ class Source:
     volume: str
     volumes_dir: Path = Path(VOLUMES_DIR)
     runtime_dir: Path = Path(RUNTIME_DIR)
-    assignments_file: Path = Path("/var/lib/nexus-worker/orders.json")
+    assignments_file: Path = Path("/var/lib/nexus-worker/assignments.json")
     agents_command: tuple[str, ...] = AGENTS_COMMAND
 
     @property

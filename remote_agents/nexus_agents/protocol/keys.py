@@ -1,43 +1,41 @@
 """Name every key in Consul's KV store, and the names that services have in Consul and systemd.
 
 A constant that ends in a slash is a prefix. This module imports nothing, so that it can be sent with a one-off script.
-
-The key strings are stored in running clusters and must not change, so some differ from the names of their constants.
 """
 
 ROOT = "nexus/"
 
 PRIMARY_LOCK = "nexus/primary"  # leadership.PrimaryLock
 EPOCH = "nexus/epoch"  # an integer that each election increases
-HEARTBEAT = "nexus/beat"  # leadership.Heartbeat
+HEARTBEAT = "nexus/heartbeat"  # leadership.Heartbeat
 PROMOTION = "nexus/promote"  # leadership.PromotionRequest
 EVENTS = "nexus/events/"  # leadership.Event
 OWNERSHIP = "nexus/ownership"  # ownership.Ownership
 
-DESIRED = "nexus/wanted/"
-DESIRED_SERVICES = "nexus/wanted/services"  # spec.DesiredServices
-DESIRED_HOSTS = "nexus/wanted/hosts"  # network.DesiredHosts
-PREVIOUS_VERSIONS = "nexus/before/"  # spec.ServiceSpec; used only by the operator
+DESIRED = "nexus/desired/"
+DESIRED_SERVICES = "nexus/desired/services"  # spec.DesiredServices
+DESIRED_HOSTS = "nexus/desired/hosts"  # network.DesiredHosts
+PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; used only by the operator
 ROUTING = "nexus/services/"
 ROUTES = "nexus/services/routes"  # routes.RouteTable
 
-ASSIGNMENTS = "nexus/placement/"  # assignments.Assignment and ReleaseAssignment
+ASSIGNMENTS = "nexus/assignments/"  # assignments.Assignment and ReleaseAssignment
 RELEASES = "nexus/release/"  # assignments.ReleaseRecord
 APPROVED_VERSIONS = "nexus/approved/"  # spec.ServiceSpec: the newest version that no longer waits for other services
 ROLLOUTS = "nexus/rollouts/"  # rollouts.Rollout
 RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
-PLACEMENT_FAILURES = "nexus/misfits"  # service -> host -> assignments.PlacementFailure
-BLOCKED_SERVICES = "nexus/waiting"  # service -> why it cannot run, for display only
+PLACEMENT_FAILURES = "nexus/placement-failures"  # service -> host -> assignments.PlacementFailure
+BLOCKED_SERVICES = "nexus/blocked-services"  # service -> why it cannot run, for display only
 SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
 STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
-ANONYMOUS_VOLUMES = "nexus/unkept"  # service -> volumes.AnonymousVolumes
+ANONYMOUS_VOLUMES = "nexus/anonymous-volumes"  # service -> volumes.AnonymousVolumes
 
 HOST_REQUESTS = "nexus/hosts/"  # hosts.Drain and Pause
-HOST_REQUEST_STATUS = "nexus/heeded"  # hosts.HostRequestStatus
+HOST_REQUEST_STATUS = "nexus/host-request-status"  # hosts.HostRequestStatus
 
 NETWORK = "nexus/network/"  # readable by all routers and balancers
 NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
@@ -46,7 +44,7 @@ CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
 ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 
 ALERTS = "nexus/alerts/"
-ALERT_STATE = "nexus/alerts/told"  # alerts.AlertState
+ALERT_STATE = "nexus/alerts/state"  # alerts.AlertState
 ALERT_OUTBOX = "nexus/alerts/outbox/"  # alerts.Notification
 ALERT_HEARTBEAT = "nexus/alerts/outbox/heartbeat"  # alerts.Notification
 HOST_FACTS = "nexus/alerts/hosts/"  # alerts.HostFacts
@@ -71,15 +69,15 @@ DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
 
 # Used only by the operator.
 AUDIT = "nexus/audit/"
-ROLLING_OPERATIONS = "nexus/rounds/"
+ROLLING_OPERATIONS = "nexus/rolling-operations/"
 OPERATOR_STATE = "nexus/state"
 
 # The last segment of a key.
 DRAINED = "drained"
 PAUSED = "paused"
-ASSIGNMENT_SUFFIX = "/orders"
+ASSIGNMENT_SUFFIX = "/services"
 REPORT_SUFFIX = "/state"
-JOB_RUN_SUFFIX = "/now"
+JOB_RUN_SUFFIX = "/run"
 JOB_STOP_SUFFIX = "/stop"
 
 ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have this name
@@ -104,7 +102,7 @@ def assignment_key(host: str) -> str:
 
 def release_assignment_key(host: str) -> str:
     """Return the key of a worker's `ReleaseAssignment`."""
-    return f"{ASSIGNMENTS}{host}/before"
+    return f"{ASSIGNMENTS}{host}/releases"
 
 
 def reports_prefix(host: str) -> str:

@@ -69,7 +69,7 @@ _NO_UNIT = Unit(None, "inactive")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredAssignment(Assignment):
-    """The content of orders.json: an assignment and the ModifyIndex of its key."""
+    """The content of assignments.json: an assignment and the ModifyIndex of its key."""
 
     index: int = field(default=0, metadata=LENIENT)
 
@@ -85,7 +85,7 @@ class WorkerAgent:
 
     def __init__(self, settings: Mapping[str, Any], consul: Consul) -> None:
         self._host, self._consul = settings["host"], consul
-        self._assignments_file = Path(settings["state"]) / "orders.json"
+        self._assignments_file = Path(settings["state"]) / "assignments.json"
         self._changed = Event()
         self._runtime_dir = Path(settings.get("run", RUNTIME_DIR))
         self._checks = HealthChecks(self._runtime_dir / "checks.json", settings["address"], self._on_check_changed)

@@ -38,7 +38,7 @@ def main(argv: Sequence[str]) -> int:
     verb, service, size, term, *command = argv
     settings = json.loads(Path(SETTINGS_FILE).read_text(encoding="utf-8"))
     try:
-        specs = decode(Assignment, Path(settings["state"], "orders.json").read_bytes()).services
+        specs = decode(Assignment, Path(settings["state"], "assignments.json").read_bytes()).services
     except FileNotFoundError:
         specs = {}
     spec = min((s for s in specs.values() if service in (s.name, s.instance)), key=lambda s: s.slot, default=None)

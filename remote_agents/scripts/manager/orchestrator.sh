@@ -27,7 +27,7 @@ free() {
 }
 
 memory() {
-  for file in nexus-orchestrator/epoch nexus-worker/orders.json nexus-balancer/last.json nexus-router/network.json; do
+  for file in nexus-orchestrator/epoch nexus-worker/assignments.json nexus-balancer/last.json nexus-router/network.json; do
     [ ! -f "$root/var/lib/$file" ] || tr -d '\n' <"$root/var/lib/$file"
     echo
   done

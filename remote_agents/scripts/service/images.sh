@@ -63,7 +63,7 @@ images = []
 with open(sys.argv[1], "rb") as file:
     json.load(file, object_hook=lambda value: images.append(value.get("image")))
 sys.exit(sys.argv[2] not in images)
-' "$root/var/lib/nexus-worker/orders.json" "$1" 2>/dev/null </dev/null
+' "$root/var/lib/nexus-worker/assignments.json" "$1" 2>/dev/null </dev/null
 }
 
 image_id() {

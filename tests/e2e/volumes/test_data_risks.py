@@ -25,7 +25,7 @@ def configure(lab: Lab, path: str = "/srv/backups", **services: Any) -> None:
 
 
 def published(lab: Lab) -> list[str]:
-    return [lab.consul("m1", f"kv get -recurse nexus/{key}") for key in ("wanted/", "backups/policies")]
+    return [lab.consul("m1", f"kv get -recurse nexus/{key}") for key in ("desired/", "backups/policies")]
 
 
 def assert_refused(lab: Lab, risk: str, *command: str) -> None:

@@ -65,7 +65,7 @@ def set_keys(consul: RealConsul, values: dict[str, Any]) -> None:
 def cache_assignment(hosts: VolumeHosts, epoch: int, **services: Any) -> None:
     directory = hosts.root / "w1/nexus-worker"
     directory.mkdir(exist_ok=True)
-    (directory / "orders.json").write_text(json.dumps({"epoch": epoch, "index": 7, "services": services}))
+    (directory / "assignments.json").write_text(json.dumps({"epoch": epoch, "index": 7, "services": services}))
 
 
 def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHosts, consul: RealConsul) -> None:

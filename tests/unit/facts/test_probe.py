@@ -67,7 +67,7 @@ NeedDaemonReload=no
 Id=caddy.service
 NeedDaemonReload=yes
 
-said nexus-worker.service cannot read nexus/placement/w1/orders since 2026-11-25 03:00:00 UTC: 403 ACL not found
+said nexus-worker.service cannot read nexus/assignments/w1/services since 2026-11-25 03:00:00 UTC: 403 ACL not found
 current-manifest user\tconsul\t/var/lib/consul
 current-manifest file\t/etc/consul.d/consul.hcl\t0640\troot\tconsul\t{sha256_hex(HCL)}
 current-manifest unit\tconsul.service\tenabled\tactive\t1111\t-
@@ -185,7 +185,7 @@ def test_loaded_and_active_firewall_rules_are_parsed(lines: str, expected: Firew
 
 def test_agent_status_text_is_parsed() -> None:
     assert parse_probe_output("m1", probe_output()).status_texts == {
-        "nexus-worker.service": "cannot read nexus/placement/w1/orders since 2026-11-25 03:00:00 UTC: 403 ACL not found"
+        "nexus-worker.service": "cannot read nexus/assignments/w1/services since 2026-11-25 03:00:00 UTC: 403 ACL not found"
     }
 
 

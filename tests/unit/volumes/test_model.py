@@ -198,7 +198,7 @@ def test_unsafe_volume_name_is_rejected(name: str) -> None:
 def test_assignments_units_and_processes_count_as_users() -> None:
     assignment = encode(Assignment(epoch=1, services={"db": DB, "web": spec("web", "other")})).decode()
     lines = [
-        f"orders {assignment}",
+        f"assignments {assignment}",
         "unit nexus-svc-db.service activating",
         "unit nexus-svc-web.service active",
         "process 12 postgres: \x1b[1m",
@@ -207,11 +207,13 @@ def test_assignments_units_and_processes_count_as_users() -> None:
         "db is still assigned; nexus-svc-db.service is activating; postgres: \\x1b[1m has it open (process 12)"
     )
     assert (
-        describe_volume_users("data", ["db"], ["unit nexus-svc-db.service failed", 'orders {"epoch": 1, "services": {}}'])
+        describe_volume_users(
+            "data", ["db"], ["unit nexus-svc-db.service failed", 'assignments {"epoch": 1, "services": {}}']
+        )
         == ""
     )
     with pytest.raises(ValueError, match="revision"):
-        describe_volume_users("data", [], ['orders {"epoch": 1, "services": {"db": {"name": "db"}}}'])
+        describe_volume_users("data", [], ['assignments {"epoch": 1, "services": {"db": {"name": "db"}}}'])
 
 
 def test_units_in_all_slots_use_the_volume() -> None:

@@ -77,7 +77,7 @@ def test_move_preserves_content_and_metadata(hosts: VolumeHosts) -> None:
 
 
 def assign(hosts: VolumeHosts, services: dict[str, Any]) -> None:
-    file = hosts.root / "w1/nexus-worker/orders.json"
+    file = hosts.root / "w1/nexus-worker/assignments.json"
     file.parent.mkdir(exist_ok=True)
     file.write_text(json.dumps({"epoch": 1, "services": services}))
 

@@ -70,7 +70,7 @@ def source(tmp_path: Path) -> Iterator[Source]:
     (tmp_path / "data/.nexus-ops").mkdir(parents=True)
     (tmp_path / "data/rows").write_text("old")
     spec = replace(make_spec("db"), volumes=(VolumeMount(source="data", target="/data"),))
-    (tmp_path / "orders.json").write_bytes(encode(Assignment(epoch=1, services={"db": spec})))
+    (tmp_path / "assignments.json").write_bytes(encode(Assignment(epoch=1, services={"db": spec})))
     done = threading.Event()
 
     def confirm_stops() -> None:
@@ -79,7 +79,7 @@ def source(tmp_path: Path) -> Iterator[Source]:
             BackupStops(tmp_path).confirm_resumed({}, lambda _: True)
 
     threading.Thread(target=confirm_stops).start()
-    yield Source("data", tmp_path, tmp_path, tmp_path / "orders.json", (sys.executable, "-c", DUMP))
+    yield Source("data", tmp_path, tmp_path, tmp_path / "assignments.json", (sys.executable, "-c", DUMP))
     done.set()
     assert not list(tmp_path.glob("*.backup-stop"))
 

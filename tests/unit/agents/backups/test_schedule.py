@@ -83,7 +83,7 @@ def with_volumes(**placements: VolumePlacement) -> KvSnapshot:
 def scheduler(tmp_path: Path) -> Scheduler:
     for volume in "abcd":
         (tmp_path / volume).mkdir()
-    return Scheduler("w1", lambda volume: Source(volume, tmp_path, tmp_path, tmp_path / "orders.json"))
+    return Scheduler("w1", lambda volume: Source(volume, tmp_path, tmp_path, tmp_path / "assignments.json"))
 
 
 def test_only_the_holder_of_a_complete_volume_backs_it_up(scheduler: Scheduler) -> None:
@@ -100,7 +100,7 @@ def test_running_backups_count_toward_the_limit(scheduler: Scheduler, tmp_path: 
 
 def test_unhealthy_service_delays_its_backup_for_a_limited_time(scheduler: Scheduler, tmp_path: Path) -> None:
     spec = replace(make_spec("db"), volumes=(VolumeMount(source="a", target="/data"),))
-    (tmp_path / "orders.json").write_bytes(encode(Assignment(epoch=1, services={"db": spec})))
+    (tmp_path / "assignments.json").write_bytes(encode(Assignment(epoch=1, services={"db": spec})))
     runs = [scheduler.runs_to_start(with_volumes(a=HERE), now, DAY) for now in (0, 5, READY_TIMEOUT)]
     assert runs == [[], [], [("run", "a")]]
 

@@ -134,7 +134,7 @@ class Host:
         return {name: (entry["revision"], entry["passing"]) for name, entry in self.health_writes[-1]["instances"].items()}
 
     def store_assignment(self, value: object) -> None:
-        (self.directory / "orders.json").write_text(value if isinstance(value, str) else json.dumps(to_data(value)))
+        (self.directory / "assignments.json").write_text(value if isinstance(value, str) else json.dumps(to_data(value)))
 
 
 @pytest.fixture
@@ -149,7 +149,7 @@ def test_assignment_is_stored_and_applied(host: Host) -> None:
     """It is written to a private file before any step, and a restarted agent loads it from there."""
     agent = host.agent()
     agent._on_assignments(kv_entries(make_assignment(3, spec())))
-    file = host.directory / "orders.json"
+    file = host.directory / "assignments.json"
     assert json.loads(file.read_text()) == {**to_data(make_assignment(3, spec())), "index": 7}
     assert file.stat().st_mode & 0o777 == 0o600
     host.run_for(agent, 1)
@@ -446,7 +446,7 @@ def test_atomic_write_syncs_before_rename(tmp_path: Path, monkeypatch: pytest.Mo
         real = getattr(os, name)
         monkeypatch.setattr(os, name, getattr(calls, name))
         getattr(calls, name).side_effect = real
-    atomic_files.write_atomically(str(tmp_path / "orders.json"), "{}", 0o600)
+    atomic_files.write_atomically(str(tmp_path / "assignments.json"), "{}", 0o600)
     assert [call[0] for call in calls.mock_calls][:2] == ["fsync", "replace"]
 
 
