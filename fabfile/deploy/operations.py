@@ -34,7 +34,6 @@ from .plan.observe import (
     fetch_published_services,
     fetch_stored_file,
     fetch_workload,
-    measure_unprofiled_cluster,
     probe_hosts,
     refuse_if_locked,
     refuse_orphans_and_duplicates,
@@ -272,7 +271,6 @@ def _prepare(
         options.adopt,
         published=published,
         drift=drift,
-        distances=measure_unprofiled_cluster(fleet, facts),
         read_stored=partial(fetch_stored_file, fleet),
     )
     plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
@@ -344,16 +342,14 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
 def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
     """Roll out pass by pass: the network if it has new links, then each security level."""
-    from .mesh_migration import migrate
     from .plan.planner import plan_deploy
     from .rollout.execute import TimingChangedError, roll_out
     from .rollout.network import connect_hosts
-    from .wait import wait_for_services
 
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
     images, distances, is_first_pass = initial.images, initial.distances, True
 
-    def plan_pass(level: int, old_ports_open: bool = False) -> DeployPlan:
+    def plan_pass(level: int) -> DeployPlan:
         """Plan the next pass. The hosts are probed again if an earlier one has changed them."""
         nonlocal is_first_pass
         facts, errors, published = initial.facts, initial.unreachable, prepared.published
@@ -372,53 +368,25 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             level,
             published,
             drift,
-            old_ports_open,
             distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
         return replace(plan, data_risks=initial.data_risks)
 
-    def connect(plan: DeployPlan) -> None:
-        nonlocal distances
-        distances += connect_hosts(fleet, plan, options.command, progress)
-
-    def deploy_levels(levels: Sequence[int], old_ports_open: bool = False, publishes: bool = True) -> None:
-        nonlocal images, distances
-        for level in levels:
-            if len(levels) > 1:
-                print_message(f"security level {level} of {levels[-1]}")
-            plan = replace(plan_pass(level, old_ports_open), images=images, publishes=publishes)
-            try:
-                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
-            except TimingChangedError as change:
-                distances = change.distances
-                plan = replace(plan_pass(level), images=images, repeats_first_start=True)
-                roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
-            images = ImagePlan()  # already uploaded
-
-    def replace_instances() -> None:
-        deploy_levels(initial.levels[-1:], old_ports_open=True)
-        if services.entries:
-            prepared.failed_release_commands.retry()
-            wait_for_services(fleet, services, new=prepared.new_services, updated=prepared.updated_services)
-
     levels = initial.levels
-    if initial.moves_to_mesh:
-        migrate(
-            fleet,
-            initial,
-            options.command,
-            progress,
-            replan=partial(plan_pass, levels[0], old_ports_open=True),
-            connect=connect,
-            upgrade_hosts=partial(deploy_levels, levels, old_ports_open=True, publishes=False),
-            replace_instances=replace_instances,
-            close_old_ports=partial(deploy_levels, levels[-1:]),
-        )
-    else:
-        if initial.new_links and initial.running_managers():
-            connect(plan_pass(levels[0]))
-        deploy_levels(levels)
+    if initial.new_links and initial.running_managers():
+        distances += connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
+    for level in levels:
+        if len(levels) > 1:
+            print_message(f"security level {level} of {levels[-1]}")
+        plan = replace(plan_pass(level), images=images)
+        try:
+            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+        except TimingChangedError as change:
+            distances = change.distances
+            plan = replace(plan_pass(level), images=images, repeats_first_start=True)
+            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+        images = ImagePlan()  # already uploaded
     record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 
 
@@ -442,8 +410,6 @@ def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None
     from .previous_versions import retry_rollouts
     from .wait import wait_for_services
 
-    if prepared.plan.moves_to_mesh:  # the migration has done both
-        return
     if retries := prepared.plan.retries:
         print_message(f"{', '.join(retries)}: retrying the version that failed")
         retry_rollouts(prepared.running_managers, retries)

@@ -125,10 +125,6 @@ def _host_lines(plan: HostPlan, diffs: bool, verbose: bool) -> Iterator[str]:
 def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
     if len(plan.levels) > 1:
         yield f"security is enabled in {len(plan.levels)} passes over all hosts, so that no host is disconnected"
-    if plan.moves_to_mesh:
-        from .mesh_migration import SUMMARY
-
-        yield SUMMARY
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
     yield from _timing_lines(plan)

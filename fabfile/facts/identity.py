@@ -25,7 +25,7 @@ from .manifest import Manifest
 from .model import Facts
 from .paths import CONSUL_CONFIG_FILE, IDENTITY_FILE, NODE_ID_FILE
 
-_ADDRESS_SETTING = re.compile(rb'^(?:bind|advertise)_addr\s*=\s*"([0-9.]+)"', re.MULTILINE)
+_ADDRESS_SETTING = re.compile(rb'^bind_addr\s*=\s*"([0-9.]+)"', re.MULTILINE)
 _NODE_ID_SETTING = re.compile(rb'^node_id\s*=\s*"([^"]*)"', re.MULTILINE)
 
 
@@ -87,15 +87,11 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
         return None
 
 
-def consul_addresses(facts: Facts) -> list[str]:
-    """Return the addresses in the host's Consul configuration: the one it binds to, and any other that it advertises."""
-    config = facts.files.get(CONSUL_CONFIG_FILE)
-    return [match.decode() for match in _ADDRESS_SETTING.findall(config.content or b"" if config else b"")]
-
-
 def consul_address(facts: Facts) -> str | None:
     """Return the address that the host's Consul is configured to bind to, if any."""
-    return next(iter(consul_addresses(facts)), None)
+    config = facts.files.get(CONSUL_CONFIG_FILE)
+    match = _ADDRESS_SETTING.search(config.content or b"" if config else b"")
+    return match[1].decode() if match else None
 
 
 def hosts_losing_role(role: Role, cluster: Cluster, identities: Mapping[str, HostIdentity]) -> list[Host]:

@@ -34,7 +34,6 @@ FIREWALL_UNIT_FILE = SYSTEMD_DIRECTORY + FIREWALL_UNIT
 FIREWALL_SCRIPT = drift.FIREWALL_SCRIPT
 FIREWALL_RULES_FILE = drift.NFT_RULES
 FIREWALL_UFW_FILE = drift.UFW_RULES
-FIREWALL_FORWARD_FILE = "/etc/nexus/firewall.forward"  # with ufw, during the upgrade from 0.2.0: the services' old ports
 FIREWALL_COEXIST_FILE = drift.OTHER_FIREWALL_RULES  # accept rules to insert into an unmanaged firewall
 FIREWALLD_UNIT = "firewalld.service"
 # nftables.service and these units flush the managed rules when they load their own. The drop-ins restore them.
@@ -44,7 +43,6 @@ XTABLES_DROP_INS = tuple(f"{SYSTEMD_DIRECTORY}{unit}.d/nexus-firewall.conf" for 
 FIREWALL_PATHS = (
     FIREWALL_RULES_FILE,
     FIREWALL_UFW_FILE,
-    FIREWALL_FORWARD_FILE,
     FIREWALL_COEXIST_FILE,
     FIREWALL_SCRIPT,
     FIREWALL_UNIT_FILE,

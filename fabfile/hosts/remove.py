@@ -25,7 +25,6 @@ from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.published_hosts import publish_hosts, read_published_hosts
 from ..consul_client.published_services import read_published_services
 from ..consul_client.secrets_version import check_vault_current
-from ..deploy.plan import mesh_migration
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
@@ -67,10 +66,9 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
 
     Raises:
         HostError: No manager is reachable.
-        RefusedError: Another operator has newer secrets, or the cluster is not on the mesh yet.
+        RefusedError: Another operator has newer secrets.
     """
     facts, errors = fleet.probe()
-    mesh_migration.require_finished(fleet.cluster, facts)
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
     servers = fleet.select(running_managers(fleet.cluster, facts))
     check_vault_current(servers, fleet.cluster)

@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.deploy.desired.firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
+from fabfile.deploy.desired.firewall import cluster_addresses, firewall_manifest, firewall_view
 from fabfile.facts.model import FirewallRulesFact
-from fabfile.facts.paths import FIREWALL_FORWARD_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_UNIT_FILE
+from fabfile.facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_UNIT_FILE
 from fabfile.facts.probe import parse_probe_output
-from nexus_agents.protocol.spec import PortProtocol
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root, sha256_hex
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
@@ -23,16 +22,11 @@ RECORD = "run/nexus-firewall.loaded"
 
 
 def rule_files(port: int, ufw: bool = False) -> dict[str, bytes]:
-    """Return the rule files, by path, of a worker during an upgrade, with an old service on `port`."""
+    """Return the rule files, by path, of a worker whose sshd listens on `port`."""
     addresses = cluster_addresses(ADDRESSES.values())
     cluster = replace(CLUSTER, admin_from=("198.51.100.0/24",))  # otherwise the rules have no sets
-    old = OldPorts(((PortProtocol.TCP, (str(port),)),))
-    manifest = firewall_manifest(firewall_view(cluster, cluster.host("w1"), addresses, (22,), ufw, old_ports=old))
-    return {
-        f.path: f.content or b""
-        for f in manifest.files
-        if f.path in (FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, FIREWALL_FORWARD_FILE)
-    }
+    manifest = firewall_manifest(firewall_view(cluster, cluster.host("w1"), addresses, (port,), ufw))
+    return {f.path: f.content or b"" for f in manifest.files if f.path in (FIREWALL_RULES_FILE, FIREWALL_UFW_FILE)}
 
 
 class Firewall:
@@ -243,13 +237,9 @@ def test_deleted_ufw_rule_is_detected_until_next_load(ufw: Firewall) -> None:
     assert is_active(ufw.probed("good"), checksum)
 
 
-def test_forward_table_is_checked_and_removed_with_its_file(ufw: Firewall) -> None:
-    checksum, tables = ufw.put(8080, ufw=True), "nft list tables"
-    assert ufw.run(f"load; {tables}; nft delete table inet nexus; probe bad; again; probe good; drop; {tables}") == (
-        "table inet nexus\n"
-    )
-    assert (is_active(ufw.probed("bad"), checksum), is_active(ufw.probed("good"), checksum)) == (False, True)
-    assert ufw.run(f"load; rm {ufw.root}{FIREWALL_FORWARD_FILE}; load; {tables}; probe without") == ""
+def test_table_is_removed_when_host_changes_to_ufw(ufw: Firewall) -> None:
+    checksum = ufw.put(8080, ufw=True)
+    assert ufw.run("nft add table inet nexus; load; nft list tables; probe without") == ""
     assert is_active(ufw.probed("without"), checksum)
 
 

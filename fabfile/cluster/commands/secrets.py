@@ -41,7 +41,6 @@ def rotate(
     from ...consul_client.secrets_version import check_vault_current
     from ...deploy.data_risks import refuse_pending_risks
     from ...deploy.operations import DeployOptions, run_deploy
-    from ...deploy.plan.mesh_migration import require_finished
     from ...health.queries import manager_remotes
     from ...ssh.fleet import Fleet
     from ...workspace.maintenance_history import record_rotation
@@ -61,7 +60,6 @@ def rotate(
     require_secrets(cluster, services)
     with Fleet(cluster) as fleet:
         check_vault_current(manager_remotes(fleet), cluster)
-        require_finished(cluster, fleet.probe(manager_remotes(fleet))[0])
         refuse_pending_risks(fleet, services)
     if kind == "tokens":
         print_message(

@@ -14,7 +14,6 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import NamedTuple
 
 from nexus_agents.protocol.spec import PortProtocol
 
@@ -28,7 +27,6 @@ from ...facts.manifest import Directory, File, Manifest, Unit, compute_stamp, te
 from ...facts.model import Facts, FileFact, UnmanagedChain
 from ...facts.paths import (
     FIREWALL_COEXIST_FILE,
-    FIREWALL_FORWARD_FILE,
     FIREWALL_RULES_FILE,
     FIREWALL_SCRIPT,
     FIREWALL_UFW_FILE,
@@ -45,13 +43,6 @@ _CHAIN_LINE = re.compile(r"^into (\S+) (.+)$", re.MULTILINE)
 PortRanges = tuple[tuple[PortProtocol, tuple[str, ...]], ...]  # (tcp, (8080, 6000-6010)), (udp, …)
 
 
-class OldPorts(NamedTuple):
-    """The ports of services that stay open during `deploy.mesh_migration`: to the cluster, and to everyone."""
-
-    cluster: PortRanges = ()
-    public: PortRanges = ()
-
-
 @dataclass(frozen=True, slots=True)
 class FirewallView:
     """Template context of the firewall files. Addresses and ports are sorted so that the output is deterministic.
@@ -60,7 +51,6 @@ class FirewallView:
         cluster_addresses: The hosts' own IPv4 addresses. Empty if no rule needs them.
         mesh_port: The mesh's UDP port, or None on a single host. It is open to everyone, because the address of a peer
             behind NAT is unknown. WireGuard does not answer a packet without a peer's key.
-        old_ports_open: Whether cluster traffic is also accepted outside the mesh, from `cluster_addresses`.
         admin4, admin6: The networks in `admin_from`, by IP version.
         public_ports: The load balancer's ports, open to everyone.
         has_router: Whether the host runs the router, whose mark is then accepted.
@@ -87,14 +77,8 @@ class FirewallView:
     metrics_from: tuple[str, ...] = ()
     ufw_chains: tuple[UnmanagedChain, ...] = ()
     mesh_only: bool = False
-    old_ports_open: bool = False
-    old_ports: OldPorts | None = None
     backup_ports: tuple[int, ...] = ()
     mark: str = ROUTER_MARK
-
-    @property
-    def old_addresses(self) -> tuple[str, ...]:
-        return self.cluster_addresses if self.old_ports_open else ()
 
     @property
     def all_public_ports(self) -> PortRanges:
@@ -117,14 +101,9 @@ class FirewallView:
         return any(not chain.backend.endswith("-legacy") for chain in self.others)
 
 
-def cluster_addresses(addresses: Iterable[HostAddress], former: Iterable[str] = ()) -> tuple[str, ...]:
-    """Return the hosts' own IPv4 addresses, sorted. Call it once per run: 1,000 addresses take milliseconds.
-
-    Args:
-        addresses: The desired addresses of all hosts.
-        former: Old addresses that some hosts still use.
-    """
-    unique = {*former, *(a for address in addresses for a in (address.bind, address.advertise))}
+def cluster_addresses(addresses: Iterable[HostAddress]) -> tuple[str, ...]:
+    """Return the hosts' own IPv4 addresses, sorted. Call it once per run: 1,000 addresses take milliseconds."""
+    unique = {a for address in addresses for a in (address.bind, address.advertise)}
     parsed = ((ipaddress.ip_address(a), a) for a in unique)
     return tuple(a for _, a in sorted((int(ip), a) for ip, a in parsed if ip.version == 4 and not ip.is_unspecified))
 
@@ -138,7 +117,6 @@ def firewall_view(
     unmanaged_chains: Iterable[UnmanagedChain] = (),
     *,
     legacy_ufw: bool = False,
-    old_ports: OldPorts | None = None,
 ) -> FirewallView:
     """Return the template context for one host.
 
@@ -148,21 +126,18 @@ def firewall_view(
         unmanaged_chains: Chains of other firewalls that block cluster traffic. IPv6-only chains matter only if the host
             can have a public port.
         legacy_ufw: Whether ufw uses iptables-legacy.
-        old_ports: None, except while the cluster moves to the mesh.
     """
     has_router = host.has_role("worker") or host.has_role("loadbalancer")
-    public, old_ports_open = cluster.has_mesh or has_router, old_ports is not None
+    public = cluster.has_mesh or has_router
     ufw_backends = ("iptables-legacy",) if legacy_ufw else ("iptables", "ip6tables")
     return FirewallView(
         cluster=cluster.name,
-        cluster_addresses=allowed_addresses if cluster.admin_from or old_ports_open else (),
-        old_ports_open=old_ports_open,
+        cluster_addresses=allowed_addresses if cluster.admin_from else (),
         admin4=_collapse_networks(cluster.admin_from, 4),
         admin6=_collapse_networks(cluster.admin_from, 6),
         ssh_ports=tuple(sorted(set(ssh_ports))),
         public_ports=(80, 443) if host.has_role("loadbalancer") else (),
         has_router=has_router,
-        old_ports=old_ports if old_ports and any(old_ports) else None,
         mesh_only=not cluster.firewall,
         ufw_chains=tuple(UnmanagedChain(backend, "INPUT") for backend in ufw_backends if ufw and has_router),
         mesh_port=MESH_PORT if cluster.has_mesh else None,
@@ -215,13 +190,11 @@ def firewall_manifest(view: FirewallView) -> Manifest:
         rules = text_file(FIREWALL_RULES_FILE, render_template("firewall/nexus.nft.j2", view))
     loader = text_file(FIREWALL_SCRIPT, load_shell_script("firewall"), "0755")
     extra_files = _coexist_files(view) if view.chains else ()
-    if view.ufw and view.old_ports:
-        extra_files += (text_file(FIREWALL_FORWARD_FILE, render_template("firewall/nexus.forward.nft.j2", view)),)
     reload_stamp = compute_stamp(
         (
             rules.sha256,
             loader.sha256,
-            *(f.sha256 for f in extra_files if f.path in (FIREWALL_COEXIST_FILE, FIREWALL_FORWARD_FILE)),
+            *(f.sha256 for f in extra_files if f.path == FIREWALL_COEXIST_FILE),
         )
     )
     dropins = (NFTABLES_DROP_IN, *(f.path for f in extra_files if f.path in XTABLES_DROP_INS))

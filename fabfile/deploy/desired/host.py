@@ -31,7 +31,7 @@ from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest, records_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
-from .firewall import OldPorts, cluster_addresses, firewall_manifest, firewall_view
+from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
 from .timers import drift_check_manifest, snapshots_manifest
@@ -43,9 +43,7 @@ class ClusterContext:
 
     Attributes:
         addresses: The addresses of all hosts in the inventory.
-        old_addresses: While the cluster moves to the mesh, the addresses from which the firewalls also accept its traffic.
         vantages: How each host reaches its peers.
-        old_ports: The ports of services that stay open during that move.
         levels: Security levels (see `consul`). A missing host gets the full level.
         ssh_ports: The ports on which each host's sshd listens.
         ufw: Names of the hosts whose firewall is managed by ufw.
@@ -66,9 +64,7 @@ class ClusterContext:
     addresses: Mapping[str, HostAddress]
     secrets: Secrets
     agents: AgentProgram
-    old_addresses: tuple[str, ...] = ()
     vantages: Mapping[str, Vantage] = field(default_factory=dict)
-    old_ports: Mapping[str, OldPorts] = field(default_factory=dict)
     levels: Mapping[str, int] = field(default_factory=dict)
     ssh_ports: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     ufw: frozenset[str] = frozenset()
@@ -88,7 +84,7 @@ class ClusterContext:
 
     def __post_init__(self) -> None:
         managers = tuple(self.addresses[m.name].mesh for m in self.cluster.hosts_with_role("manager"))
-        object.__setattr__(self, "allowed_addresses", cluster_addresses(self.addresses.values(), self.old_addresses))
+        object.__setattr__(self, "allowed_addresses", cluster_addresses(self.addresses.values()))
         object.__setattr__(self, "managers", managers)
         object.__setattr__(self, "network", self.cluster.network)
 
@@ -105,7 +101,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     """Return the complete desired state of one host. `binaries` has the builds for the host's architecture."""
     level = context.levels.get(host.name, FULL_SECURITY_LEVEL)
     parts = [_base_manifest(context, host, level)]
-    if context.cluster.firewall or (context.cluster.has_mesh and not context.old_addresses):
+    if context.cluster.firewall or context.cluster.has_mesh:
         parts.append(_host_firewall_manifest(context, host))
     parts.append(_host_network_manifest(context, host))
     parts.append(_host_consul_manifest(context, host, binaries["consul"], level))
@@ -162,7 +158,7 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         "secrets": context.secrets.serial,
         "specs": SPEC_FORMAT,
         "timing": context.timing.name,
-        **({} if context.old_addresses else {"network": context.network}),
+        "network": context.network,
     }
     recover = text_file(
         SYSTEMD_DIRECTORY + "nexus-recover.service", render_template("systemd/nexus-recover.service.j2", None)
@@ -193,7 +189,6 @@ def _host_firewall_manifest(context: ClusterContext, host: Host) -> Manifest:
             ufw,
             unmanaged_chains,
             legacy_ufw=host.name in context.legacy_ufw,
-            old_ports=context.old_ports.get(host.name, OldPorts()) if context.old_addresses else None,
         )
     )
 

@@ -63,46 +63,33 @@ def _changed_peers(before: bytes | None, after: bytes | None) -> frozenset[str]:
 
 def network_only_plan(plan: HostPlan, facts: Facts) -> HostPlan | None:
     """Return the part of a plan that changes the firewall and the network, or None if it changes neither."""
-    return partial_plan(plan, facts, lambda path: path in _PATHS, _UNITS)
-
-
-def partial_plan(
-    plan: HostPlan, facts: Facts, includes: Callable[[str], bool], units: Collection[str], accounts: Collection[str] = ()
-) -> HostPlan | None:
-    """Return a plan for a generation in which only some items are as desired, or None if none of them changes.
-
-    Args:
-        includes: Selects the files to change, by path. Their directories are created too.
-        units: The names of the units to change.
-        accounts: The names of the accounts to create.
-    """
-    if not any(includes(change.path) for change in plan.files) and not any(unit.name in units for unit in plan.units):
+    if not any(change.path in _PATHS for change in plan.files) and not any(unit.name in _UNITS for unit in plan.units):
         return None
     desired, deployed = plan.desired, facts.manifest
-    parents = {file.path.rpartition("/")[0] for file in desired.files if includes(file.path)}
+    parents = {file.path.rpartition("/")[0] for file in desired.files if file.path in _PATHS}
     generation = Manifest(
-        _combine(desired.accounts, deployed.accounts, lambda a: a.name, lambda name: name in accounts),
-        _combine(desired.directories, deployed.directories, lambda d: d.path, lambda path: path in parents),
-        _combine(desired.files, deployed.files, lambda f: f.path, includes),
-        _combine(desired.units, deployed.units, lambda u: u.name, lambda name: name in units),
+        _combine(desired.accounts, deployed.accounts, lambda a: a.name, ()),
+        _combine(desired.directories, deployed.directories, lambda d: d.path, parents),
+        _combine(desired.files, deployed.files, lambda f: f.path, _PATHS),
+        _combine(desired.units, deployed.units, lambda u: u.name, _UNITS),
     )
     whole = diff_host(plan.host, generation, facts)
     return replace(
         whole,
-        accounts=tuple(account for account in whole.accounts if account.name in accounts),
-        files=tuple(change for change in whole.files if includes(change.path)),
-        units=tuple(unit for unit in whole.units if unit.name in units),
+        accounts=(),
+        files=tuple(change for change in whole.files if change.path in _PATHS),
+        units=tuple(unit for unit in whole.units if unit.name in _UNITS),
         needs_daemon_reload=(),
     )
 
 
 def _combine(
-    desired: Iterable[T], deployed: Iterable[T], key: Callable[[T], str], is_included: Callable[[str], bool]
+    desired: Iterable[T], deployed: Iterable[T], key: Callable[[T], str], included: Collection[str]
 ) -> tuple[T, ...]:
     """Take the included items from `desired` and the others from `deployed`.
 
     The order is that of `desired`, so that the result is the desired generation if nothing else differs.
     """
     old, new = {key(item): item for item in deployed}, {key(item): item for item in desired}
-    sources = {name: new if is_included(name) else old for name in {**new, **old}}
+    sources = {name: new if name in included else old for name in {**new, **old}}
     return tuple(source[name] for name, source in sources.items() if name in source)

@@ -14,7 +14,7 @@ from ...common.formatting import Reporter
 from ...config.model.cluster import Host
 from ...config.model.service import Published, desired_routes
 from ...consul_client import lock
-from ...facts.identity import consul_address, hosts_losing_role, read_identities
+from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
@@ -25,10 +25,7 @@ from . import checks
 
 if TYPE_CHECKING:
     from ...health.capacity import Workload
-    from ...network.timing import Distance
     from .planner import DeployPlan
-
-_LINK_TIMEOUT = 3.0  # seconds
 
 
 def probe_hosts(
@@ -86,21 +83,6 @@ def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Publis
 
         published = replace(published, backups=try_decode(BackupPolicies, values[BACKUP_POLICIES]) or BackupPolicies())
     return replace(published, versions=parse_service_versions(values))
-
-
-def measure_unprofiled_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[Distance, ...]:
-    """Measure the mesh if a host was deployed before timing profiles existed. Links that are down are skipped."""
-    cluster = fleet.cluster
-    on_mesh = {name: identity for name, identity in read_identities(facts).items() if identity.network}
-    if cluster.timing or all(identity.timing for identity in on_mesh.values()):
-        return ()
-    from ...network.links import measure_links
-    from ...network.sampling import sample_links
-    from ...network.timing import distances_of
-
-    addresses = {name: address for name in on_mesh if (address := consul_address(facts[name]))}
-    targets = sample_links(list(addresses), [host.name for host in cluster.hosts_with_role("manager")])
-    return distances_of(measure_links(fleet, targets, addresses, _LINK_TIMEOUT)[0])
 
 
 def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) -> Workload | None:

@@ -51,7 +51,7 @@ from ..desired.host import ClusterContext, desired_manifest
 from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
 from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_versions
 from ..uploads.sources import plan_source_uploads
-from . import checks, mesh_migration
+from . import checks
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
 from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
@@ -77,7 +77,6 @@ class DeployPlan:
         acl_drift: Lines that describe how the ACLs differ, if Consul could be queried.
         packages: The packages that each host needs for the cluster network.
         new_links: The peers whose links each host tests before anything depends on them.
-        moves_to_mesh: Whether the cluster is from an older release and must first move to the mesh.
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
@@ -111,7 +110,6 @@ class DeployPlan:
     images: ImagePlan = field(default_factory=ImagePlan)
     packages: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     new_links: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    moves_to_mesh: bool = False
     host_changes: tuple[str, ...] = ()
     publishes: bool = True
     record_changes: tuple[str, ...] = ()
@@ -180,7 +178,6 @@ def plan_deploy(
     level: int | None = None,
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
-    old_ports_open: bool = False,
     read_stored: StoreReader = lambda *_: b"",
     distances: tuple[Distance, ...] = (),
 ) -> DeployPlan:
@@ -196,7 +193,6 @@ def plan_deploy(
         level: The security level to plan for. None plans for the final level and also reports warnings.
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
-        old_ports_open: Plan for the state during the move to the mesh, instead of the state after it.
         read_stored: Reads the large secrets and files that must be retained.
         distances: The round trips that were measured for this deploy.
     """
@@ -207,13 +203,9 @@ def plan_deploy(
     checks.check_former_worker_volumes(former_workers, (published or Published()).volume_hosts)
     if cluster_id is None or cluster_id != state.cluster_id:
         cluster_id = state.ensure_cluster_id(cluster_id)
-    if moves_to_mesh := mesh_migration.is_pending(cluster, identities):
-        mesh_migration.require_all_hosts(cluster, selected, errors)
-        mesh_migration.require_same_managers(cluster, identities)
-        mesh_migration.require_services_file(services, published)
     host_addresses = resolve_addresses(cluster, facts, state.addresses())
     network_checks.check_range_unchanged(cluster, identities)
-    joining = {h.name: facts[h.name] for h in selected if h.name not in identities or not identities[h.name].network}
+    joining = {h.name: facts[h.name] for h in selected if h.name not in identities}
     network_checks.check_range_unused(cluster, joining, {h.name: host_addresses[h.name] for h in selected})
     check_public_addresses(cluster, selected, host_addresses)
     checks.check_ssh_port_conflicts(cluster, services, facts)
@@ -226,8 +218,7 @@ def plan_deploy(
     secrets = Vault(cluster.state).ensure(cluster)
     host_addresses = _with_mesh_addresses(cluster, host_addresses, secrets)
     network_checks.check_managers_keep_subnets(cluster, facts, host_addresses)
-    if not moves_to_mesh or old_ports_open:  # other commands must not use the mesh addresses of a mere plan
-        state.save_addresses(host_addresses)
+    state.save_addresses(host_addresses)
     nodes = {h.name: secrets.mesh[h.name] for h in selected}
     network_checks.check_peers_known({name: facts[name] for name in identities if name not in nodes}, nodes)
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
@@ -243,7 +234,6 @@ def plan_deploy(
     source_uploads = plan_source_uploads(services, selected, facts, published, report)
     if level is None:
         for line in (
-            *(mesh_migration.find_warnings(services, published, host_addresses) if moves_to_mesh else ()),
             *vulnerability_warnings(builds),
             *rollback_warnings(services),
             *find_volume_owner_warnings(services, published),
@@ -276,9 +266,7 @@ def plan_deploy(
         host_addresses,
         secrets,
         agents.build_agents(binaries.cache_dir(os.environ)),
-        old_addresses=mesh_migration.old_addresses(host_addresses, facts) if old_ports_open else (),
         vantages={h.name: vantage_of(facts[h.name]) for h in selected},
-        old_ports={name: mesh_migration.open_service_ports(f.files) for name, f in facts.items() if old_ports_open},
         levels={h.name: consul.level_after_step(h.name, deployed, level or levels[-1]) for h in selected},
         ssh_ports={name: (fact.ssh_port,) for name, fact in facts.items() if fact.ssh_port},
         ufw=frozenset(name for name, fact in facts.items() if fact.ufw),
@@ -331,7 +319,6 @@ def plan_deploy(
             plans, facts, {n: a.mesh for n, a in host_addresses.items()}, secrets.management is None, established
         ),
         host_changes=diff_hosts(listed, hosts) if published else (),
-        moves_to_mesh=moves_to_mesh,
         record_changes=tuple(diff_records(cluster, services, published or Published(), hosts)),
         timing=context.timing,
         deployed_timing=deployed_timing,
@@ -424,7 +411,6 @@ def plan_rollback(
         previous = facts[host.name].previous
         if previous is not None:
             previous_identity = next((f.content for f in previous.files if f.path == paths.IDENTITY_FILE), None)
-            mesh_migration.check_rollback(host.name, identity.parse_identity(previous_identity), facts[host.name])
             identity.check_rollback(host.name, previous, identities.get(host.name))
             network_checks.check_rollback_peers(host.name, previous, facts[host.name])
             check_rollback_timing(host.name, identity.parse_identity(previous_identity), identities.get(host.name))

@@ -281,8 +281,7 @@ def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener
     progress.step("mesh", f"testing {pluralize(count, 'link')}")
     addresses = {name: address.mesh for name, address in plan.addresses.items()}
     distances = distances_of(require_links(fleet, plan.new_links, addresses, plan.facts))
-    has_started = plan.secrets.management or plan.moves_to_mesh
-    check_distances(plan.cluster, distances, members=plan.deployed_levels if has_started else ())
+    check_distances(plan.cluster, distances, members=plan.deployed_levels if plan.secrets.management else ())
     profile = choose_profile(plan.cluster, plan.timing, distances)
     if too_far := beyond(profile, distances):
         progress.notice("mesh", describe_excess(profile, too_far))

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from nexus_agents.protocol.timing import LAN
 
 from ...common.formatting import join_truncated
-from ...deploy.plan.mesh_migration import is_pending
 from ...facts.identity import read_identities
 from ...facts.paths import MESH_PEERS_FILE, MESH_UNIT
 from ...network.links import explain_failures
@@ -19,20 +18,10 @@ from .hosts import is_locked, undeployed_hosts
 _MAX_LISTED = 3  # hosts per kind of difference
 
 
-def awaits_migration(diagnostics: Diagnostics) -> bool:
-    """Return whether the cluster is from an older release and has not moved to the mesh yet."""
-    return is_pending(diagnostics.health.cluster, read_identities(diagnostics.facts))
-
-
-def _check_migrated(diagnostics: Diagnostics) -> Iterator[Issue]:
-    if awaits_migration(diagnostics):
-        yield Issue()
-
-
 def _stale_peers(diagnostics: Diagnostics) -> Iterator[tuple[str, list[str], list[str], list[str]]]:
     """Yield (host, missing peers, peers with an old key, removed peers) for each host whose peer list is stale."""
     keys, listed = diagnostics.mesh_keys, {host.name for host in diagnostics.health.cluster.hosts}
-    if not keys or awaits_migration(diagnostics):
+    if not keys:
         return
     expected = (keys.keys() & listed) - set(undeployed_hosts(diagnostics))
     for name, facts in diagnostics.facts.items():
@@ -89,14 +78,6 @@ def _check_same_timing(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 MESH_CHECKS: tuple[Check[Diagnostics], ...] = (
-    Check(
-        "mesh",
-        "the cluster has moved to the mesh",
-        Severity.BROKEN,
-        "the cluster is not on the encrypted mesh yet",
-        "inv deploy --hosts all",
-        _check_migrated,
-    ),
     Check(
         "mesh peers",
         "each host has the current list of mesh peers",

@@ -7,10 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ...facts.paths import MESH_UNIT, NETWORK_UNIT
 from ...health.problems import Problem, ProblemKind
 from ..model import AutoFix, Check, Diagnostics, Issue, Severity, host_exec_steps
-from .mesh import awaits_migration
 
 DEPLOY_HINT = "inv deploy --hosts {hosts}"
 _ROUTING_GUIDE = "docs/runbook/service-connectivity.md"
@@ -369,14 +367,13 @@ def find_status_issues(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnos
     health = diagnostics.health
     if not diagnostics.facts:  # the "any host" check reports that all hosts are unreachable
         return
-    unexpected_units = (NETWORK_UNIT, MESH_UNIT) if awaits_migration(diagnostics) else ()
     for problems, severity in (
         (health.typed_problems, None),
         (diagnostics.failed_verifications, None),
         (health.typed_notes, Severity.RISK),
     ):
         for problem in problems:
-            if _is_redundant(diagnostics, problem) or problem.values.get("unit") in unexpected_units:
+            if _is_redundant(diagnostics, problem):
                 continue
             check, values = _BY_KIND[problem.kind], dict(problem.values)
             if problem.kind is ProblemKind.UNIT_INACTIVE:

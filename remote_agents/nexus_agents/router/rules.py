@@ -19,7 +19,7 @@ TABLE = "nexus-router"
 PERMIT_MARK = "0x00100000"  # the host's firewall accepts packets that have this bit
 _BRIDGE, _MESH = '"nexus0"', '"nexus-wg"'
 _DOCKER = '"docker0"'  # build steps, and containers that root starts manually
-_FILTER_DOCKER = f"iifname {_DOCKER} meta mark & {PERMIT_MARK} == 0 jump from_docker"
+_FILTER_DOCKER = f"iifname {_DOCKER} jump from_docker"
 _CLUSTER_DEVICES = f"{{ {_BRIDGE}, {_MESH} }}"
 _TRANSPORT = "meta l4proto { tcp, udp }"
 _LOOPBACK = "127.0.0.0/8"

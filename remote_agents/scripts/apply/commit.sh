@@ -14,8 +14,8 @@ install_staged() {
   done
   rows drop "$generation/actions" | while read -r path; do
     rm -f "$root$path"
-    case "$root$path" in                     # done here because an older release's script does not know firewall.forward
-      /etc/nexus/firewall.nft | /etc/nexus/firewall.forward) nft delete table inet nexus 2>/dev/null || : ;;
+    case "$root$path" in
+      /etc/nexus/firewall.nft) nft delete table inet nexus 2>/dev/null || : ;;
     esac
     say "step drop $path"
   done

@@ -3,7 +3,7 @@
 # If ufw manages the firewall, they are ufw rules with the comment `nexus`. Other rules are not changed, except that each
 # chain listed in firewall.others gets a jump to a managed chain as its first rule.
 #
-# usage: firewall.sh load [ROOT]     load /etc/nexus/firewall.nft (or firewall.ufw and firewall.forward) and
+# usage: firewall.sh load [ROOT]     load /etc/nexus/firewall.nft (or firewall.ufw) and
 #                                    firewall.others, and remove the rules that firewall.others no longer lists
 #        firewall.sh again [ROOT]    the same, but only if already loaded; used after another program has set its rules
 #        firewall.sh drop [ROOT]     remove the managed table, and the managed rules in other tables

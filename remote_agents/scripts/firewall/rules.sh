@@ -45,24 +45,15 @@ load_ufw() {
   [ -z "$stale" ] || allow_all               # a desired rule may have been deleted because ufw printed it differently
 }
 
-# The file exists only during the upgrade from release 0.2.0. Its mark must be accepted before ufw closes the old ports.
-load_forward() {
-  if [ -f "$root/etc/nexus/firewall.forward" ] && command -v nft >/dev/null 2>&1; then
-    nft -f "$root/etc/nexus/firewall.forward"
-    load_coexist_rules
-  else
-    drop_forward
-  fi
-}
-
-drop_forward() { if nft list table inet nexus >/dev/null 2>&1; then nft delete table inet nexus; fi; }
+# A host that has changed to ufw may still have the table.
+drop_table() { if nft list table inet nexus >/dev/null 2>&1; then nft delete table inet nexus; fi; }
 
 # Create the record before loading, so that a flush right after the load finds it and triggers a reload.
 load() {
   : >>"$record"
   if [ -f "$ufw_file" ]; then
     file=$ufw_file
-    load_forward
+    drop_table
     load_ufw
   else
     file=$root/etc/nexus/firewall.nft
@@ -79,5 +70,5 @@ drop() {
   rm -f "$record" "$coexist_record"
   coexist_file=/dev/null
   apply_coexist_rules || echo "failed to remove the managed accept rules from another firewall" >&2
-  if [ -f "$ufw_file" ]; then drop_forward; else nft delete table inet nexus; fi
+  if [ -f "$ufw_file" ]; then drop_table; else nft delete table inet nexus; fi
 }

@@ -15,7 +15,7 @@ from fabfile.doctor.diagnose import diagnose
 from fabfile.doctor.model import AutoFix
 from fabfile.doctor.views import render_link_matrix
 from fabfile.facts.manifest import File, Manifest
-from fabfile.facts.paths import MESH_UNIT, NETWORK_SCRIPT, NETWORK_UNIT
+from fabfile.facts.paths import MESH_UNIT, NETWORK_SCRIPT
 from fabfile.network.links import Link, LinkState
 from fabfile.network.sampling import sample_links
 from fabfile.workspace.vault.store import Vault
@@ -75,12 +75,6 @@ def test_stopped_mesh_is_one_fixable_finding() -> None:
     facts = replace(FACTS, units=UNITS | {MESH_UNIT: replace(active(), active="inactive")})
     [finding] = diagnose(make_diagnostics(facts={"w1": facts}, links=links("w1"))).findings
     assert finding.auto_fix == AutoFix("start", MESH_UNIT)
-
-
-def test_cluster_from_before_the_mesh_gets_one_finding() -> None:
-    old = replace(with_identity(), units={name: u for name, u in UNITS.items() if name not in (MESH_UNIT, NETWORK_UNIT)})
-    [finding] = diagnose(make_diagnostics(facts=dict.fromkeys(MESH_KEYS, old), mesh_keys=MESH_KEYS)).findings
-    assert (finding.check, finding.fix_steps) == ("mesh", ("inv deploy --hosts all",))
 
 
 def test_host_with_only_the_network_is_undeployed_and_its_links_are_reported() -> None:

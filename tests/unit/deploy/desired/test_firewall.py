@@ -19,14 +19,12 @@ from fabfile.config.inventory.parser import parse_inventory
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.desired.firewall import (
     ROUTER_MARK,
-    OldPorts,
     cluster_addresses,
     deployed_chains,
     firewall_manifest,
     firewall_view,
 )
-from fabfile.deploy.plan.mesh_migration import open_service_ports
-from fabfile.facts.manifest import Manifest, text_file
+from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import UnmanagedChain
 from fabfile.facts.paths import (
     FIREWALL_COEXIST_FILE,
@@ -37,14 +35,11 @@ from fabfile.facts.paths import (
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
 )
-from nexus_agents.protocol.spec import PortProtocol
 from nexus_agents.router.rules import PERMIT_MARK
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
 BALANCERS, WORKERS = {"lb1", "all1"}, {"w1", "mw1", "all1"}
 V4, V6 = ("203.0.113.0/24", "198.51.100.7/32"), ("2001:db8::/48",)
-TCP, UDP = PortProtocol.TCP, PortProtocol.UDP
-OLD_PORTS = OldPorts(cluster=((TCP, ("7000-7049", "8080")), (UDP, ("53",))), public=((TCP, ("2222",)),))
 each_host = pytest.mark.parametrize("name", [h.name for h in CLUSTER.hosts])
 
 
@@ -54,11 +49,10 @@ def firewall(
     admin: tuple[str, ...] = (),
     ssh: tuple[int, ...] = (22,),
     others: tuple[UnmanagedChain, ...] = (),
-    old_ports_open: bool = False,
 ) -> Manifest:
     cluster = replace(CLUSTER, admin_from=admin)
-    allowed, old = cluster_addresses(ADDRESSES.values()), OLD_PORTS if old_ports_open else None
-    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, others, old_ports=old))
+    allowed = cluster_addresses(ADDRESSES.values())
+    return firewall_manifest(firewall_view(cluster, cluster.host(name), allowed, ssh, ufw, others))
 
 
 def single_host_firewall(ufw: bool = False, others: tuple[UnmanagedChain, ...] = ()) -> Manifest:
@@ -91,7 +85,7 @@ def ssh_rules(content: str) -> list[str]:
 def test_rules_ignore_order_and_duplicates_in_input(name: str, ufw: bool) -> None:
     cluster = replace(CLUSTER, admin_from=V4)
     views = [
-        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw, old_ports=OLD_PORTS)
+        firewall_view(cluster, cluster.host(name), cluster_addresses(addresses), ssh, ufw)
         for addresses, ssh in (
             (list(ADDRESSES.values()), [22, 2222]),
             ([*reversed(ADDRESSES.values()), ADDRESSES["m1"]], [2222, 22, 22]),
@@ -168,15 +162,10 @@ def test_mesh_port_is_closed_on_a_single_host(ufw: bool, path: str) -> None:
     assert "8302" not in file_text(single_host_firewall(ufw), path)
 
 
-@pytest.mark.parametrize("old_ports_open", [True, False])
-def test_rules_name_host_addresses_only_during_migration(old_ports_open: bool) -> None:
-    """Afterwards, adding a host changes no firewall, unless `admin_from` is set."""
-    nft_text = rules("w1", old_ports_open=old_ports_open)
-    ufw_lines = ufw_rules("w1", old_ports_open=old_ports_open)
-    for address in cluster_addresses(ADDRESSES.values()):
-        assert (address in nft_text) == old_ports_open
-        for protocol, ports in (("tcp", "8300,8301"), ("udp", "8301")):
-            assert (f"proto {protocol} from {address} to any port {ports}" in ufw_lines) == old_ports_open
+def test_rules_name_no_host_addresses() -> None:
+    """Adding a host therefore changes no firewall, unless `admin_from` is set."""
+    text = rules("w1") + "".join(ufw_rules("w1"))
+    assert [address for address in cluster_addresses(ADDRESSES.values()) if address in text] == []
 
 
 def test_admin_from_does_not_open_cluster_ports_to_host_addresses() -> None:
@@ -206,45 +195,6 @@ def test_only_the_mark_bypasses_ufw(legacy: bool, backends: list[str]) -> None:
     view = firewall_view(CLUSTER, CLUSTER.host("all1"), (), (22,), True, legacy_ufw=legacy)
     lines = [x for x in file_text(firewall_manifest(view), FIREWALL_COEXIST_FILE).splitlines() if not x.startswith("#")]
     assert lines == [*(f"into {backend} INPUT" for backend in backends), f"mark {ROUTER_MARK}"]
-
-
-@pytest.mark.parametrize("ufw", [True, False])
-def test_resumed_migration_finds_the_same_old_ports(ufw: bool) -> None:
-    assert open_service_ports(facts_for(firewall("all1", ufw, V4, old_ports_open=True)).files) == OLD_PORTS
-    assert open_service_ports(facts_for(firewall("all1", ufw, V4)).files) == OldPorts()
-
-
-RELEASED_RULES = {
-    FIREWALL_RULES_FILE: """
-\t\tip saddr @cluster tcp dport { 8301 } accept
-\t\t# Services, for the load balancers and for each other
-\t\tip saddr @cluster tcp dport { 7000-7049, 8080 } accept
-\t\tiifname "docker0" tcp dport { 7000-7049, 8080 } accept
-\t\tip saddr @cluster udp dport { 53 } accept
-\t\ttcp dport { 2222 } accept
-""",
-    FIREWALL_UFW_FILE: """
-proto tcp from 10.0.0.1 to any port 8300,8301
-proto tcp from 10.0.0.1 to any port 7000:7049,8080
-in on docker0 proto tcp from any to any port 7000:7049,8080
-proto udp from 10.0.0.1 to any port 53
-proto tcp from any to any port 2222
-proto tcp from any to any port 443
-""",
-}
-
-
-@pytest.mark.parametrize("path", RELEASED_RULES)
-def test_old_ports_are_read_from_the_rules_of_release_0_2(path: str) -> None:
-    assert open_service_ports(facts_for(Manifest(files=(text_file(path, RELEASED_RULES[path]),))).files) == OLD_PORTS
-
-
-def test_missing_or_unmanaged_rules_yield_no_service_ports() -> None:
-    assert open_service_ports({}) == OldPorts()
-    unmanaged = Manifest(
-        files=(text_file(FIREWALL_RULES_FILE, "table inet nexus { chain input { tcp dport { 4711 } accept } }"),)
-    )
-    assert open_service_ports(facts_for(unmanaged).files) == OldPorts()
 
 
 def test_ufw_host_gets_ufw_rules_instead_of_nft_table() -> None:
@@ -306,10 +256,9 @@ def nft_errors(rule_set: str) -> str:
 
 @pytest.mark.linux
 @each_host
-@pytest.mark.parametrize("old_ports_open", [True, False])
 @pytest.mark.parametrize("admin", [(), V4, V6, V4 + V6, ("0.0.0.0/0", "::/0")])
-def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...], old_ports_open: bool) -> None:
-    manifest = firewall(name, admin=admin, ssh=(22, 2222), old_ports_open=old_ports_open)
+def test_nft_accepts_rendered_rules(name: str, admin: tuple[str, ...]) -> None:
+    manifest = firewall(name, admin=admin, ssh=(22, 2222))
     assert nft_errors(file_text(manifest, FIREWALL_RULES_FILE)) == ""
 
 
@@ -393,9 +342,9 @@ IPTABLES, NFT_CHAIN = UnmanagedChain("iptables", "INPUT"), UnmanagedChain("nft",
 LEGACY, IP6TABLES = UnmanagedChain("iptables-legacy", "INPUT"), UnmanagedChain("ip6tables", "INPUT")
 
 
-def coexist_rules(name: str, *others: UnmanagedChain, old_ports_open: bool = False) -> list[str]:
+def coexist_rules(name: str, *others: UnmanagedChain) -> list[str]:
     content = file_text(
-        firewall(name, others=others, old_ports_open=old_ports_open),
+        firewall(name, others=others),
         FIREWALL_COEXIST_FILE,
     )
     return [x for x in content.splitlines() if not x.startswith("#")]
@@ -427,13 +376,6 @@ def test_coexist_rules_allow_same_traffic_as_managed_rules(name: str) -> None:
         and "-s " not in x
         and not re.search("port (80|443|8302) ", x)
     ]
-
-
-def test_coexist_rules_allow_old_addresses_during_migration() -> None:
-    lines = coexist_rules("w1", IPTABLES, NFT_CHAIN, old_ports_open=True)
-    old = cluster_addresses(ADDRESSES.values())
-    assert [x.split()[4] for x in lines if "-A nexus-ops-from " in x] == ["nexus-wg", *old]
-    assert f"nft ip saddr {{ {', '.join(old)} }} tcp dport {{ 8300, 8301 }} accept" in lines
 
 
 def test_coexist_rules_use_only_required_syntaxes() -> None:

@@ -15,14 +15,11 @@ import pytest
 
 from fabfile.deploy.desired.firewall import (
     ROUTER_MARK,
-    OldPorts,
-    PortRanges,
     cluster_addresses,
     firewall_manifest,
     firewall_view,
 )
-from fabfile.facts.paths import FIREWALL_FORWARD_FILE, FIREWALL_RULES_FILE
-from nexus_agents.protocol.spec import PortProtocol
+from fabfile.facts.paths import FIREWALL_RULES_FILE
 from tests.support.samples.cluster import ADDRESSES, CLUSTER
 
 HOST = "10.77.2.1"  # w1's address in the mesh
@@ -178,10 +175,6 @@ table inet permits {{
 """
 
 
-def tcp_and_udp(*ports: int) -> PortRanges:
-    return tuple((protocol, tuple(map(str, ports))) for protocol in PortProtocol)
-
-
 @pytest.fixture(scope="module")
 def host() -> Iterator[Host]:
     with firewalled_host() as firewalled:
@@ -190,11 +183,11 @@ def host() -> Iterator[Host]:
 
 
 @contextmanager
-def firewalled_host(ufw: bool = False, old_ports: OldPorts | None = None, firewall: bool = True) -> Iterator[Host]:
+def firewalled_host(firewall: bool = True) -> Iterator[Host]:
     """`admin_from` is set, so that the rules contain the hosts' addresses and could wrongly trust them."""
     cluster, ways = replace(CLUSTER, admin_from=("203.0.113.0/24",), firewall=firewall), WAYS | _OFF_MESH
-    view = firewall_view(cluster, cluster.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw, old_ports=old_ports)
-    (rules,) = (f.content for f in firewall_manifest(view).files if f.path in (FIREWALL_RULES_FILE, FIREWALL_FORWARD_FILE))
+    view = firewall_view(cluster, cluster.host("w1"), cluster_addresses(ADDRESSES.values()), (22,), ufw=False)
+    (rules,) = (f.content for f in firewall_manifest(view).files if f.path == FIREWALL_RULES_FILE)
     with ExitStack() as stack:
         inside = namespace(stack)
         others = {peer: namespace(stack) for peer in ways}
@@ -247,39 +240,12 @@ def test_mesh_port_accepts_udp_from_anywhere(host: Host, peer: str) -> None:
     assert host.blocks(peer, MESH_PORT, "tcp", OWN)
 
 
-OLD_PORTS = (*CONSUL_PORTS, (SERVICE, "tcp"), (FORWARDED + 1, "tcp"))
-
-
-def test_old_ports_are_closed_after_migration(host: Host) -> None:
-    assert all(host.blocks("host outside the mesh", port, protocol, OWN) for port, protocol in OLD_PORTS)
-
-
-@pytest.mark.slow
-def test_old_ports_are_open_to_cluster_hosts_during_migration() -> None:
-    with firewalled_host(old_ports=OldPorts(tcp_and_udp(SERVICE), tcp_and_udp(PUBLISHED, FORWARDED))) as host:
-        for port, protocol in OLD_PORTS:
-            assert host.reaches("host outside the mesh", port, protocol, OWN)
-            assert host.reaches("neighbour", port, protocol)
-            assert host.blocks("stranger", port, protocol, OWN)
-        assert host.reaches("container", SERVICE)
-        assert all(host.reaches("stranger", port, address=OWN) for port in (PUBLISHED, FORWARDED))
-        assert host.blocks("spoofer", SERVICE)
-        assert host.blocks("host outside the mesh", OTHER, address=OWN)
+def test_cluster_ports_are_closed_outside_the_mesh(host: Host) -> None:
+    ports = (*CONSUL_PORTS, (SERVICE, "tcp"), (FORWARDED + 1, "tcp"))
+    assert all(host.blocks("host outside the mesh", port, protocol, OWN) for port, protocol in ports)
 
 
 def test_outsider_cannot_route_to_container(host: Host) -> None:
     """Any machine on the host's network segment can use the host as its gateway."""
     assert host.blocks("stranger", 22, address=CONTAINER)
     assert host.reaches("container on a network of its own", 22, address=CONTAINER)
-
-
-def test_ufw_host_limits_container_port_to_cluster_during_migration() -> None:
-    """ufw does not filter what Docker forwards. Ports that belong to no service are left alone."""
-    with firewalled_host(ufw=True, old_ports=OldPorts(tcp_and_udp(FORWARDED))) as host:
-        for protocol in ("tcp", "udp"):
-            assert host.reaches("neighbour", FORWARDED, protocol)
-            assert host.reaches("neighbour", FORWARDED + 1, protocol)
-            assert host.reaches("host outside the mesh", FORWARDED, protocol, OWN)
-            assert all(host.blocks(peer, FORWARDED, protocol) for peer in ("stranger", "spoofer"))
-            assert host.reaches("stranger", FORWARDED + 1, protocol)
-        assert host.blocks("stranger", 22, address=CONTAINER)

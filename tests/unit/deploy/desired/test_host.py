@@ -70,7 +70,7 @@ def test_replaced_context_recomputes_cached_values() -> None:
     worker = context.cluster.host("h4")
     assert b"10.9.9.9" not in (context.peer_list(worker).content or b"")
     addresses = {**context.addresses, "h0": HostAddress("10.9.9.9", "10.9.9.9", "10.64.9.1")}
-    moved = replace(context, addresses=addresses, old_addresses=("10.8.8.8",))
-    assert moved.allowed_addresses == ("10.1.0.2", "10.1.0.3", "10.1.0.4", "10.1.0.5", "10.8.8.8", "10.9.9.9")
+    moved = replace(context, addresses=addresses)
+    assert moved.allowed_addresses == ("10.1.0.2", "10.1.0.3", "10.1.0.4", "10.1.0.5", "10.9.9.9")
     assert moved.managers == ("10.64.9.1", "10.64.2.1", "10.64.3.1")
     assert b"10.9.9.9" in (moved.peer_list(worker).content or b"")

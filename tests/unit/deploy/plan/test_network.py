@@ -9,7 +9,7 @@ import pytest
 
 from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.plan.diff import HostPlan, UnitAction, diff_host
-from fabfile.deploy.plan.network import links_to_test, network_only_plan, partial_plan
+from fabfile.deploy.plan.network import links_to_test, network_only_plan
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import Facts
 from fabfile.facts.paths import (
@@ -169,17 +169,3 @@ def test_network_pass_gives_a_new_host_only_the_firewall_and_the_network() -> No
     assert part.accounts == part.desired.accounts == ()
     assert {"/etc/nexus", "/usr/local/lib/nexus"} <= {directory.path for directory in part.desired.directories}
     assert {(directory.owner, directory.group) for directory in part.desired.directories} == {("root", "root")}
-
-
-@pytest.mark.parametrize("name", ADDRESSES)
-def test_partial_plan_that_includes_everything_is_the_whole_plan(name: str) -> None:
-    facts = facts_for(desired_manifest(name, "1.17.0"))
-    whole = plan_for(name, CONTEXT, facts)
-    assert partial_plan(whole, facts, lambda _: True, [unit.name for unit in whole.desired.units]) == whole
-
-
-def test_partial_plan_creates_only_the_listed_accounts() -> None:
-    whole = plan_for("lb1", THREE, bare_facts())
-    part = partial_plan(whole, bare_facts(), lambda path: path.startswith("/etc/consul.d/"), (), ["consul"])
-    assert part is not None
-    assert [account.name for account in part.accounts] == [account.name for account in part.desired.accounts] == ["consul"]

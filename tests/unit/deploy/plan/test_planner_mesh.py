@@ -1,8 +1,7 @@
-"""Tests for how the planner builds and grows the mesh, and moves an older cluster onto it."""
+"""Tests for how the planner builds and grows the mesh."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network
@@ -11,30 +10,24 @@ from pathlib import Path
 import pytest
 
 from fabfile.artifacts import agents, binaries
-from fabfile.common.errors import HostError, InputError, MultipleErrors
+from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Published, Services
-from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.checks import check_duplicate_names
 from fabfile.deploy.plan.diff import UnitAction
-from fabfile.deploy.plan.mesh_migration import find_warnings, require_finished
-from fabfile.deploy.plan.network import network_only_plan
 from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
 from fabfile.deploy.plan.saved import manifest_input
 from fabfile.deploy.views import plan_json, plan_lines
-from fabfile.facts.identity import consul_address, read_identities
-from fabfile.facts.manifest import File, Manifest, text_file
+from fabfile.facts.identity import consul_address
+from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, Route
 from fabfile.facts.paths import (
     CONSUL_CONFIG_FILE,
-    FIREWALL_RULES_FILE,
     FIREWALL_UNIT,
-    IDENTITY_FILE,
     MESH_KEY_FILE,
     MESH_PEERS_FILE,
     MESH_UNIT,
-    NETWORK_PATHS,
     NETWORK_UNIT,
 )
 from fabfile.network.peers import Peer, deployed_peers
@@ -42,7 +35,6 @@ from fabfile.network.timing import Distance
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol.timing import LAN
-from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
 
@@ -69,7 +61,7 @@ class Site:
         labeled = tuple(replace(host, labels=self.labels) for host in cluster.hosts)
         return replace(cluster, hosts=labeled, state=self.state, network_range=self.network_range, timing=self.timing)
 
-    def plan(self, hosts: str, only: str = "", down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
+    def plan(self, hosts: str, only: str = "", down: Collection[str] = ()) -> DeployPlan:
         """Plan a deploy of the inventory `hosts`. It selects `only`, or else all hosts that are not `down`."""
         cluster = self.cluster(hosts)
         facts = {name: self.facts[name] for name in hosts.split() if name not in down}
@@ -84,11 +76,10 @@ class Site:
             print,
             distances=self.distances,
             published=self.published,
-            old_ports_open=old_ports_open,
         )
 
-    def deploy(self, hosts: str, down: Collection[str] = (), old_ports_open: bool = False) -> DeployPlan:
-        plan = self.plan(hosts, down=down, old_ports_open=old_ports_open)
+    def deploy(self, hosts: str, down: Collection[str] = ()) -> DeployPlan:
+        plan = self.plan(hosts, down=down)
         for name, host_plan in plan.host_plans.items():
             self.install(name, host_plan.desired, plan.addresses[name].mesh)
         Vault(self.state).update(lambda secrets: replace(secrets, management="management"))
@@ -100,22 +91,6 @@ class Site:
         before = self.facts[name]
         self.facts[name] = facts_for(manifest, addresses=addresses, previous=before.manifest if before.current else None)
 
-    def downgrade(self, name: str) -> None:
-        """Make a deployed host look as release 0.2.0 left it: no network, and Consul on the host's own address."""
-        manifest, mesh_address = self.facts[name].manifest, consul_address(self.facts[name]) or ""
-
-        def downgraded(file: File) -> File:
-            text = (file.content or b"").decode()
-            if file.path == IDENTITY_FILE:
-                return text_file(file.path, json.dumps({k: v for k, v in json.loads(text).items() if k != "network"}))
-            if file.path == CONSUL_CONFIG_FILE:
-                return text_file(file.path, text.replace(mesh_address, OWN_ADDRESSES[name]))
-            return file
-
-        files = tuple(downgraded(file) for file in manifest.files if file.path not in NETWORK_PATHS)
-        units = tuple(unit for unit in manifest.units if unit.name not in (NETWORK_UNIT, MESH_UNIT))
-        self.install(name, replace(manifest, files=files, units=units))
-
     def roll_back(self, hosts: str, name: str) -> DeployPlan:
         cluster = self.cluster(hosts)
         return plan_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()}, (), Published())
@@ -123,27 +98,12 @@ class Site:
     def peers(self, name: str) -> Mapping[str, Peer]:
         return deployed_peers(self.facts[name]) or {}
 
-    def accepts_old_addresses(self, name: str) -> bool:
-        return b"@cluster" in (self.facts[name].files[FIREWALL_RULES_FILE].content or b"")
-
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr(binaries, "resolve_binaries", lambda program, *_, **__: {"amd64": artifact(program, "1.22.7")})
     monkeypatch.setattr(agents, "build_agents", lambda _: AGENTS)
     return Site(tmp_path)
-
-
-@pytest.fixture
-def old_site(site: Site) -> Site:
-    """Return the hosts m1 and w1, and their state directory, from before the mesh."""
-    plan = site.deploy("m1 w1")
-    for name in plan.host_plans:
-        site.downgrade(name)
-    StateDirectory(site.state).save_addresses({name: replace(a, mesh="") for name, a in plan.addresses.items()})
-    Vault(site.state).update(lambda secrets: replace(secrets, mesh={}))
-    site.published = Published()
-    return site
 
 
 def unit_actions(plan: DeployPlan, name: str) -> dict[str, UnitAction]:
@@ -157,14 +117,14 @@ def test_single_host_has_an_address_and_no_wireguard(site: Site) -> None:
     assert plan.addresses["m1"].mesh == consul_address(facts) == "10.77.1.1"
     assert facts.units.keys() & {NETWORK_UNIT, MESH_UNIT} == {NETWORK_UNIT}
     assert not facts.files.keys() & {MESH_KEY_FILE, MESH_PEERS_FILE}
-    assert (plan.packages, plan.new_links, plan.moves_to_mesh) == ({}, {}, False)
+    assert (plan.packages, plan.new_links) == ({}, {})
 
 
 @pytest.mark.parametrize("hosts", ["m1", "m1 w1 w2"])
 def test_second_plan_changes_no_host(site: Site, hosts: str) -> None:
     site.deploy(hosts)
     plan = site.plan(hosts)
-    assert (plan.changed_hosts, plan.new_links, plan.moves_to_mesh) == ([], {}, False)
+    assert (plan.changed_hosts, plan.new_links) == ([], {})
 
 
 @pytest.mark.parametrize(("hosts", "new"), [("m1 w1", "w1"), ("a1 m1", "a1")], ids=["listed last", "listed first"])
@@ -173,7 +133,7 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
     plan = site.plan(hosts)
     assert {name: address.mesh for name, address in plan.addresses.items()} == {"m1": "10.77.1.1", new: "10.77.2.1"}
     assert unit_actions(plan, "m1") == {FIREWALL_UNIT: UnitAction.RELOAD, MESH_UNIT: UnitAction.START}
-    assert (plan.new_links, plan.moves_to_mesh) == ({"m1": {new}, new: {"m1"}}, False)
+    assert plan.new_links == {"m1": {new}, new: {"m1"}}
 
 
 def test_third_host_only_reloads_the_mesh_of_the_others(site: Site) -> None:
@@ -243,52 +203,6 @@ def test_overlapping_route_blocks_only_a_joining_host(site: Site) -> None:
     assert [problem.partition(":")[0] for problem in caught.value.problems] == ["w2"]
 
 
-def test_migration_is_pending_for_an_older_cluster(old_site: Site) -> None:
-    """A plan does not save the mesh addresses, because other commands would use them too early."""
-    plan = old_site.plan("m1 w1")
-    assert (plan.moves_to_mesh, plan.new_links) == (True, {"m1": {"w1"}, "w1": {"m1"}})
-    assert {name: a.cluster for name, a in StateDirectory(old_site.state).addresses().items()} == {
-        "m1": "10.0.0.1",
-        "w1": "10.0.0.2",
-    }
-
-
-def test_migration_resumes_until_the_old_ports_are_closed(old_site: Site) -> None:
-    old_site.deploy("m1 w1", old_ports_open=True)
-    assert consul_address(old_site.facts["w1"]) == "10.77.2.1"
-    assert all(map(old_site.accepts_old_addresses, ("m1", "w1")))
-    resumed = old_site.plan("m1 w1", old_ports_open=True)
-    assert (resumed.moves_to_mesh, resumed.changed_hosts) == (True, [])
-
-    last_step = old_site.deploy("m1 w1")
-    assert unit_actions(last_step, "m1") == unit_actions(last_step, "w1") == {FIREWALL_UNIT: UnitAction.RELOAD}
-    assert not any(map(old_site.accepts_old_addresses, ("m1", "w1")))
-    assert not old_site.plan("m1 w1").moves_to_mesh
-
-
-def test_migration_is_refused_together_with_a_new_manager_role(old_site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(ROLES, "w1", "manager worker")
-    with refused(Refusal.QUORUM_AT_RISK, naming=("w1",)):
-        old_site.plan("m1 w1")
-
-
-@pytest.mark.parametrize(
-    ("settings", "count"),
-    [
-        ({"env": {"DATABASE_URL": "postgres://10.0.0.2:5432/app"}}, 1),
-        ({"command": ["serve", "--bind=10.0.0.1", "--peer", "10.0.0.2"]}, 2),
-        ({"env": {"DATABASE_URL": "postgres://10.0.0.25:5432/app"}}, 0),
-        ({"env": {"CACHE": "redis://localhost:6379"}}, 1),
-        ({"command": ["serve", "--bind=127.0.0.1"]}, 1),
-        ({"env": {"CACHE": "localhost.example.org"}}, 0),
-        ({"image": "app:1", "env": {"SELF": "localhost"}}, 0),
-    ],
-)
-def test_services_that_name_a_host_get_a_warning(old_site: Site, settings: dict[str, object], count: int) -> None:
-    services = parse_services(json.dumps({"services": {"app": {"command": ["serve"], **settings}}}), Path("services.yml"))
-    assert len(list(find_warnings(services, None, old_site.plan("m1 w1").addresses))) == count
-
-
 def test_saved_plan_does_not_depend_on_the_keys_of_a_new_host(site: Site) -> None:
     """The machine that applies the plan may generate its own."""
     site.deploy("m1 w1")
@@ -297,13 +211,6 @@ def test_saved_plan_does_not_depend_on_the_keys_of_a_new_host(site: Site) -> Non
     second = site.plan("m1 w1 w2").host_plans["m1"].desired
     assert first != second
     assert manifest_input(first) == manifest_input(second)
-
-
-def test_other_commands_are_refused_until_the_migration_is_finished(old_site: Site) -> None:
-    with refused(Refusal.MESH_MIGRATION_PENDING):
-        require_finished(old_site.cluster("m1 w1"), old_site.facts)
-    old_site.deploy("m1 w1")
-    require_finished(old_site.cluster("m1 w1"), old_site.facts)
 
 
 def test_outdated_vault_cannot_renumber_a_manager(site: Site) -> None:
@@ -324,81 +231,11 @@ def test_reinstalled_machine_is_not_a_duplicate_of_itself(site: Site) -> None:
         check_duplicate_names(new_hosts, {**site.facts, "w1": bare_facts(addresses=(("eth0", "10.0.0.9"),))}, alive)
 
 
-def test_migration_is_pending_while_any_manager_is_behind(site: Site) -> None:
-    site.deploy("m1 m2 w1")
-    site.downgrade("m2")
-    assert site.plan("m1 m2 w1").moves_to_mesh
-
-
-@pytest.mark.parametrize("resumed", [False, True])
-def test_migration_is_refused_without_all_hosts(old_site: Site, resumed: bool) -> None:
-    if resumed:
-        old_site.deploy("m1 w1", old_ports_open=True)
-    secrets = Vault(old_site.state).load()
-    with pytest.raises(MultipleErrors) as caught:
-        old_site.plan("m1 w1", down=["w1"])
-    assert caught.value.problems == ("w1: timed out",)
-    with refused(Refusal.PARTIAL_MESH_MIGRATION):
-        old_site.plan("m1 w1", only="w1")
-    assert Vault(old_site.state).load() == secrets
-
-
-@pytest.mark.parametrize("roles", [["worker"], ["manager", "worker"]])
-def test_worker_cannot_trigger_the_migration(site: Site, roles: list[str]) -> None:
-    """It would stop Consul everywhere and open the old ports. The worker controls its own identity file."""
-    site.deploy("m1 m2 w1")
-    site.downgrade("w1")
-    files = site.facts["w1"].files
-    claim = json.dumps({**json.loads(files[IDENTITY_FILE].content or b""), "roles": roles}).encode()
-    site.facts["w1"] = replace(
-        site.facts["w1"], files={**files, IDENTITY_FILE: replace(files[IDENTITY_FILE], content=claim)}
-    )
-    assert read_identities(site.facts)["w1"].network == ""
-    plan = site.deploy("m1 m2 w1")
-    assert (plan.moves_to_mesh, plan.changed_hosts) == (False, ["w1"])
-    assert not site.accepts_old_addresses("w1")
-
-
-@pytest.mark.parametrize("old_ports_were_open", [False, True])
-@pytest.mark.parametrize("name", ["m1", "w1"])
-def test_rollback_refuses_to_cross_the_migration(old_site: Site, name: str, old_ports_were_open: bool) -> None:
-    if old_ports_were_open:
-        old_site.deploy("m1 w1", old_ports_open=True)
-    old_site.deploy("m1 w1")
-    with refused(Refusal.ROLLBACK_LEAVES_MESH, naming=name):
-        old_site.roll_back("m1 w1", name)
-
-
-def test_rollback_is_refused_during_an_interrupted_migration(old_site: Site) -> None:
-    """The previous generation has the mesh, but its Consul uses the old address, which the others have left."""
-    plan = old_site.plan("m1 w1", old_ports_open=True)
-    network_pass = network_only_plan(plan.host_plans["w1"], plan.facts["w1"])
-    assert network_pass is not None
-    old_site.install("w1", network_pass.desired, plan.addresses["w1"].mesh)
-    old_site.deploy("m1 w1", old_ports_open=True)
-    with refused(Refusal.ROLLBACK_LEAVES_MESH, naming="w1"):
-        old_site.roll_back("m1 w1", "w1")
-
-
 def test_rollback_refuses_to_drop_an_added_host(site: Site) -> None:
     site.deploy("m1 w1")
     site.deploy("m1 w1 w2")
     with refused(Refusal.ROLLBACK_CHANGES_PEERS, naming=("w1", "w2")):
         site.roll_back("m1 w1 w2", "w1")
-
-
-def test_migration_is_refused_without_the_services_file(old_site: Site) -> None:
-    old_site.published = Published(services={"web": make_spec("web")})
-    with refused(Refusal.PARTIAL_MESH_MIGRATION, naming="services.yml"):
-        old_site.plan("m1 w1")
-
-
-def test_migration_is_pending_for_a_mesh_without_routers(site: Site) -> None:
-    manifest = site.deploy("m1").host_plans["m1"].desired
-    identity = json.dumps({**json.loads(site.facts["m1"].files[IDENTITY_FILE].content or b""), "specs": 6})
-    files = tuple(text_file(f.path, identity) if f.path == IDENTITY_FILE else f for f in manifest.files)
-    site.install("m1", replace(manifest, files=files), "10.77.1.1")
-    assert site.plan("m1").moves_to_mesh
 
 
 def test_published_worker_cannot_force_a_link_test_with_its_consul_address(site: Site) -> None:
