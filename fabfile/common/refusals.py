@@ -43,6 +43,7 @@ class Refusal(Enum):
     NO_CAPACITY = auto()  # no worker has the memory or the architecture for an instance
 
     # Identity
+    CLUSTER_FORMAT = auto()
     OTHER_CLUSTER = auto()
     UNKNOWN_CLUSTER = auto()  # the state directory has no record of the running cluster
     CLUSTER_NAME_MISMATCH = auto()

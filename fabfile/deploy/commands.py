@@ -206,7 +206,7 @@ def rollback(
     """
     from ..ssh.fleet import Fleet
     from .data_risks import accept_risks, describe_accepted, host_rollback_risks
-    from .plan.observe import fetch_published_services, probe_hosts, refuse_if_locked
+    from .plan.observe import probe_hosts, refuse_if_locked
     from .plan.planner import plan_rollback
     from .progress_views import create_progress
     from .rollout.execute import refuse_unlisted_primary, roll_out
@@ -217,7 +217,7 @@ def rollback(
     with Fleet(cluster) as fleet:
         facts, errors = probe_hosts(fleet, selected, previous=True)
         refuse_if_locked(facts)
-        deploy_plan = plan_rollback(cluster, selected, facts, errors, fetch_published_services(fleet, facts))
+        deploy_plan = plan_rollback(cluster, selected, facts, errors)
         for host in selected:
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")

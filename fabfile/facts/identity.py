@@ -40,7 +40,6 @@ class HostIdentity:
         roles: The deployed roles, or None if the file does not list them.
         host: The name that the host was deployed under, or an empty string if the file does not record it.
         network: The range of the cluster network, or an empty string if the host has not finished joining it.
-        spec_format: The newest format of service specs that its agents support.
         timing: The name of its timing profile, or an empty string if an earlier release deployed it.
     """
 
@@ -51,7 +50,6 @@ class HostIdentity:
     roles: tuple[str, ...] | None = None
     host: str = ""
     network: str = ""
-    spec_format: int = 1
     timing: str = ""
 
     def had_role(self, role: Role) -> bool:
@@ -80,7 +78,6 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
             roles,
             name,
             network,
-            int(fields.get("specs", 1)),
             str(fields.get("timing", "")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError):

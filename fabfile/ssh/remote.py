@@ -20,6 +20,8 @@ from urllib.parse import parse_qsl
 from ..common.errors import HostError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.secrets import Secrets
+from ..facts.cluster_format import check_cluster_format
+from ..facts.paths import IDENTITY_FILE
 from .connect import CONNECT_TIMEOUT, Connector, close_hops, open_channel
 from .consul_http import HttpClient, open_relay, relay_argv
 from .errors import command_error, translate_ssh_error
@@ -37,6 +39,7 @@ from .sudo import as_root
 if TYPE_CHECKING:
     from paramiko import Channel, Transport
 
+_IDENTITY_LIMITS = CommandLimits(idle_timeout=30, total_timeout=30)
 _RECONNECT_BACKOFF = 3.0  # seconds after a failed connection attempt during which every use fails immediately
 
 
@@ -88,6 +91,7 @@ class Remote:
         self._open_lock = threading.RLock()
         self._connector = Connector(cluster, host)
         self._last_failure: tuple[float, HostError] | None = None
+        self.is_format_checked = False
         self.reconnect_count = 0  # how often a lost connection was reopened
 
     def use_secrets(self, secrets: Secrets | None) -> None:
@@ -179,6 +183,16 @@ class Remote:
         on_chunk: Callable[[bytes], None] | None,
     ) -> CommandResult:
         command, stdin = self._root_command(argv, stdin)
+        return self._execute(command, stdin, limit, on_line, on_chunk)
+
+    def _execute(
+        self,
+        command: str,
+        stdin: Iterable[bytes],
+        limit: CommandLimits,
+        on_line: Callable[[str], None] | None = None,
+        on_chunk: Callable[[bytes], None] | None = None,
+    ) -> CommandResult:
         try:
             return run_command(self._open_session(), command, stdin, limit, on_line, on_chunk)
         except HostError:
@@ -188,8 +202,19 @@ class Remote:
         except Exception as error:
             raise translate_ssh_error(self.host, error) from error
 
+    def _check_format(self) -> None:
+        """Read the host's identity file, unless it has passed before. Raises like `check_cluster_format`."""
+        if self.is_format_checked:
+            return
+        result = self._execute(f"cat {IDENTITY_FILE}", (), _IDENTITY_LIMITS)  # every user can read it
+        if result.connection_lost:
+            raise command_error(self.host, result)
+        check_cluster_format(self.host, result.stdout)
+        self.is_format_checked = True
+
     def _root_command(self, argv: Iterable[str], stdin: Iterable[bytes]) -> tuple[str, Iterable[bytes]]:
         """Return the command line and stdin that run `argv` as root."""
+        self._check_format()  # here, because every command and every request to Consul passes through
         if self.connection.user != "root":
             argv, stdin = as_root(argv, stdin)
         return quote_for_login_shell("exec " + shlex.join(argv)), stdin

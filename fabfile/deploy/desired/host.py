@@ -14,6 +14,7 @@ from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
 from ...config.model.service import Services
 from ...facts.addresses import HostAddress
+from ...facts.cluster_format import CLUSTER_FORMAT
 from ...facts.identity import derive_node_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.model import UnmanagedChain
@@ -27,7 +28,6 @@ from ...facts.paths import (
     router_units,
 )
 from ...network.peers import Vantage, list_peers, render_peers
-from ..plan.compatibility import SPEC_FORMAT
 from . import agents
 from .agents import alerts_manifest, records_manifest
 from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
@@ -156,7 +156,7 @@ def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
         "roles": host.roles,
         "security": level,
         "secrets": context.secrets.serial,
-        "specs": SPEC_FORMAT,
+        "format": CLUSTER_FORMAT,
         "timing": context.timing.name,
         "network": context.network,
     }

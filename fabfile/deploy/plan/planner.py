@@ -21,7 +21,7 @@ from ...config.model.cluster import Cluster, Host
 from ...config.model.image import ImagePlan
 from ...config.model.network import host_address
 from ...config.model.secrets import Secrets
-from ...config.model.service import Published, Services, desired_routes
+from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services.keys.certificates import find_expiring_certificates
 from ...config.services.warnings import find_reported_volume_warnings, find_service_warnings, find_volume_owner_warnings
@@ -53,7 +53,6 @@ from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_ve
 from ..uploads.sources import plan_source_uploads
 from . import checks
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
-from .compatibility import check_agent_compatibility, check_balancers, supported_spec_format
 from .diff import HostPlan, diff_host
 from .dns import check_public_addresses, diff_records
 from .hosts import desired_hosts, diff_hosts
@@ -222,15 +221,7 @@ def plan_deploy(
     nodes = {h.name: secrets.mesh[h.name] for h in selected}
     network_checks.check_peers_known({name: facts[name] for name in identities if name not in nodes}, nodes)
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
-    if changes := diff_services(published, services):
-        unselected = [h for h in cluster.hosts if h.name in identities.keys() - {other.name for other in selected}]
-        formats = {h.name: _spec_format(facts[h.name]) for h in unselected}
-        specs, hint = {s.name: s.spec() for s in services}, "upgrade the agents first: inv deploy --hosts all"
-        check_agent_compatibility(
-            specs, {h.name: formats[h.name] for h in unselected if h.has_role("manager") or h.has_role("worker")}, hint
-        )
-        known = {h.name: formats[h.name] for h in unselected if h.has_role("loadbalancer")}
-        check_balancers(specs, desired_routes(services).routes, known, hint)
+    changes = diff_services(published, services)
     source_uploads = plan_source_uploads(services, selected, facts, published, report)
     if level is None:
         for line in (
@@ -341,11 +332,6 @@ def _desired_rollouts(services: Services, published: Published | None) -> dict[s
     return {s.name: records[s.name] for s in services if s.name in records and records[s.name].revision == s.spec().revision}
 
 
-def _spec_format(fact: Facts) -> int:
-    file = fact.files.get(paths.IDENTITY_FILE)
-    return supported_spec_format(file.content if file else None)
-
-
 def _check_identity(
     cluster: Cluster, facts: Mapping[str, Facts], adopt: bool = False
 ) -> tuple[Mapping[str, identity.HostIdentity], str | None]:
@@ -397,13 +383,11 @@ def plan_rollback(
     selected: Collection[Host],
     facts: Mapping[str, Facts],
     errors: tuple[HostError, ...],
-    published: Published | None = None,
 ) -> DeployPlan:
     """Plan a return to the previous generation on the hosts that have one. Its files are in each host's blob store.
 
     Args:
         errors: The errors of the unreachable hosts.
-        published: The services that are published in Consul.
     """
     identities, _ = _check_identity(cluster, facts)
     plans = {}
@@ -419,10 +403,6 @@ def plan_rollback(
                 checks.check_rollback_consul_version(
                     host.name, previous, [facts[h.name] for h in running_managers(cluster, facts)]
                 )
-            hint = "the previous generation contains those agents; change hosts.yml and deploy instead"
-            check_agent_compatibility(
-                (published or Published()).services, {host.name: supported_spec_format(previous_identity)}, hint
-            )
             plans[host.name] = diff_host(
                 host.name, with_current_service_files(previous, facts[host.name].manifest), facts[host.name]
             )

@@ -172,7 +172,11 @@ class Lab:
 
     def deploy_from(self, checkout: Path) -> str:
         """Deploy with the toolkit in `checkout`, which must succeed. Returns stdout and stderr."""
-        argv = self.argv("deploy", "--yes", checkout=checkout)
+        return self.inv_from(checkout, "deploy", "--yes")
+
+    def inv_from(self, checkout: Path, *arguments: str) -> str:
+        """Run a command like `inv_ok`, with the toolkit in `checkout`."""
+        argv = self.argv(*arguments, checkout=checkout)
         result = subprocess.run(argv, cwd=checkout, env=self.env(), text=True, capture_output=True, timeout=400, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout + result.stderr

@@ -219,4 +219,6 @@ def make_remote(server: Sshd, directory: Path) -> Remote:
     ssh = SshDefaults(directory / "known_hosts", None, use_config=False)
     host = Host("m1", "127.0.0.1", ("manager",), port=server.port, user="root", key=client_key(directory))
     cluster = Cluster("c", (host,), directory / "hosts.yml", directory, "c", ssh=ssh)
-    return Remote(cluster, host)
+    remote = Remote(cluster, host)
+    remote.is_format_checked = True  # so that the server sees only the commands of the test
+    return remote

@@ -9,7 +9,6 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.deploy.desired.consul import FULL_SECURITY_LEVEL, SECURITY_LEVELS
-from fabfile.deploy.plan.compatibility import SPEC_FORMAT
 from fabfile.facts.identity import (
     HostIdentity,
     check_host_names,
@@ -35,7 +34,7 @@ def with_identity(content: bytes | None) -> Facts:
 
 def test_identity_written_by_deploy_is_read_back() -> None:
     assert read_identities({"m1": facts_for(desired_manifest("m1")), "new": bare_facts()}) == {
-        "m1": HostIdentity("prod", "0123456789abcdef", 3, 1, ("manager",), "m1", "10.77.0.0/16", SPEC_FORMAT, "lan")
+        "m1": HostIdentity("prod", "0123456789abcdef", 3, 1, ("manager",), "m1", "10.77.0.0/16", "lan")
     }
 
 

@@ -93,7 +93,7 @@ class Site:
 
     def roll_back(self, hosts: str, name: str) -> DeployPlan:
         cluster = self.cluster(hosts)
-        return plan_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()}, (), Published())
+        return plan_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()}, ())
 
     def peers(self, name: str) -> Mapping[str, Peer]:
         return deployed_peers(self.facts[name]) or {}

@@ -29,11 +29,9 @@ def cluster(tmp_path: Path) -> Cluster:
     return initialized
 
 
-def roll_back(
-    cluster: Cluster, name: str, current: Manifest, before: Manifest, published: Any = None, **overrides: Any
-) -> None:
+def roll_back(cluster: Cluster, name: str, current: Manifest, before: Manifest, **overrides: Any) -> None:
     facts = {name: facts_for(current, previous=before, addresses=(("eth0", ADDRESSES[name].bind),), **overrides)}
-    assert plan_rollback(cluster, [cluster.host(name)], facts, (), published).has_changes
+    assert plan_rollback(cluster, [cluster.host(name)], facts, ()).has_changes
 
 
 def without_worker(cluster: Cluster) -> Cluster:

@@ -1,0 +1,46 @@
+"""Refuse hosts that an incompatible version of Nexus Ops deployed.
+
+One number stands for everything that a cluster stores: Consul's keys and values, and the files on its hosts. It is in
+each host's identity file, so it can be read while Consul is down.
+"""
+
+from __future__ import annotations
+
+import json
+
+from ..common.errors import HostError, RefusedError
+from ..common.refusals import Refusal
+from ..config.model.cluster import Host
+
+# Increase it when existing clusters would be misread. Identity files without a number have format 0.
+CLUSTER_FORMAT = 1
+_CARRY_OVER_STEPS = """carry the data over (docs/guides/carry-over.md)
+with the version that deployed the cluster:
+  1. inv volume.backup NAME FILE, for each volume
+  2. inv secrets.export FILE
+  3. inv destroy, which retains the volumes
+then with this version:
+  4. inv secrets.import FILE
+  5. inv deploy
+  6. inv volume.restore NAME FILE, if a volume is missing"""
+
+
+def check_cluster_format(host: Host, identity: bytes) -> None:
+    """Check the content of a host's identity file. An empty or corrupt one passes, because a deploy writes it again.
+
+    Raises:
+        RefusedError: A manager has another format.
+        HostError: Another host has. A single worker must not be able to block the commands for the whole cluster.
+    """
+    try:
+        fields = json.loads(identity)
+        found = int(fields.get("format", 0)) if "id" in fields else CLUSTER_FORMAT
+    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
+        return
+    if found == CLUSTER_FORMAT:
+        return
+    age, hint = ("an older", _CARRY_OVER_STEPS) if found < CLUSTER_FORMAT else ("a newer", "upgrade Nexus Ops")
+    reason = f"deployed by {age} version of Nexus Ops (format {found}, not {CLUSTER_FORMAT})"
+    if host.has_role("manager"):
+        raise RefusedError(Refusal.CLUSTER_FORMAT, f"{host.name}: {reason}", hint)
+    raise HostError(host.name, reason, hint)
