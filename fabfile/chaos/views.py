@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from nexus_agents.protocol.codec import to_data
+
 from ..common.paths import validate_output_path
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
@@ -110,7 +112,7 @@ def show_record(record: DrillRecord, history: Sequence[DrillRecord], page: Path 
 
 def record_json(record: DrillRecord, page: Path | None) -> dict[str, Any]:
     """Return the record for `--json`, without the individual requests, which are only in its file."""
-    values = {key: value for key, value in record.to_json().items() if key != "samples"}
+    values = {key: value for key, value in to_data(record).items() if key != "samples"}
     return {**values, "report": str(page) if page else None}
 
 

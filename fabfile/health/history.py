@@ -14,7 +14,7 @@ A `Trace` combines both. Drills, gamedays and `inv verify --history` all check t
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from itertools import combinations, pairwise
 from typing import Any
 
@@ -285,11 +285,6 @@ class Trace:
     missing: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     clock_error: float = CLOCK_TOLERANCE
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the form that drill records and trace files store."""
-        values = asdict(self)
-        return {"acts": values.pop("actions"), "beliefs": values.pop("terms"), **values}
 
     @property
     def elections(self) -> tuple[PrimaryAction, ...]:

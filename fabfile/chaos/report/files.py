@@ -6,17 +6,16 @@ JSON is written first, because the report can be regenerated from it.
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from nexus_agents.protocol.codec import encode, try_decode
+
 from ...common.atomic_write import write_atomically
-from ...common.errors import InputError
 from ...common.formatting import format_file_timestamp
 from ..verdict.record import DrillRecord
-from ..verdict.record_schema import parse_record
 from ..verdict.soak import merge_record_traces
 from .html import render_report
 
@@ -34,7 +33,7 @@ def save_record(directory: Path, record: DrillRecord) -> Path:
     _ensure_directory(directory)
     path = _record_path(directory, record)
     history = [r for _, r in load_records(directory, record.drill, COMPARED_RUNS + 1)]
-    write_atomically(path, (json.dumps(record.to_json(), allow_nan=False) + "\n").encode())
+    write_atomically(path, encode(record) + b"\n")
     return _write_page(path.with_suffix(".html"), [record], history)
 
 
@@ -76,7 +75,7 @@ def save_gameday(directory: Path, records: Sequence[DrillRecord]) -> Path:
     drills = sorted({r.drill for r in records})
     history = [r for drill in drills for _, r in load_records(directory, drill, COMPARED_RUNS + len(records))]
     page = directory / f"{format_file_timestamp(began)}-gameday.html"
-    write_atomically(page.with_suffix(".trace"), (json.dumps(merge_record_traces(records).to_json()) + "\n").encode())
+    write_atomically(page.with_suffix(".trace"), encode(merge_record_traces(records)) + b"\n")
     return _write_page(page, records, history)
 
 
@@ -121,8 +120,8 @@ def _list_files(directory: Path, suffix: str) -> Iterator[Path]:
 
 def _read_record_file(path: Path) -> DrillRecord | None:
     try:
-        return parse_record(json.loads(path.read_bytes()))
-    except (OSError, ValueError, RecursionError, InputError):
+        return try_decode(DrillRecord, path.read_bytes())
+    except OSError:
         return None
 
 

@@ -10,8 +10,10 @@ The field names are the JSON keys, so renaming a field makes existing records un
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, fields
-from typing import Any, Literal, NamedTuple, TypeAlias, get_args
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple, TypeAlias, get_args
+
+from nexus_agents.protocol.codec import TIMESTAMP, from_data, wire
 
 from ...config.model.service import Objective
 from ...health.history import Trace
@@ -19,7 +21,6 @@ from ..limits import DrillGuarantee, Verdict
 
 EventKind: TypeAlias = Literal["phase", "fault", "detected", "recovered", "healed", "primary", "event", "abort", "note"]
 VERDICTS: tuple[Verdict, ...] = get_args(Verdict)
-EVENT_KINDS: tuple[EventKind, ...] = get_args(EventKind)
 
 
 class Sample(NamedTuple):
@@ -28,6 +29,11 @@ class Sample(NamedTuple):
     at_s: float
     ms: float
     ok: bool
+
+
+def _parse_samples(rows: object) -> tuple[Sample, ...]:
+    """Build samples from `[at_s, ms, ok]` rows, which keep thousands of requests compact. Raises ProtocolError."""
+    return tuple(Sample(*row) for row in from_data(tuple[tuple[float, float, bool], ...], rows))
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +90,12 @@ class DrillRecord:
         reopened: The number of SSH connections that were lost and reopened.
         cut_off: A lost connection aborted the drill, not the operator or the cluster.
         objective: The service-level objective of the service that received the load.
-        promise_key: The key of `promise` in the guarantee table. Empty in records from release 0.2.0.
+        promise_key: The key of `promise` in the guarantee table.
     """
 
     drill: str
     verdict: Verdict
-    began: float
+    began: float = field(metadata=TIMESTAMP)
     target: str = ""
     hosts: tuple[str, ...] = ()
     cluster: str = ""
@@ -105,7 +111,7 @@ class DrillRecord:
     primaries: tuple[PrimaryChange, ...] = ()
     two_primaries: tuple[str, ...] | None = None
     timeline: tuple[TimelineEvent, ...] = ()
-    samples: tuple[Sample, ...] = ()
+    samples: tuple[Sample, ...] = field(default=(), metadata=wire(clean=_parse_samples))
     forced: str | None = None
     version: str = ""
     since_undo: bool = False
@@ -148,22 +154,6 @@ class DrillRecord:
         times = [m.at_s for m in self.timeline] + [s.at_s for s in self.samples] + [p.at_s for p in self.primaries]
         marks = (self.fault_at_s, self.healed_at_s, self.detected_at_s, self.recovered_at_s)
         return max([0.0, *times, *(t for t in marks if t is not None)])
-
-    def to_json(self) -> dict[str, Any]:
-        """Convert the record to JSON values. A sample becomes `[at_s, ms, 1 if it succeeded else 0]`."""
-        values = {f.name: getattr(self, f.name) for f in fields(self) if f.name != "samples"}
-        return {
-            **{key: _to_json_value(value) for key, value in values.items()},
-            "samples": [[s.at_s, s.ms, int(s.ok)] for s in self.samples],
-        }
-
-
-def _to_json_value(value: Any) -> Any:
-    if isinstance(value, tuple):
-        return [_to_json_value(v) for v in value]
-    if isinstance(value, Trace):
-        return value.to_json()
-    return asdict(value) if hasattr(value, "__dataclass_fields__") else value
 
 
 def summarize_requests(samples: Sequence[Sample | Sequence[float]], slow_ms: float) -> RequestStats:

@@ -14,7 +14,6 @@ from statistics import median
 from typing import Any, Literal, TypeAlias
 
 from ...common.formatting import format_seconds, pluralize
-from .legacy_guarantees import legacy_key
 from .record import DrillRecord
 
 ScoreState: TypeAlias = Literal["failed", "never", "stale", "proven"]  # worst first
@@ -132,8 +131,7 @@ def _score_fault(drill: str, records: Sequence[DrillRecord], keys: Sequence[str]
 
 def _matching_guarantee(record: DrillRecord, keys: Sequence[str]) -> str:
     """Return the key of the guarantee that the drill ran under, or an empty string if it is not in `keys`."""
-    key = record.promise_key or legacy_key(record.promise.text, keys)
-    return key if key in keys else ""
+    return record.promise_key if record.promise_key in keys else ""
 
 
 def _trend(times: Sequence[float], error_s: float) -> tuple[float | None, float | None]:

@@ -122,8 +122,8 @@ def test_drill_record_contains_the_leadership_trace(services_lab: Lab) -> None:
     record = json.loads(result.stdout)
     assert record["verdict"] == "PASS", record["why"]
     epochs = [p["epoch"] for p in record["primaries"]]
-    assert {action["epoch"] for action in record["trace"]["acts"]} >= set(epochs)
-    assert {term["epoch"] for term in record["trace"]["beliefs"]} >= set(epochs)
+    assert {action["epoch"] for action in record["trace"]["actions"]} >= set(epochs)
+    assert {term["epoch"] for term in record["trace"]["terms"]} >= set(epochs)
     assert (record["trace"]["missing"], record["two_primaries"]) == ([], [])
 
 

@@ -55,18 +55,6 @@ def test_pass_for_other_guarantee_does_not_clear_failure() -> None:
     assert score_of(make_run(1), make_run(3, "FAIL", None, "kill-removed")).state == "proven"
 
 
-def test_failure_recorded_by_release_0_2_0_still_counts() -> None:
-    """Those records have no guarantee key. The text below is that release's output: do not reword it."""
-    text = "no failed request through the balancer; replicas elsewhere in 30 s"
-    old = DrillRecord("stop-host", "FAIL", NOW - DAY, promise=DrillGuarantee(f"{text} (tightened: recover_s 9)"))
-
-    def state(later_key: str) -> str:
-        later = DrillRecord("stop-host", "PASS", NOW, promise_key=later_key)
-        return compute_score([old, later], {"stop-host": ("stop-host", "stop-host-other")}, NOW).faults[0].state
-
-    assert (state("stop-host-other"), state("stop-host")) == ("failed", "proven")
-
-
 def test_trend_requires_six_runs_and_significant_change() -> None:
     """The last three runs are compared with all earlier ones."""
     slow = [make_run(9 - n, recovered=seconds) for n, seconds in enumerate((1.0, 1.2, 1.1, 2.5, 2.0, 2.25))]
