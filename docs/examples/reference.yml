@@ -105,7 +105,7 @@ admin_from: [203.0.113.0/24, 2001:db8::/48]
 
 # Stricter limits for drills than the built-in guarantees, whose names are in nexus chaos.list --json: the seconds from
 # the fault or its undo until recovery (recover_s) or detection (detect_s), and the number of failed requests.
-promises:
+guarantees:
   kill-service: {recover_s: 5, failed_requests: 10}
 
 # Default SSH settings for all hosts. Omit settings that ~/.ssh/config already provides.

@@ -269,7 +269,7 @@ def restore_volume(
     if json:
         print_json(restore_drill.result_json(plan, result, record))
     else:
-        print(f"{record.verdict}  {record.why}")
+        print(f"{record.verdict}  {record.message}")
     views.write_junit(junit, [record])
     if code := views.drill_exit_code([record]):
         print_message("hint: see docs/guides/test-restores.md")

@@ -34,9 +34,9 @@ def preview_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], json: bool
             plan = operations.prepare_drill(fleet, scheduled.fault, request).plan
             rows.append((scheduled.title, _describe_impact(plan), plan.expectation.guarantee.text))
         except (InputError, RefusedError, HostError) as error:
-            rows.append((scheduled.title, "left out", error.message))
+            rows.append((scheduled.title, "skipped", error.message))
     if json:
-        print_json([{"drill": drill, "target": target, "promise": promise} for drill, target, promise in rows])
+        print_json([{"drill": drill, "target": target, "guarantee": guarantee} for drill, target, guarantee in rows])
     else:
         print_table(("drill", "target", "guarantee"), rows)
 
@@ -66,7 +66,7 @@ def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) ->
             record = _run_scheduled(fleet, scheduled, load)
         records.append(record)
         stop_reason = stop_reason or _stop_reason(fleet, record)
-        print_message(f"{record.verdict}: {record.why}")
+        print_message(f"{record.verdict}: {record.message}")
     return records, files.save_gameday(operations.records_directory(fleet.cluster), records)
 
 
@@ -99,7 +99,7 @@ def _stop_reason(fleet: Fleet, record: DrillRecord) -> str:
     """Return why no further drill may start, or an empty string to continue."""
     from .runner.preflight import wait_until_settled
 
-    if record.verdict == "ABORTED" and not record.cut_off:
+    if record.verdict == "ABORTED" and not record.connection_lost:
         return f"the earlier drill {record.drill} was aborted"
     if record.verdict == "SKIPPED":
         return ""
@@ -111,13 +111,13 @@ def _stop_reason(fleet: Fleet, record: DrillRecord) -> str:
 
 
 def _not_run_record(
-    fleet: Fleet, scheduled: ScheduledDrill, reason: str, verdict: Verdict = "SKIPPED", reopened: int = 0
+    fleet: Fleet, scheduled: ScheduledDrill, reason: str, verdict: Verdict = "SKIPPED", reconnects: int = 0
 ) -> DrillRecord:
     from .verdict.record import DrillRecord
 
     sentence, cluster = " ".join(reason.split()), fleet.cluster.name
     return DrillRecord(
-        scheduled.fault, verdict, time.time(), scheduled.target, cluster=cluster, why=sentence, reopened=reopened
+        scheduled.fault, verdict, time.time(), scheduled.target, cluster=cluster, message=sentence, reconnects=reconnects
     )
 
 
@@ -133,7 +133,7 @@ def show_gameday(records: Sequence[DrillRecord], page: Path, json: bool) -> None
     create_console().print(render_runs_table(records))
     for record in records:
         if record.verdict in ("FAIL", "UNKNOWN", "ABORTED"):
-            print(f"{record.verdict} {record.drill}: {record.why}")
+            print(f"{record.verdict} {record.drill}: {record.message}")
     if len(soak.times) < len(records):  # some drill was run more than once
         print()
         print_table(RECOVERY_COLUMNS, [row.cells for row in soak.times])

@@ -8,9 +8,9 @@ from typing import Literal, TypeAlias
 from nexus_agents.protocol.timing import TimingProfile
 
 Verdict: TypeAlias = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
-# How a measurement compares to its limit. `kept`: met; `close`: met within the error bar; `broken`: exceeded; `never`: the
-# event was not observed; `free`: there is no limit; `void`: not evaluated, because the drill has no verdict.
-LimitResult: TypeAlias = Literal["kept", "close", "broken", "never", "free", "void"]
+# How a measurement compares to its limit. `close`: met within the error bar; `never`: the event was not observed;
+# `unevaluated`: the drill has no verdict.
+LimitResult: TypeAlias = Literal["met", "close", "violated", "never", "unlimited", "unevaluated"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,13 +37,13 @@ def guarantee_for(key: str, guarantee: DrillGuarantee, timing: TimingProfile) ->
 def compare_to_limit(measured: float | None, limit: float | None, error_s: float) -> LimitResult:
     """Compare a time with its limit, in seconds.
 
-    Returns `free` if there is no limit, `never` if nothing was measured, and `close` if the time exceeds the limit by
-    no more than `error_s`. Otherwise returns `kept` or `broken`.
+    Returns `unlimited` if there is no limit, `never` if nothing was measured, and `close` if the time exceeds the limit by
+    no more than `error_s`. Otherwise returns `met` or `violated`.
     """
     if limit is None:
-        return "free"
+        return "unlimited"
     if measured is None:
         return "never"
     if measured <= limit:
-        return "kept"
-    return "broken" if measured - error_s > limit else "close"
+        return "met"
+    return "violated" if measured - error_s > limit else "close"

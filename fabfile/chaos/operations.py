@@ -62,7 +62,7 @@ def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) ->
     timing = timing or choose_profile(cluster, None, ())
     table = {key: guarantee_for(key, guarantee, timing) for key, guarantee in GUARANTEES.items()}
     try:
-        return tighten_guarantees(table, cluster.promises)
+        return tighten_guarantees(table, cluster.guarantees)
     except InputError as error:
         raise InputError([f"{cluster.source.name}: {problem}" for problem in error.problems], error.hint or "") from None
 

@@ -174,20 +174,20 @@ def verdict_of(result: DrillResult) -> Verdict:
 def to_record(plan: RestoreDrill, result: DrillResult, cluster: str) -> DrillRecord:
     """Return the result in the form of the other drills, for the exit code and JUnit."""
     if result.failure:
-        why = f"{plan.volume} on {plan.host}: {describe_failure(result.failure)}"
+        message = f"{plan.volume} on {plan.host}: {describe_failure(result.failure)}"
     else:
         age = format_duration(_data_age(plan, result))
-        why = f"{plan.volume} was restored on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
+        message = f"{plan.volume} was restored on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
     return DrillRecord(
         drill=NAME,
         verdict=verdict_of(result),
-        began=result.at,
+        started_at=result.at,
         target=plan.volume,
         hosts=(plan.host,),
         cluster=cluster,
-        why=why,
+        message=message,
         recovered_s=None if result.failure else result.duration,
-        timeline=(TimelineEvent(result.duration, "note", why),),
+        timeline=(TimelineEvent(result.duration, "note", message),),
     )
 
 
@@ -196,9 +196,9 @@ def result_json(plan: RestoreDrill, result: DrillResult, record: DrillRecord) ->
     return {
         **plan.json(),
         "verdict": record.verdict,
-        "why": record.why,
+        "message": record.message,
         "reason": result.failure.reason.value if result.failure else None,
-        "began": result.at,
+        "started_at": result.at,
         "duration_s": result.duration,
         "data_age_s": _data_age(plan, result),
     }

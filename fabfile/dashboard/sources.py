@@ -104,20 +104,16 @@ def read_audit_records(fleet: Fleet) -> tuple[AuditRecord, ...] | None:
     return tuple({record.id: record for record in (*stored, *PendingRecords(fleet.cluster.state).all())}.values())
 
 
-def _has_passed_since(directory: Path, drill: str, at: float) -> bool:
-    return any(record.verdict == "PASS" and record.began > at for _, record in files.load_records(directory, drill))
-
-
 def load_recent_drills(directory: Path) -> tuple[DrillSummary, ...]:
     """Return summaries of the most recent drills in `directory`."""
     return tuple(
         DrillSummary(
             record.drill,
             record.verdict,
-            record.began,
+            record.started_at,
             record.target,
             record.recovered_s,
-            record.promise.recover_s,
+            record.guarantee.recover_s,
             record.requests.failed,
             page.name if (page := path.with_suffix(".html")).exists() else "",
         )

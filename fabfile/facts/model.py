@@ -37,7 +37,7 @@ class LeftoverFault:
 
     Attributes:
         fault: The fault's name, or `-` if its directory does not record one.
-        state: `armed`, `injected`, `lost` (its undo timer is gone), `half` (interrupted during `arm`) or `orphan`
+        state: `armed`, `injected`, `lost` (its undo timer is gone), `partial` (interrupted during `arm`) or `orphan`
             (a table or unit without a directory).
         seconds: The time until the automatic undo. It is negative if the undo is overdue.
     """
@@ -62,7 +62,7 @@ class LeftoverFault:
         """The status of the automatic undo, for display."""
         if self.state == "orphan":
             return "its directory was missing"
-        if self.state == "half":
+        if self.state == "partial":
             return "it was interrupted before it was armed"
         if self.state == "lost":
             return "its automatic undo was lost: the host rebooted or the timer was stopped"

@@ -600,7 +600,7 @@ def test_bad_release_fault_is_skipped_when_destroying_cluster(shell: str, root: 
     fault = state_dir(root) / "faults/a1"
     fault.mkdir(parents=True)
     (fault / "fault.sh").write_text("")
-    (fault / "what").write_text("fault bad-release\nwords web\nend\n")
+    (fault / "record").write_text("fault bad-release\narguments web\nend\n")
     log = install_fakes(root, sh="echo failed Consul is unreachable on this host; exit 3")
     assert run(shell, root, "undo").failed.endswith("nothing was changed: Consul is unreachable on this host")
     assert run(shell, root, "clean", "keep").failed.endswith("nothing was changed: Consul is unreachable on this host")

@@ -84,8 +84,8 @@ def test_arm_stores_record_and_script_and_starts_timer(host: FaultyHost) -> None
     assert host.arm("kill-service", "web", ttl=90).lines == ("armed",)
     assert host.fault_dir.stat().st_mode & 0o777 == 0o700
     assert (host.fault_dir / "fault.sh").read_bytes() == host.script.read_bytes()
-    record = dict(line.split(" ", 1) for line in (host.fault_dir / "what").read_text().splitlines() if " " in line)
-    assert (record["fault"], record["words"], record["ttl"]) == ("kill-service", "web", "90")
+    record = dict(line.split(" ", 1) for line in (host.fault_dir / "record").read_text().splitlines() if " " in line)
+    assert (record["fault"], record["arguments"], record["ttl"]) == ("kill-service", "web", "90")
     timer = next(line for line in host.log if line.startswith("systemd-run"))
     assert "--on-active=90 --timer-property=AccuracySec=100ms --property=Restart=on-failure" in timer
     assert timer.endswith(f"/bin/sh {host.fault_dir}/fault.sh {host.root} revert {host.id} --timer")
@@ -288,7 +288,7 @@ def test_list_shows_armed_injected_partial_and_orphaned_faults(host: FaultyHost)
     assert {(x.id, x.fault, x.state) for x in leftovers} == {
         (host.id, "kill-service", "armed"),
         (other, "burn-cpu", "injected"),
-        ("c3", "-", "half"),
+        ("c3", "-", "partial"),
         ("d4", "-", "orphan"),
     }
     seconds = {x.id: x.seconds for x in leftovers}
@@ -330,7 +330,7 @@ def fault_locked(host: FaultyHost) -> Iterator[None]:
 
 def update_record(host: FaultyHost, **values: object) -> None:
     """Set these keys in the fault's `what` file."""
-    record = host.fault_dir / "what"
+    record = host.fault_dir / "record"
     current = dict(line.partition(" ")[::2] for line in record.read_text().splitlines())
     record.write_text("".join(f"{key} {value}".strip() + "\n" for key, value in {**current, **values}.items()))
 

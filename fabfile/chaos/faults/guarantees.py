@@ -88,7 +88,7 @@ def tighten_guarantees(
     for key, limits in overrides.items():
         if key not in table:
             suggestion = did_you_mean(key, table) or "inv chaos.list"
-            errors.append(f"promises.{quote_value(key)}: unknown guarantee; {suggestion}")
+            errors.append(f"guarantees.{quote_value(key)}: unknown guarantee; {suggestion}")
             continue
         errors += [error for name, value in limits.items() if (error := _validate_override(table[key], key, name, value))]
         if not errors:
@@ -99,7 +99,7 @@ def tighten_guarantees(
 
 
 def _validate_override(guarantee: DrillGuarantee, key: str, name: str, value: float | None) -> str | None:
-    path = f"promises.{key}.{quote_value(name)}"
+    path = f"guarantees.{key}.{quote_value(name)}"
     if name not in _LIMIT_FIELDS:
         return f"{path}: unknown key; {did_you_mean(name, _LIMIT_FIELDS) or 'valid keys: ' + ', '.join(_LIMIT_FIELDS)}"
     built_in: float | None = getattr(guarantee, name)

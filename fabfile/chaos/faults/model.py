@@ -232,7 +232,7 @@ class Fault:
     gameday_runs: tuple[GamedayRun, ...] = (GamedayRun(),)
 
     def guarantee_key(self, case: SpecialCase | None = None) -> str:
-        """Return the key in the guarantee table, which is also the key under `promises:` in hosts.yml."""
+        """Return the key in the guarantee table, which is also the key under `guarantees:` in hosts.yml."""
         return f"{self.name}-{case.name}" if case else self.name
 
 

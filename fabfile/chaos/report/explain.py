@@ -21,18 +21,18 @@ _MAX_WIDTH = 100
 def fault_json(fault: Fault, table: Mapping[str, DrillGuarantee]) -> dict[str, Any]:
     """Return a fault and its guarantees for `chaos.list --json`."""
     arguments = [
-        {"name": a.name, "default": a.default, "meaning": a.description, "due": a.expected} for a in fault.arguments
+        {"name": a.name, "default": a.default, "description": a.description, "expected": a.expected} for a in fault.arguments
     ]
     return {
         "name": fault.name,
-        "does": fault.description,
+        "description": fault.description,
         "measures": fault.measures,
         "targets": list(fault.target_kinds),
         "default": fault.default_target,
         "ttl_s": fault.ttl,
-        "needs": list(fault.capabilities),
+        "capabilities": list(fault.capabilities),
         "arguments": arguments,
-        "promises": {key: asdict(table[key]) for key in _guarantee_titles(fault)},
+        "guarantees": {key: asdict(table[key]) for key in _guarantee_titles(fault)},
     }
 
 

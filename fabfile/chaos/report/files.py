@@ -6,12 +6,13 @@ JSON is written first, because the report can be regenerated from it.
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from nexus_agents.protocol.codec import encode, try_decode
+from nexus_agents.protocol.codec import encode, to_data, try_decode
 
 from ...common.atomic_write import write_atomically
 from ...common.formatting import format_file_timestamp
@@ -33,7 +34,7 @@ def save_record(directory: Path, record: DrillRecord) -> Path:
     _ensure_directory(directory)
     path = _record_path(directory, record)
     history = [r for _, r in load_records(directory, record.drill, COMPARED_RUNS + 1)]
-    write_atomically(path, encode(record) + b"\n")
+    write_atomically(path, (json.dumps(to_data(record), allow_nan=False) + "\n").encode())
     return _write_page(path.with_suffix(".html"), [record], history)
 
 
@@ -54,7 +55,7 @@ def load_records(directory: Path, drill: str | None = None, limit: int | None = 
             runs.append((path, record))
         if len(runs) == limit:
             break
-    return sorted(runs, key=lambda pair: pair[1].began)
+    return sorted(runs, key=lambda pair: pair[1].started_at)
 
 
 def newest_page(directory: Path, page: Path) -> Path:
@@ -71,10 +72,10 @@ def save_gameday(directory: Path, records: Sequence[DrillRecord]) -> Path:
     records are saved by `save_record`.
     """
     _ensure_directory(directory)
-    began = records[0].began if records else time.time()
+    started_at = records[0].started_at if records else time.time()
     drills = sorted({r.drill for r in records})
     history = [r for drill in drills for _, r in load_records(directory, drill, COMPARED_RUNS + len(records))]
-    page = directory / f"{format_file_timestamp(began)}-gameday.html"
+    page = directory / f"{format_file_timestamp(started_at)}-gameday.html"
     write_atomically(page.with_suffix(".trace"), encode(merge_record_traces(records)) + b"\n")
     return _write_page(page, records, history)
 
@@ -105,9 +106,11 @@ def _record_path(directory: Path, record: DrillRecord) -> Path:
     number = 1
     while True:
         counter = "" if number == 1 else f".{number}"
-        path = directory / f"{format_file_timestamp(record.began)}{counter}-{_slug(record.drill)}.json"
+        path = directory / f"{format_file_timestamp(record.started_at)}{counter}-{_slug(record.drill)}.json"
         existing = _read_record_file(path) if path.exists() else None
-        if not path.exists() or (existing is not None and (existing.drill, existing.began) == (record.drill, record.began)):
+        if not path.exists() or (
+            existing is not None and (existing.drill, existing.started_at) == (record.drill, record.started_at)
+        ):
             return path
         number += 1
 

@@ -21,7 +21,7 @@ def render_junit(records: Sequence[DrillRecord]) -> str:
     """Render one test suite with a test case per record, replacing characters that XML forbids."""
     suite = Xml.Element("testsuite", {"name": "nexus-ops drills", **_counts(records)})
     if records:
-        suite.set("timestamp", _format_timestamp(min(r.began for r in records)))
+        suite.set("timestamp", _format_timestamp(min(r.started_at for r in records)))
     suite.extend(_test_case(record) for record in records)
     root = Xml.Element("testsuites", {"name": "nexus-ops drills", **_counts(records)})
     root.append(suite)
@@ -54,10 +54,12 @@ def _test_case(record: DrillRecord) -> Xml.Element:
     for name, value in _properties(record):
         Xml.SubElement(properties, "property", {"name": sanitize_line(name), "value": sanitize_line(value)})
     if record.verdict in _OUTCOMES:
-        outcome = Xml.SubElement(case, _OUTCOMES[record.verdict], {"message": sanitize_line(record.why or record.verdict)})
+        outcome = Xml.SubElement(
+            case, _OUTCOMES[record.verdict], {"message": sanitize_line(record.message or record.verdict)}
+        )
         if record.verdict != "SKIPPED":
             outcome.set("type", record.verdict)
-            outcome.text = _join_lines([record.why, *(record.two_primaries or ())])
+            outcome.text = _join_lines([record.message, *(record.leadership_violations or ())])
     if record.timeline:
         Xml.SubElement(case, "system-out").text = _join_lines(
             [f"{format_seconds(m.at_s):>9}  {m.kind:<9}  {m.text}" for m in record.timeline]
@@ -67,19 +69,19 @@ def _test_case(record: DrillRecord) -> Xml.Element:
 
 def _properties(record: DrillRecord) -> list[tuple[str, str]]:
     """Return the measures as text, plus the detection and recovery times as plain numbers for tools."""
-    rows = [(m.name, f"{m.measured}; limit: {m.promised}") for m in build_measures(record)]
+    rows = [(m.name, f"{m.measured}; limit: {m.limit_text}") for m in build_measures(record)]
     numbers = (("detected_s", record.detected_s), ("recovered_s", record.recovered_s))
     rows += [(name, repr(value)) for name, value in numbers if value is not None]
     rows += [("error bar", format_exact_seconds(record.error_s)), *format_latencies(record.requests)]
-    return [("promise", record.promise.text), *rows] if record.promise.text else rows
+    return [("guarantee", record.guarantee.text), *rows] if record.guarantee.text else rows
 
 
 def _join_lines(texts: Sequence[str]) -> str:
     return "\n".join(sanitize_line(t) for t in texts if t)
 
 
-def _format_timestamp(began: float) -> str:
+def _format_timestamp(started_at: float) -> str:
     try:
-        return datetime.fromtimestamp(began, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
+        return datetime.fromtimestamp(started_at, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
     except (ValueError, OverflowError, OSError):
         return "1970-01-01T00:00:00"  # the attribute must be a valid time, and a corrupt record must not block the report

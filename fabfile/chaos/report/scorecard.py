@@ -32,16 +32,16 @@ def render_score_table(score: Score, now: float) -> RenderableType:
             Text(f"{_STATE_SYMBOLS[fault.state]} {STATE_LABELS[fault.state]}", _STYLES[fault.state]),
             *_score_cells(fault, now),
         )
-    notes = [Text(f"{f.drill} failed: {sanitize_line(f.why)}") for f in score.faults if f.state == "failed"]
+    notes = [Text(f"{f.drill} failed: {sanitize_line(f.message)}") for f in score.faults if f.state == "failed"]
     notes += [Text(f"{f.drill} is {f.trend}") for f in score.faults if f.trend]
     return Group(table, *notes, Text(f"{score.sentence}.", "bold"))
 
 
 def _score_cells(fault: FaultScore, now: float) -> tuple[str, ...]:
-    worst = "never" if fault.never else format_seconds(fault.worst, "–")
+    worst = "never" if fault.unrecovered else format_seconds(fault.worst, "–")
     age = "–" if fault.at is None else format_age(fault.at, now)
     runs = format_count(fault.runs) if fault.runs else "–"
-    return (fault.drill, age, runs, format_seconds(fault.median, "–"), worst, format_exact_seconds(fault.promised, "–"))
+    return (fault.drill, age, runs, format_seconds(fault.median, "–"), worst, format_exact_seconds(fault.limit, "–"))
 
 
 def format_age(at: float, now: float) -> str:

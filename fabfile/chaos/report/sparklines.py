@@ -29,7 +29,7 @@ def draw_bullet_chart(
     else:
         shapes.append(Rect(1, 7, width - 2, 10, f"open {outcome}"))
         shapes.append(Path("".join(f"M{x} 17l8 -10" for x in range(4, width - 10, 9)), f"hatch {outcome}"))
-    shapes.append(Line(axis.px(limit), 2, axis.px(limit), 22, "promise"))
+    shapes.append(Line(axis.px(limit), 2, axis.px(limit), 22, "guarantee"))
     return Picture(width, 24, f"{format_seconds(measured)}, {format_exact_seconds(limit)}", tuple(shapes))
 
 
@@ -38,13 +38,13 @@ def draw_sparkline(runs: Sequence[DrillRecord], width: int = 620, height: int = 
 
     The last point is larger. A cross marks a run that never recovered.
     """
-    limit, right = runs[-1].promise.recover_s, width - 220
+    limit, right = runs[-1].guarantee.recover_s, width - 220
     values = [r.recovered_s for r in runs]
     maximum = max([v for v in values if v is not None] + [limit or 0, 1e-3]) * 1.15
     x_axis, y_axis = Axis(0, max(len(runs) - 1, 1), 14, right), Axis(0, maximum, height - 8, 14)
     shapes: list[Shape] = [Line(8, y_axis.px(0), right + 6, y_axis.px(0), "axis")]
     if limit is not None:
-        shapes.append(Line(8, y_axis.px(limit), right + 6, y_axis.px(limit), "promised"))
+        shapes.append(Line(8, y_axis.px(limit), right + 6, y_axis.px(limit), "limit"))
     points = [(x_axis.px(i), None if v is None else y_axis.px(v)) for i, v in enumerate(values)]
     shapes += _draw_links(points)
     shapes += [_draw_point(x, y, x == points[-1][0]) for x, y in points]
@@ -57,11 +57,11 @@ def draw_sparkline(runs: Sequence[DrillRecord], width: int = 620, height: int = 
 
 def draw_compact_sparkline(runs: Sequence[DrillRecord], width: int = 180, height: int = 32) -> Picture:
     """Draw a sparkline without labels, for a table row."""
-    values, limit = [r.recovered_s for r in runs], runs[-1].promise.recover_s
+    values, limit = [r.recovered_s for r in runs], runs[-1].guarantee.recover_s
     maximum = max([v for v in values if v is not None] + [limit or 0, 1e-3]) * 1.1
     x_axis, y_axis = Axis(0, max(len(runs) - 1, 1), 8, width - 8), Axis(0, maximum, height - 6, 6)
     points = [(x_axis.px(i), None if v is None else y_axis.px(v)) for i, v in enumerate(values)]
-    shapes: list[Shape] = [Line(2, y_axis.px(limit), width - 2, y_axis.px(limit), "promised")] if limit else []
+    shapes: list[Shape] = [Line(2, y_axis.px(limit), width - 2, y_axis.px(limit), "limit")] if limit else []
     shapes += [*_draw_links(points), *(_draw_point(x, y, x == points[-1][0]) for x, y in points)]
     title = "time to recovery, oldest run first: " + ", ".join(map(format_seconds, values))
     return Picture(width, height, title, tuple(shapes))

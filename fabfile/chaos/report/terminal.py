@@ -106,9 +106,9 @@ def _record_cells(record: DrillRecord) -> Iterator[Text]:
     yield Text(f"{VERDICT_SYMBOLS[record.verdict]} {record.verdict}", _STYLES[record.verdict])
     yield Text(sanitize_line(record.drill))
     yield Text(sanitize_line(", ".join(record.hosts) or record.target))
-    yield Text(format_utc(record.began)[5:16])
+    yield Text(format_utc(record.started_at)[5:16])
     yield _measure_cell(format_seconds(record.recovered_s, "never"), measures.get(MeasureKind.RECOVERY))
-    yield Text(format_exact_seconds(record.promise.recover_s, "–"))
+    yield Text(format_exact_seconds(record.guarantee.recover_s, "–"))
     yield _measure_cell(
         format_count(record.requests.failed) if record.requests.sent else "–", measures.get(MeasureKind.FAILED_REQUESTS)
     )
@@ -116,26 +116,26 @@ def _record_cells(record: DrillRecord) -> Iterator[Text]:
 
 def _measure_cell(text: str, row: Measure | None) -> Text:
     """Render a cell, or a dash if there is neither a limit nor a measurement, or the drill has no verdict."""
-    if row is None or (text == "never" and row.outcome == "void"):
+    if row is None or (text == "never" and row.outcome == "unevaluated"):
         return Text("–")
     return Text(text, "bold red" if _is_violated(row) else "")
 
 
 def _is_violated(row: Measure) -> bool:
-    return row.outcome in ("broken", "never")
+    return row.outcome in ("violated", "never")
 
 
 def _summary_rows(record: DrillRecord, history: Sequence[DrillRecord], page: Path | None) -> Iterator[Row]:
     """Yield rows that fit 24 lines of 80 columns, provided that the report's path needs at most two lines."""
     verdict = f"{VERDICT_SYMBOLS[record.verdict]} {record.verdict}"
-    yield Row(verdict, record.why or "no reason recorded", 3, _STYLES[record.verdict])
-    yield Row("drill", f"{record.drill} in {record.cluster or 'this cluster'}, {format_utc(record.began)}")
+    yield Row(verdict, record.message or "no reason recorded", 3, _STYLES[record.verdict])
+    yield Row("drill", f"{record.drill} in {record.cluster or 'this cluster'}, {format_utc(record.started_at)}")
     yield Row("target", record.target or ", ".join(record.hosts) or "none", 2)
     yield Row("fault", _describe_fault(record))
-    if record.forced:
-        yield Row("forced", record.forced)
-    if record.promise.text:
-        yield Row("guarantee", record.promise.text, 2)
+    if record.force_reason:
+        yield Row("forced", record.force_reason)
+    if record.guarantee.text:
+        yield Row("guarantee", record.guarantee.text, 2)
     rows = build_measures(record)
     measures = {row.kind: row for row in rows}
     yield from (_measure_row(row) for row in rows if row.kind in (MeasureKind.DETECTION, MeasureKind.RECOVERY))
@@ -157,7 +157,7 @@ def _describe_fault(record: DrillRecord) -> str:
 
 def _measure_row(row: Measure) -> Row:
     prefix = "objective" if row.kind is MeasureKind.OBJECTIVE else "expected"
-    limit = f"{prefix} {row.promised}" if row.has_limit else row.promised
+    limit = f"{prefix} {row.limit_text}" if row.has_limit else row.limit_text
     label = row.label.upper() if _is_violated(row) else row.label
     text = f"{row.measured}, {limit}" + (f": {label}" if label else "")
     return Row(row.name, text, 1, "red" if _is_violated(row) else "")
@@ -168,8 +168,8 @@ def _request_rows(record: DrillRecord, row: Measure | None) -> Iterator[Row]:
     if not requests.sent:
         yield Row("requests", "no load generated")
         return
-    outcome = f", expected {row.promised}: {row.label}" if row is not None and row.label else ""
-    style = "red" if row is not None and row.outcome == "broken" else ""
+    outcome = f", expected {row.limit_text}: {row.label}" if row is not None and row.label else ""
+    style = "red" if row is not None and row.outcome == "violated" else ""
     yield Row("requests", f"{format_count(requests.sent)} sent, {format_count(requests.failed)} failed{outcome}", 1, style)
     slow = (
         "" if requests.slow_ms is None else f"; {format_count(requests.slow)} over {format_milliseconds(requests.slow_ms)}"
@@ -187,11 +187,11 @@ def _primary_rows(record: DrillRecord, row: Measure | None) -> Iterator[Row]:
     ]
     if primaries:
         yield Row("primary", " → ".join(primaries), 2)
-    findings = record.two_primaries
+    findings = record.leadership_violations
     if findings:
         yield Row("history", f"{pluralize(len(findings), 'finding')}: {'; '.join(findings)}", 2, "bold red")
     elif row is not None:
-        yield Row("history", f"{row.promised}: {row.label} ({row.measured})")
+        yield Row("history", f"{row.limit_text}: {row.label} ({row.measured})")
 
 
 def _describe_earlier_runs(record: DrillRecord, earlier: Sequence[DrillRecord]) -> str:

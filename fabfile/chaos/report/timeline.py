@@ -115,7 +115,7 @@ def _timeline_title(record: DrillRecord, axis: Axis) -> str:
 
 def build_marks(record: DrillRecord) -> Iterator[Mark]:
     """Yield the marks for the abort, detection, recovery, limit and undo. Durations in labels count from `from_s`."""
-    fault_s, guarantee = record.fault_at_s, record.promise
+    fault_s, guarantee = record.fault_at_s, record.guarantee
     aborts = [m.at_s for m in record.timeline if m.kind == "abort"]
     if aborts:
         yield Mark("abort", fault_s or 0.0, aborts[0], f"aborted at {format_seconds(aborts[0])}")
@@ -128,7 +128,7 @@ def build_marks(record: DrillRecord) -> Iterator[Mark]:
         yield _measurement_mark(record, "recovered", recovery_from_s, record.recovered_s, record.recovered_at_s)
     if record.deadline_at_s is not None:
         label = f"expected within {format_exact_seconds(guarantee.recover_s)}"
-        yield Mark("promised", recovery_from_s, record.deadline_at_s, label)
+        yield Mark("limit", recovery_from_s, record.deadline_at_s, label)
     healed_s = record.healed_at_s
     yield Mark(
         "healed",
@@ -143,7 +143,7 @@ def _measurement_mark(record: DrillRecord, event: str, from_s: float, after_s: f
         return Mark(event, from_s, at_s, f"{event} after {format_seconds(after_s)}")
     if record.has_verdict:
         return Mark("never", from_s, None, f"never {event}")
-    return Mark("void", from_s, None, f"{event}: not observed")
+    return Mark("unevaluated", from_s, None, f"{event}: not observed")
 
 
 def _draw_fault_band(record: DrillRecord, axis: Axis, bottom: float) -> Iterator[Rect]:

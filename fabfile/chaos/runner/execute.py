@@ -222,7 +222,7 @@ def build_record(
         fleet.reconnect_count - reconnects_before,
         run.connection_lost,
         _load_objective(run),
-        promise_key=expectation.key,
+        guarantee_key=expectation.key,
     )
 
 
@@ -253,7 +253,7 @@ def _final_verdict(
         recovered_s=run.recovered_s,
         error_s=run.error_s,
         requests=requests,
-        two_primaries=findings,
+        leadership_violations=findings,
         measurement_errors=[*known_errors, *errors],
         objective=_load_objective(run),
     )

@@ -34,7 +34,7 @@ def decide_verdict(
     recovered_s: float | None,
     error_s: float,
     requests: RequestStats,
-    two_primaries: Sequence[str] | None = None,
+    leadership_violations: Sequence[str] | None = None,
     measurement_errors: Sequence[str] = (),
     objective: Objective | None = None,
 ) -> tuple[Verdict, str]:
@@ -44,12 +44,12 @@ def decide_verdict(
     None fails any limit on it, because an event that was never observed did not happen in time.
 
     Args:
-        two_primaries: Violations in the leadership history, or None if it was not checked.
+        leadership_violations: Violations in the leadership history, or None if it was not checked.
         measurement_errors: The result of the function `measurement_errors`, plus any errors of the runner.
     """
-    if two_primaries:
-        more = f"; and {len(two_primaries) - 1} more" if len(two_primaries) > 1 else ""
-        return "FAIL", f"The leadership history is inconsistent: {two_primaries[0]}{more}."
+    if leadership_violations:
+        more = f"; and {len(leadership_violations) - 1} more" if len(leadership_violations) > 1 else ""
+        return "FAIL", f"The leadership history is inconsistent: {leadership_violations[0]}{more}."
     if measurement_errors:
         return "UNKNOWN", f"The measurement failed: {'; '.join(measurement_errors)}."
     times = (("detected", detected_s, guarantee.detect_s), ("recovered", recovered_s, guarantee.recover_s))
@@ -99,7 +99,7 @@ def _describe_missed_limits(times: TimeMeasurements, error_s: float) -> Iterator
     for event, measured, limit in times:
         if limit is not None and measured is None:
             yield f"never {event}, expected within {format_exact_seconds(limit)}"
-        elif limit is not None and measured is not None and compare_to_limit(measured, limit, error_s) == "broken":
+        elif limit is not None and measured is not None and compare_to_limit(measured, limit, error_s) == "violated":
             time = f"{format_seconds(measured)} ± {format_exact_seconds(error_s)}"
             yield f"{event} after {time}, expected within {format_exact_seconds(limit)}"
 

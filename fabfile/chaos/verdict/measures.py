@@ -16,12 +16,12 @@ from .record import DrillRecord, RequestStats
 SINGLE_PRIMARY_GUARANTEE = "one primary at a time"  # checked by every drill, in addition to its own guarantee
 
 OUTCOME_LABELS: Mapping[LimitResult, str] = {
-    "kept": "met",
+    "met": "met",
     "close": "met, within the error bar",
-    "broken": "violated",
+    "violated": "violated",
     "never": "violated",
-    "free": "",
-    "void": "not evaluated",
+    "unlimited": "",
+    "unevaluated": "not evaluated",
 }
 
 
@@ -41,7 +41,7 @@ class Measure:
 
     Attributes:
         measured: The measurement as text.
-        promised: The limit as text.
+        limit_text: The limit as text.
         value: The measurement in seconds, for rows that measure a time.
         limit: The limit in seconds, for rows that measure a time.
         has_limit: Whether the drill sets a limit.
@@ -50,7 +50,7 @@ class Measure:
     kind: MeasureKind
     name: str
     measured: str
-    promised: str
+    limit_text: str
     outcome: LimitResult
     value: float | None = None
     limit: float | None = None
@@ -67,18 +67,19 @@ def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
     A row with neither a measurement nor a limit is omitted. UNKNOWN and ABORTED drills prove nothing about the cluster, so
     their numbers are not evaluated.
     """
-    guarantee, since = record.promise, " of the undo" if record.since_undo else ""
+    guarantee, since = record.guarantee, " of the undo" if record.since_undo else ""
     candidates = (
         _time_measure(MeasureKind.DETECTION, "detected", record.detected_s, guarantee.detect_s, record.error_s),
         _time_measure(MeasureKind.RECOVERY, "recovered", record.recovered_s, guarantee.recover_s, record.error_s, since),
         _failed_requests_measure(record.requests, guarantee.failed_requests),
-        _primaries_measure(record.two_primaries, record.trace),
+        _primaries_measure(record.leadership_violations, record.trace),
     )
     rows = (*(row for row in candidates if row is not None), *_objective_measures(record))
     if record.has_verdict:
         return rows
     return tuple(
-        row if row.outcome == "free" or row.kind is MeasureKind.PRIMARIES else replace(row, outcome="void") for row in rows
+        row if row.outcome == "unlimited" or row.kind is MeasureKind.PRIMARIES else replace(row, outcome="unevaluated")
+        for row in rows
     )
 
 
@@ -100,15 +101,15 @@ def _failed_requests_measure(requests: RequestStats, limit: int | None) -> Measu
         return None
     measured = f"{format_count(requests.failed)} of {format_count(requests.sent)}" if requests.sent else "no load generated"
     if limit is None:
-        return Measure(MeasureKind.FAILED_REQUESTS, "failed requests", measured, "no limit", "free", has_limit=False)
+        return Measure(MeasureKind.FAILED_REQUESTS, "failed requests", measured, "no limit", "unlimited", has_limit=False)
     limit_text = f"at most {format_count(limit)}" if limit else "none"
-    outcome: LimitResult = "broken" if requests.failed > limit else "kept" if requests.sent else "free"
+    outcome: LimitResult = "violated" if requests.failed > limit else "met" if requests.sent else "unlimited"
     return Measure(MeasureKind.FAILED_REQUESTS, "failed requests", measured, limit_text, outcome)
 
 
 def _objective_measures(record: DrillRecord) -> Iterator[Measure]:
     for name, measured, limit_text, met in evaluate_objective(record.requests, record.objective):
-        yield Measure(MeasureKind.OBJECTIVE, name, measured, limit_text, "kept" if met else "broken")
+        yield Measure(MeasureKind.OBJECTIVE, name, measured, limit_text, "met" if met else "violated")
 
 
 def _primaries_measure(findings: Sequence[str] | None, trace: Trace | None) -> Measure | None:
@@ -117,7 +118,7 @@ def _primaries_measure(findings: Sequence[str] | None, trace: Trace | None) -> M
         return None
     summary = "consistent history" if trace is None else "; ".join([trace.counts, *trace.missing, *trace.notes])
     measured = pluralize(len(findings), "finding") if findings else summary
-    return Measure(MeasureKind.PRIMARIES, "primaries", measured, SINGLE_PRIMARY_GUARANTEE, "broken" if findings else "kept")
+    return Measure(MeasureKind.PRIMARIES, "primaries", measured, SINGLE_PRIMARY_GUARANTEE, "violated" if findings else "met")
 
 
 def format_latencies(requests: RequestStats) -> tuple[tuple[str, str], ...]:

@@ -1,6 +1,6 @@
 """The stored record of a drill: its verdict, times, requests and timeline. All reports are rendered from it.
 
-Points in time (`*_at_s`, `at_s`) are seconds since `began` on the operator's monotonic clock. `detected_s` and
+Points in time (`*_at_s`, `at_s`) are seconds since `started_at` on the operator's monotonic clock. `detected_s` and
 `recovered_s` count from the fault, except that `recovered_s` counts from the undo if `since_undo` is set. A time that was
 not observed or not measured is None, never 0.
 
@@ -79,28 +79,28 @@ class DrillRecord:
 
     Attributes:
         verdict: SKIPPED means that the drill does not apply to the cluster and nothing was done.
-        began: The start in Unix seconds.
-        why: The sentence that explains the verdict.
+        started_at: The start in Unix seconds.
+        message: The sentence that explains the verdict.
         error_s: The probe period. A change can happen this long before a probe sees it.
-        two_primaries: Violations in the leadership history. Empty if it is consistent, None if it was not checked.
-        forced: The reason given with `--force`.
+        leadership_violations: Violations in the leadership history. Empty if it is consistent, None if it was not checked.
+        force_reason: The reason given with `--force`.
         version: The Consul version.
         since_undo: The fault was held for a fixed time, so the recovery and its limit count from the undo.
         trace: The primaries' actions and leadership terms during the drill, or None if they were not read.
-        reopened: The number of SSH connections that were lost and reopened.
-        cut_off: A lost connection aborted the drill, not the operator or the cluster.
+        reconnects: The number of SSH connections that were lost and reopened.
+        connection_lost: A lost connection aborted the drill, not the operator or the cluster.
         objective: The service-level objective of the service that received the load.
-        promise_key: The key of `promise` in the guarantee table.
+        guarantee_key: The key of `guarantee` in the guarantee table.
     """
 
     drill: str
     verdict: Verdict
-    began: float = field(metadata=TIMESTAMP)
+    started_at: float = field(metadata=TIMESTAMP)
     target: str = ""
     hosts: tuple[str, ...] = ()
     cluster: str = ""
-    why: str = ""
-    promise: DrillGuarantee = field(default_factory=DrillGuarantee)
+    message: str = ""
+    guarantee: DrillGuarantee = field(default_factory=DrillGuarantee)
     detected_s: float | None = None
     recovered_s: float | None = None
     error_s: float = 0.0
@@ -109,17 +109,17 @@ class DrillRecord:
     healed_at_s: float | None = None
     requests: RequestStats = field(default_factory=RequestStats)
     primaries: tuple[PrimaryChange, ...] = ()
-    two_primaries: tuple[str, ...] | None = None
+    leadership_violations: tuple[str, ...] | None = None
     timeline: tuple[TimelineEvent, ...] = ()
     samples: tuple[Sample, ...] = field(default=(), metadata=wire(clean=_parse_samples))
-    forced: str | None = None
+    force_reason: str | None = None
     version: str = ""
     since_undo: bool = False
     trace: Trace | None = None
-    reopened: int = 0
-    cut_off: bool = False
+    reconnects: int = 0
+    connection_lost: bool = False
     objective: Objective | None = None
-    promise_key: str = ""
+    guarantee_key: str = ""
 
     @property
     def has_verdict(self) -> bool:
@@ -128,29 +128,29 @@ class DrillRecord:
 
     @property
     def recovery_from_s(self) -> float | None:
-        """The time from which recovery is measured, in seconds since `began`, or None if it was never reached."""
+        """The time from which recovery is measured, in seconds since `started_at`, or None if it was never reached."""
         return self.healed_at_s if self.since_undo else self.fault_at_s
 
     @property
     def recovered_at_s(self) -> float | None:
-        """The time of recovery, in seconds since `began`."""
+        """The time of recovery, in seconds since `started_at`."""
         start_s = self.recovery_from_s
         return None if self.recovered_s is None or start_s is None else start_s + self.recovered_s
 
     @property
     def deadline_at_s(self) -> float | None:
-        """The recovery deadline, in seconds since `began`."""
-        limit = self.promise.recover_s
+        """The recovery deadline, in seconds since `started_at`."""
+        limit = self.guarantee.recover_s
         return None if limit is None or self.recovery_from_s is None else self.recovery_from_s + limit
 
     @property
     def detected_at_s(self) -> float | None:
-        """The time of detection, in seconds since `began`."""
+        """The time of detection, in seconds since `started_at`."""
         return None if self.detected_s is None or self.fault_at_s is None else self.fault_at_s + self.detected_s
 
     @property
     def ended_s(self) -> float:
-        """The time of the last entry of any kind, in seconds since `began`."""
+        """The time of the last entry of any kind, in seconds since `started_at`."""
         times = [m.at_s for m in self.timeline] + [s.at_s for s in self.samples] + [p.at_s for p in self.primaries]
         marks = (self.fault_at_s, self.healed_at_s, self.detected_at_s, self.recovered_at_s)
         return max([0.0, *times, *(t for t in marks if t is not None)])
@@ -184,9 +184,11 @@ def earlier_runs(record: DrillRecord, others: Sequence[DrillRecord], limit: int 
     matching = [
         r
         for r in others
-        if (r.drill, r.cluster) == (record.drill, record.cluster) and r.began < record.began and r.verdict != "SKIPPED"
+        if (r.drill, r.cluster) == (record.drill, record.cluster)
+        and r.started_at < record.started_at
+        and r.verdict != "SKIPPED"
     ]
-    return tuple(sorted(matching, key=lambda r: r.began)[-limit:])
+    return tuple(sorted(matching, key=lambda r: r.started_at)[-limit:])
 
 
 def count_verdicts(records: Sequence[DrillRecord]) -> Mapping[Verdict, int]:

@@ -35,35 +35,35 @@ class FaultScore:
 
     Attributes:
         at: The start of the run that determines `state`, in Unix seconds.
-        why: That run's explanation, if it failed or had no verdict.
+        message: That run's explanation, if it failed or had no verdict.
         runs: The number of runs with a verdict.
-        never: How many of those never recovered.
+        unrecovered: How many of those never recovered.
         median: Their median recovery time.
         worst: Their longest recovery time.
-        promised: The limit on the recovery time.
-        before: The median of the earlier runs, or None if there is no trend or there are too few runs.
-        lately: The median of the recent runs, or None like `before`.
+        limit: The limit on the recovery time.
+        earlier_median: The median of the earlier runs, or None if there is no trend or there are too few runs.
+        recent_median: The median of the recent runs, or None like `earlier_median`.
     """
 
     drill: str
     state: ScoreState
     at: float | None = None
-    why: str = ""
+    message: str = ""
     runs: int = 0
-    never: int = 0
+    unrecovered: int = 0
     median: float | None = None
     worst: float | None = None
-    promised: float | None = None
-    before: float | None = None
-    lately: float | None = None
+    limit: float | None = None
+    earlier_median: float | None = None
+    recent_median: float | None = None
 
     @property
     def trend(self) -> str:
         """The trend as text, such as `slower: 1.20 s, now 2.40 s`, or an empty string."""
-        if self.before is None or self.lately is None:
+        if self.earlier_median is None or self.recent_median is None:
             return ""
-        direction = "slower" if self.lately > self.before else "faster"
-        return f"{direction}: {format_seconds(self.before)}, now {format_seconds(self.lately)}"
+        direction = "slower" if self.recent_median > self.earlier_median else "faster"
+        return f"{direction}: {format_seconds(self.earlier_median)}, now {format_seconds(self.recent_median)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,26 +104,26 @@ def compute_score(records: Sequence[DrillRecord], guarantee_keys: Mapping[str, S
 
 
 def _score_fault(drill: str, records: Sequence[DrillRecord], keys: Sequence[str], now: float) -> FaultScore:
-    by_time = sorted(records, key=lambda r: r.began)
+    by_time = sorted(records, key=lambda r: r.started_at)
     conclusive = [r for r in by_time if r.has_verdict]
     if not conclusive:
-        return FaultScore(drill, "never", why=by_time[-1].why if by_time else "")
+        return FaultScore(drill, "never", message=by_time[-1].message if by_time else "")
     latest_by_guarantee = {_matching_guarantee(r, keys): r for r in conclusive}  # later runs overwrite earlier ones
     failed = [r for key, r in latest_by_guarantee.items() if r.verdict == "FAIL" and (key or r is conclusive[-1])]
-    deciding_run = max(failed, key=lambda r: r.began) if failed else conclusive[-1]
-    state: ScoreState = "failed" if failed else "proven" if now - deciding_run.began <= FRESH_DAYS * _DAY else "stale"
+    deciding_run = max(failed, key=lambda r: r.started_at) if failed else conclusive[-1]
+    state: ScoreState = "failed" if failed else "proven" if now - deciding_run.started_at <= FRESH_DAYS * _DAY else "stale"
     times = [r.recovered_s for r in conclusive if r.recovered_s is not None]
     earlier_median, recent_median = _trend(times, max(r.error_s for r in conclusive))
     return FaultScore(
         drill,
         state,
-        deciding_run.began,
-        deciding_run.why if failed else "",
+        deciding_run.started_at,
+        deciding_run.message if failed else "",
         len(conclusive),
         len(conclusive) - len(times),
         median(times) if times else None,
         max(times, default=None),
-        deciding_run.promise.recover_s,
+        deciding_run.guarantee.recover_s,
         earlier_median,
         recent_median,
     )
@@ -131,7 +131,7 @@ def _score_fault(drill: str, records: Sequence[DrillRecord], keys: Sequence[str]
 
 def _matching_guarantee(record: DrillRecord, keys: Sequence[str]) -> str:
     """Return the key of the guarantee that the drill ran under, or an empty string if it is not in `keys`."""
-    return record.promise_key if record.promise_key in keys else ""
+    return record.guarantee_key if record.guarantee_key in keys else ""
 
 
 def _trend(times: Sequence[float], error_s: float) -> tuple[float | None, float | None]:

@@ -21,19 +21,19 @@ class RecoveryTimes:
 
     drill: str
     runs: int
-    never: int
+    unrecovered: int
     p50: float | None
     p90: float | None
     p99: float | None
     max: float | None
-    promised: float | None
+    limit: float | None
 
     @property
     def cells(self) -> tuple[str, ...]:
         """The table cells for `RECOVERY_COLUMNS`."""
-        runs = format_count(self.runs) + (f" ({format_count(self.never)} never)" if self.never else "")
+        runs = format_count(self.runs) + (f" ({format_count(self.unrecovered)} never)" if self.unrecovered else "")
         numbers = (format_seconds(value, "–") for value in (self.p50, self.p90, self.p99, self.max))
-        return (self.drill, runs, *numbers, format_exact_seconds(self.promised, "–"))
+        return (self.drill, runs, *numbers, format_exact_seconds(self.limit, "–"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,21 +46,21 @@ class SoakSummary:
         findings: (guarantee, description) for each violation in the merged trace.
         counts: How much history was checked, as text.
         missing: The parts of the history that could not be read.
-        reopened: The number of SSH connections that were lost and reopened.
-        cut_off: The number of drills that a lost connection aborted.
+        reconnects: The number of SSH connections that were lost and reopened.
+        connection_lost: The number of drills that a lost connection aborted.
     """
 
     drills: int
     verdicts: Mapping[Verdict, int]
-    began: float
+    started_at: float
     hours: float
     elections: int
     overlaps: int
     findings: tuple[tuple[str, str], ...]
     counts: str
     missing: tuple[str, ...]
-    reopened: int
-    cut_off: int
+    reconnects: int
+    connection_lost: int
     times: tuple[RecoveryTimes, ...]
 
     @property
@@ -74,13 +74,13 @@ class SoakSummary:
         ]
         lines += [f"{guarantee} is violated: {text}." for guarantee, text in self.findings]
         lines += [f"Incomplete: {text}." for text in self.missing]
-        if self.reopened or self.cut_off:
-            aborted = pluralize(self.cut_off, "drill")
-            lines.append(f"{pluralize(self.reopened, 'connection')} lost and reopened; {aborted} aborted as a result.")
+        if self.reconnects or self.connection_lost:
+            aborted = pluralize(self.connection_lost, "drill")
+            lines.append(f"{pluralize(self.reconnects, 'connection')} lost and reopened; {aborted} aborted as a result.")
         return tuple(lines)
 
     def to_json(self) -> dict[str, Any]:
-        return {**asdict(self), "findings": [{"promise": p, "text": t} for p, t in self.findings]}
+        return {**asdict(self), "findings": [{"guarantee": p, "text": t} for p, t in self.findings]}
 
 
 def summarize_soak(records: Sequence[DrillRecord]) -> SoakSummary:
@@ -88,19 +88,22 @@ def summarize_soak(records: Sequence[DrillRecord]) -> SoakSummary:
     trace = merge_record_traces(records)
     findings = tuple((finding.guarantee, finding.text) for finding in trace.violations())
     executed = [r for r in records if r.verdict != "SKIPPED"]
-    began, ended = min((r.began for r in executed), default=0.0), max((r.began + r.ended_s for r in executed), default=0.0)
+    started_at, ended = (
+        min((r.started_at for r in executed), default=0.0),
+        max((r.started_at + r.ended_s for r in executed), default=0.0),
+    )
     return SoakSummary(
         len(records),
         count_verdicts(records),
-        began,
-        round((ended - began) / 3600, 3),
+        started_at,
+        round((ended - started_at) / 3600, 3),
         max(0, len(trace.elections) - 1),
         sum(guarantee in ("P1", "P5") for guarantee, _ in findings),
         findings,
         trace.counts,
         trace.missing,
-        sum(r.reopened for r in records),
-        sum(r.cut_off for r in records),
+        sum(r.reconnects for r in records),
+        sum(r.connection_lost for r in records),
         _recovery_times(records),
     )
 
@@ -118,6 +121,6 @@ def _recovery_times(records: Sequence[DrillRecord]) -> tuple[RecoveryTimes, ...]
         if conclusive:
             values = sorted(r.recovered_s for r in conclusive if r.recovered_s is not None)
             p50, p90, p99, longest = (nearest_rank(values, percent) for percent in _PERCENTILES)
-            never, limit = len(conclusive) - len(values), conclusive[0].promise.recover_s
+            never, limit = len(conclusive) - len(values), conclusive[0].guarantee.recover_s
             rows.append(RecoveryTimes(drill, len(conclusive), never, p50, p90, p99, longest, limit))
     return tuple(rows)

@@ -307,7 +307,7 @@ INVENTORY_KEYS = (
         "any address",
     ),
     Key(
-        "promises",
+        "guarantees",
         {str: {str: _validate_guarantee}},
         "stricter limits for the guarantees that drills check",
         "the built-in guarantees (`inv chaos.list`)",

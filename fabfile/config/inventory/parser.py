@@ -197,7 +197,7 @@ def _build_cluster(value: Mapping[str, Any], source: Path, state_root: Path, hom
         email=value.get("https", {}).get("email"),
         internal_ca=value.get("https", {}).get("internal"),
         acme_authority=value.get("https", {}).get("authority"),
-        promises=value.get("promises", {}),
+        guarantees=value.get("guarantees", {}),
         registries={name: RegistryLogin(**entry) for name, entry in value.get("registries", {}).items()},
         trusted_proxies=tuple(value.get("trusted_proxies", ())),
         snapshots=snapshots,

@@ -147,7 +147,7 @@ class Cluster:
         email: The email address of the ACME account.
         internal_ca: Whether Caddy's internal CA issues all certificates. None: only those that no other CA can issue.
         acme_authority: The directory URL of a private ACME CA, or None for a public CA.
-        promises: Stricter guarantees, as drill -> limit name -> value. `chaos.faults.guarantees` validates the names.
+        guarantees: Stricter guarantees, as drill -> limit name -> value. `chaos.faults.guarantees` validates the names.
         registries: Credentials by registry name, as written in image names.
         trusted_proxies: The networks of proxies in front of the load balancers whose X-Forwarded-* headers are trusted.
         metrics_from: The networks from which Prometheus may scrape the hosts. Empty allows none.
@@ -171,7 +171,7 @@ class Cluster:
     email: str | None = None
     internal_ca: bool | None = None
     acme_authority: str | None = None
-    promises: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    guarantees: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     registries: Mapping[str, RegistryLogin] = field(default_factory=dict)
     trusted_proxies: tuple[str, ...] = ()
     snapshots: SnapshotSettings = SnapshotSettings()

@@ -84,7 +84,7 @@ def build_page(state: DashboardState, now: float) -> Page:
         hosts,
         services,
         timeline,
-        tuple(sorted(state.drills, key=lambda run: -run.began)),
+        tuple(sorted(state.drills, key=lambda run: -run.started_at)),
         evaluated.services_at,
         state.traffic is not None,
         empty,

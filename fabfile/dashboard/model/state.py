@@ -31,7 +31,7 @@ class DrillSummary:
     """The result of one drill.
 
     Attributes:
-        began: The Unix time of the start.
+        started_at: The Unix time of the start.
         recovered: The measured recovery time in seconds.
         guaranteed: The guaranteed recovery time in seconds.
         page: The file name of the HTML report, or an empty string if it is missing.
@@ -39,7 +39,7 @@ class DrillSummary:
 
     drill: str
     verdict: str
-    began: float
+    started_at: float
     target: str = ""
     recovered: float | None = None
     guaranteed: float | None = None

@@ -119,4 +119,4 @@ def _audit_events(audit: Iterable[AuditRecord]) -> Iterator[HistoryEvent]:
 
 def _drill_event(run: DrillSummary) -> HistoryEvent:
     on = f" on {run.target}" if run.target else ""
-    return HistoryEvent(run.began, "drills", f"{run.drill}{on}: {run.verdict}", run.verdict == "FAIL")
+    return HistoryEvent(run.started_at, "drills", f"{run.drill}{on}: {run.verdict}", run.verdict == "FAIL")

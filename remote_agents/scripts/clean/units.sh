@@ -60,7 +60,7 @@ undo_faults() {
     [ -f "$fault" ] || continue
     id=${fault%/fault.sh}
     id=${id##*/}
-    if [ "$1" = whole ] && grep -qsx 'fault bad-release' "$state/faults/$id/what"; then
+    if [ "$1" = whole ] && grep -qsx 'fault bad-release' "$state/faults/$id/record"; then
       live systemctl stop "nexus-fault-$id.timer" "nexus-fault-$id.service" 2>/dev/null || :
       rm -rf "$state/faults/$id"
       say "step discard the fault $id"

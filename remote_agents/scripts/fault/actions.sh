@@ -9,20 +9,20 @@ resolve() {
   refuse "unknown fault $fault"
 }
 
-# Load the fault's record (the file `what`). Return 1 if it is missing or incomplete.
+# Load the fault's record. Return 1 if it is missing or incomplete.
 read_record() {
   fault='' fault_args='' ttl=0 since=0 boot='' complete=''
-  [ -f "$fault_dir/what" ] || return 1
+  [ -f "$fault_dir/record" ] || return 1
   while read -r key value; do
     case "$key" in
       fault) fault=$value ;;
-      words) fault_args=$value ;;
+      arguments) fault_args=$value ;;
       ttl) ttl=$value ;;
       since) since=$value ;;
       boot) boot=$value ;;
       end) complete=yes ;;
     esac
-  done <"$fault_dir/what"
+  done <"$fault_dir/record"
   [ -n "$complete" ] || return 1
   # shellcheck disable=SC2086  # the arguments contain no spaces: see validate_args
   (resolve $fault_args) >/dev/null && resolve $fault_args
@@ -104,7 +104,7 @@ arm() {
 
 write_record() {
   up=$(uptime_cs)
-  printf 'fault %s\nwords %s\nttl %s\nsince %s\nboot %s\nend\n' "$fault" "$1" "$ttl" "$((up / 100))" "$boot" >"$fault_dir/what"
+  printf 'fault %s\narguments %s\nttl %s\nsince %s\nboot %s\nend\n' "$fault" "$1" "$ttl" "$((up / 100))" "$boot" >"$fault_dir/record"
 }
 
 # A failed undo is retried every 5 s, except on the shell's exit codes 2 and 127, which mean that the script was deleted.
@@ -127,11 +127,11 @@ inject() {
   uptime_cs >"$fault_dir/injected"
   reason=
   # shellcheck disable=SC2086  # the arguments contain no spaces: see validate_args
-  if "${family}_inject" $fault_args >"$fault_dir/said" && wait_until_applied 5; then
+  if "${family}_inject" $fault_args >"$fault_dir/output" && wait_until_applied 5; then
     say injected
     return
   fi
-  reason=$(head -n 1 "$fault_dir/said")
+  reason=$(head -n 1 "$fault_dir/output")
   "${family}_undo" >/dev/null 2>&1 || :
   unmark_survivors
   fail "$fault did not take effect and was undone${reason:+: $reason}"

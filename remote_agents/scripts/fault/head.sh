@@ -8,14 +8,14 @@
 #        fault.sh ROOT revert ID --boot                 the same after a reboot; otherwise prints `armed` and undoes nothing
 #        fault.sh ROOT list                             prints `left ID FAULT STAGE SECONDS` for each fault
 #        fault.sh ROOT run ID ARG...                    internal: run by a fault's own unit
-# STAGE is armed, injected, lost (no timer will undo it), half (arming was interrupted) or orphan (it has no directory).
+# STAGE is armed, injected, lost (no timer will undo it), partial (arming was interrupted) or orphan (it has no directory).
 # ROOT is "" on a real host. ID is 1 to 32 characters of a-z and 0-9. SECONDS is the time until the automatic undo (for list,
 # the time remaining). The `faults:` line at the top of each family lists its FAULTs and ARGs. A PEER is an IPv4 address
 # or a host's /24 subnet. An INSTANCE is a name such as web or web.2.
 #
 # On error, prints `refused REASON` (nothing was changed) or `failed REASON` (the directory is kept for the next revert), and
 # exits with code 3.
-# ROOT/var/lib/nexus/faults/ID holds the record `what` (fault, arguments, times, boot), this script, and the original state.
+# ROOT/var/lib/nexus/faults/ID holds the file `record` (fault, arguments, times, boot), this script, and the original state.
 # shellcheck disable=SC2329  # the functions of a family are called by computed names
 set -eu
 umask 077

@@ -33,7 +33,7 @@ list() {
     id=${fault_dir##*/}
     listed="$listed$id "
     if ! read_record; then
-      say "left $id - half 0"
+      say "left $id - partial 0"
       continue
     fi
     remaining=$((since + ttl - now / 100))

@@ -30,7 +30,7 @@ _NOTES = {
 def drills_page() -> str:
     intro = paragraph("""A drill injects one fault under load, and checks the recovery against a guarantee. **The faults are
         real**: read [the guide](../guides/drills.md), and start with `--dry-run`. To set stricter limits, list the drill
-        under [`promises`](hosts.md#promises).""")
+        under [`guarantees`](hosts.md#guarantees).""")
     return page("Drills", "fabfile/chaos/faults/", [intro, *(b for fault in ALL_FAULTS.values() for b in _section(fault))])
 
 

@@ -107,9 +107,9 @@ def test_a_corrupt_dump_and_empty_files_fail(cluster: Lab) -> None:
     """If the dump were loaded during the initialization, that would overwrite it, and the drill would pass."""
     lab, (own, _) = cluster, workers(cluster, "notes")
     back_up_note(lab, own, "corrupt")
-    assert "the note is corrupt" in drill(lab, "notes", "FAIL")["why"]
+    assert "the note is corrupt" in drill(lab, "notes", "FAIL")["message"]
     back_up_note(lab, own, "", "--files", "--live")
-    assert "no data" in drill(lab, "notes", "FAIL")["why"]
+    assert "no data" in drill(lab, "notes", "FAIL")["message"]
     assert record(lab, "notes")["passed"] is None
 
 

@@ -293,7 +293,7 @@ def test_network_fault_between_instances(steady_lab: Lab, name: str, arguments: 
 @pytest.mark.parametrize("drill", ["kill-dns", "kill-mesh", "kill-agent --agent nexus-router"])
 def test_drill_of_the_cluster_network_passes(steady_lab: Lab, drill: str) -> None:
     record = run_drill(steady_lab, *drill.split())
-    assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record["why"]
+    assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record["message"]
 
 
 def test_faults_unsafe_in_a_container_are_refused(steady_lab: Lab) -> None:
@@ -311,7 +311,7 @@ def test_kill_service_and_kill_primary_drills_pass(steady_lab: Lab, tmp_path: Pa
     """The record has the guarantee, measurements, timeline and primaries. The HTML and JUnit reports are written."""
     junit = tmp_path / "drill.xml"
     record = run_drill(steady_lab, "kill-service", "--junit", str(junit))
-    assert (record["verdict"], record["promise"]["recover_s"]) == ("PASS", 10)
+    assert (record["verdict"], record["guarantee"]["recover_s"]) == ("PASS", 10)
     assert record["recovered_s"] > 0
     assert record["error_s"] > 0
     assert record["requests"]["sent"] > 40
@@ -320,7 +320,7 @@ def test_kill_service_and_kill_primary_drills_pass(steady_lab: Lab, tmp_path: Pa
     suite = ElementTree.parse(junit).getroot()  # noqa: S314  trusted input
     assert (suite.get("tests"), suite.get("failures"), suite.get("errors")) == ("1", "0", "0")
     record = run_drill(steady_lab, "kill-primary")
-    assert (record["verdict"], record["two_primaries"]) == ("PASS", [])
+    assert (record["verdict"], record["leadership_violations"]) == ("PASS", [])
     assert len(record["primaries"]) >= 2
     assert record["primaries"][-1]["epoch"] > record["primaries"][0]["epoch"]
     assert "kill-primary" in steady_lab.inv_ok("chaos.report")
@@ -329,7 +329,7 @@ def test_kill_service_and_kill_primary_drills_pass(steady_lab: Lab, tmp_path: Pa
 def test_hang_service_drill_waits_for_restart_after(steady_lab: Lab) -> None:
     """The restart_after of hello is 10 s."""
     record = run_drill(steady_lab, "hang-service", "--target", "service:hello")
-    assert (record["verdict"], record["promise"]["detect_s"], record["promise"]["recover_s"]) == ("PASS", 5, 40)
+    assert (record["verdict"], record["guarantee"]["detect_s"], record["guarantee"]["recover_s"]) == ("PASS", 5, 40)
 
 
 def test_bad_release_fails_no_request_and_is_reverted(steady_lab: Lab) -> None:
@@ -338,7 +338,7 @@ def test_bad_release_fails_no_request_and_is_reverted(steady_lab: Lab) -> None:
     before = {name: service_hosts(steady_lab, name) for name in ("hello", "boxed")}
     for name, reason in (("hello", "it is a drill"), ("boxed", "/bin/sh")):  # that image has no shell to print the message
         record = run_drill(steady_lab, "bad-release", "--target", f"service:{name}")
-        assert record["verdict"] == "PASS", record["why"]
+        assert record["verdict"] == "PASS", record["message"]
         assert record["requests"]["failed"] == 0
         texts = [event["text"] for event in record["timeline"]]
         assert any("reverted after a failure on" in text and reason in text for text in texts), texts
@@ -384,7 +384,7 @@ def test_drill_beyond_the_blast_radius_requires_force(steady_lab: Lab) -> None:
     assert "No load balancer would remain" in result.stderr
     arguments = ("chaos.partition", "--dry-run", "--json", "--target", "majority", "--force", "to see it")
     plan = json.loads(steady_lab.inv_ok(*arguments))
-    assert plan["forced"] == "to see it"
+    assert plan["force_reason"] == "to see it"
     assert len(plan["hosts"]) == 2
     assert leftover_faults(steady_lab) == []
 
@@ -468,7 +468,7 @@ def test_missed_slo_fails_the_drill_and_the_score(steady_lab: Lab) -> None:
         for p99, code, state in (("1ms", 1, "failed"), ("30s", 0, "proven")):
             file.write_text(before.replace("    replicas: 2\n", f"    replicas: 2\n    slo: {{p99: {p99}}}\n"))
             record = run_drill(steady_lab, "kill-service", *target, code=code)
-            assert ("p99" in record["why"]) == bool(code), record["why"]
+            assert ("p99" in record["message"]) == bool(code), record["message"]
             [fault] = json.loads(steady_lab.inv("chaos.report", "--score", "--drill", "kill-service", "--json").stdout)[
                 "faults"
             ]
@@ -480,7 +480,7 @@ def test_missed_slo_fails_the_drill_and_the_score(steady_lab: Lab) -> None:
 def test_stop_host_drill_reschedules_and_fails_no_request(steady_lab: Lab) -> None:
     """The replicas of the powered-off worker move within the guaranteed time, and the host boots again afterwards."""
     record = run_drill(steady_lab, "stop-host", "--target", "service:hello")
-    assert record["verdict"] == "PASS", record["why"]
+    assert record["verdict"] == "PASS", record["message"]
     assert record["requests"]["failed"] == 0
     assert steady_lab.run(record["hosts"][0], "uptime -s")
 

@@ -120,11 +120,11 @@ def test_drill_record_contains_the_leadership_trace(services_lab: Lab) -> None:
     lab = services_lab
     result = lab.inv("chaos.kill-primary", "--yes", "--json", "--no-load", timeout=240)
     record = json.loads(result.stdout)
-    assert record["verdict"] == "PASS", record["why"]
+    assert record["verdict"] == "PASS", record["message"]
     epochs = [p["epoch"] for p in record["primaries"]]
     assert {action["epoch"] for action in record["trace"]["actions"]} >= set(epochs)
     assert {term["epoch"] for term in record["trace"]["terms"]} >= set(epochs)
-    assert (record["trace"]["missing"], record["two_primaries"]) == ([], [])
+    assert (record["trace"]["missing"], record["leadership_violations"]) == ([], [])
 
 
 def test_soak_counts_elections_and_finds_no_overlap(services_lab: Lab) -> None:
@@ -133,7 +133,7 @@ def test_soak_counts_elections_and_finds_no_overlap(services_lab: Lab) -> None:
     arguments = ("--only", "kill-primary,freeze-primary,stop-primary", "--repeat", "3", "--no-load", "--yes", "--json")
     result = lab.inv("chaos.gameday", *arguments, timeout=1800)
     report = json.loads(result.stdout)
-    assert result.returncode == 0, [r["why"] for r in report["drills"]]
+    assert result.returncode == 0, [r["message"] for r in report["drills"]]
     summary = report["summary"]
     assert summary["verdicts"] == {"PASS": 9}
     assert summary["elections"] >= 9

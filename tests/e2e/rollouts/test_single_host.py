@@ -251,6 +251,6 @@ def test_bad_release_drill_passes(project: Project) -> None:
     result = project.lab.inv("chaos.bad-release", "--target", "service:web", "--yes", "--json")
     assert result.returncode == 0, result.stderr
     record = json.loads(result.stdout)
-    assert (record["verdict"], record["promise"]["failed_requests"]) == ("PASS", 0)
+    assert (record["verdict"], record["guarantee"]["failed_requests"]) == ("PASS", 0)
     assert project.only_pid() == before
     assert project.lab.inv("plan").returncode == 0

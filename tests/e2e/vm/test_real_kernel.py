@@ -113,7 +113,7 @@ def test_service_recovers_from_a_kill_service_drill(cluster: VirtualMachine) -> 
     # The verdict depends on the recovery time, which is meaningless on an emulated CPU. The drill must still complete.
     assert record["verdict"] in ("PASS", "FAIL"), result.stderr
     assert {event["kind"] for event in record["timeline"]} >= {"fault", "recovered", "healed"}, result.stderr
-    assert record["two_primaries"] == []
+    assert record["leadership_violations"] == []
     assert cluster.run("vm", COMMAND_PID) not in (pid, "0\n")
     cluster.wait_healthy(LIMIT)
     wait_until_served()

@@ -188,11 +188,11 @@ def test_lose_volume_host_drill_passes_and_loses_no_write(ledger: Ledger, way: s
     # Other single-instance services may run on the same host, which requires --force.
     options = ("--target", "service:db", "--way", way, "--force", "other services on the host may go down")
     plan = json.loads(ledger.lab.inv_ok("chaos.lose-volume-host", *options, "--dry-run", "--json"))
-    assert (plan["stands_still"], plan["hosts"]) == (["db"], [data_host])
+    assert (plan["stopped_services"], plan["hosts"]) == (["db"], [data_host])
     with Writers(COUNTER) as writers:
         writers.await_more(50, 120)
         record = run_drill(ledger.lab, "lose-volume-host", *options)
         writers.await_more(50, 120)
-    assert record["verdict"] == "PASS", record["why"]
+    assert record["verdict"] == "PASS", record["message"]
     assert ledger.lost(writers) == set()
     eventually(lambda: ledger.host == data_host)  # only instances whose last check passed are listed

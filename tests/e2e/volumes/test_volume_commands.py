@@ -111,7 +111,7 @@ def test_volume_blocks_host_removal_and_pins_its_service(data_lab: Lab) -> None:
     refused = lab.inv("host.remove", host, "--yes")
     assert (refused.returncode, f"volume.move {NAME}" in " ".join(refused.stderr.split())) == (1, True), refused.stderr
     record = run_drill(lab, "kill-service", "--target", "service:keeper", "--force", "the only instance")
-    assert record["verdict"] == "PASS", record["why"]
+    assert record["verdict"] == "PASS", record["message"]
     assert (service_hosts(lab, "keeper"), tree(lab, host)) == ([host], before)
 
 

@@ -223,7 +223,7 @@ def without_load() -> DrillRecord:
     record = two_failovers()
     return replace(
         record,
-        began=STARTED_AT + 500,
+        started_at=STARTED_AT + 500,
         samples=(),
         requests=RequestStats(),
         primaries=record.primaries[:2],
@@ -270,15 +270,15 @@ def split_brain() -> DrillRecord:
         two_failovers(),
         drill="freeze-primary",
         verdict="FAIL",
-        began=STARTED_AT + 700,
-        two_primaries=(finding, finding),
-        why=f"The leadership history is inconsistent: {finding}; and 1 more.",
+        started_at=STARTED_AT + 700,
+        leadership_violations=(finding, finding),
+        message=f"The leadership history is inconsistent: {finding}; and 1 more.",
     )
 
 
 def skipped() -> DrillRecord:
     return DrillRecord(
-        "stop-docker", "SKIPPED", STARTED_AT + 800, cluster="shop", why="no worker of this cluster runs Docker"
+        "stop-docker", "SKIPPED", STARTED_AT + 800, cluster="shop", message="no worker of this cluster runs Docker"
     )
 
 
@@ -289,13 +289,13 @@ def hostile() -> DrillRecord:
         drill=f"kill-{HOSTILE}",
         target=HOSTILE,
         cluster=HOSTILE,
-        why=HOSTILE * 20,
+        message=HOSTILE * 20,
         hosts=(HOSTILE,),
-        promise=DrillGuarantee(HOSTILE, 10),
+        guarantee=DrillGuarantee(HOSTILE, 10),
         primaries=(PrimaryChange(HOSTILE, 1, -1),),
-        two_primaries=(HOSTILE,),
+        leadership_violations=(HOSTILE,),
         timeline=(TimelineEvent(1, "note", HOSTILE), TimelineEvent(2, "phase", HOSTILE)),
-        forced=HOSTILE,
+        force_reason=HOSTILE,
         version=HOSTILE,
     )
 

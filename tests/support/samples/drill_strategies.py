@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from fabfile.chaos.limits import DrillGuarantee
 from fabfile.chaos.verdict.record import (
-    EVENT_KINDS,
     VERDICTS,
     DrillRecord,
+    EventKind,
     PrimaryChange,
     RequestStats,
     Sample,
@@ -19,6 +19,7 @@ from fabfile.chaos.verdict.record import (
 )
 from fabfile.config.model.service import Objective
 from fabfile.health.history import LeadershipTerm, PrimaryAction, Trace
+from nexus_agents.protocol.codec import MAX_TIMESTAMP
 
 TEXT = st.text(max_size=40)  # with control characters; a lone surrogate is in `drill_records.HOSTILE`
 NUMBER = st.floats(-1e12, 1e12, allow_nan=False)
@@ -52,12 +53,12 @@ def records(number: Numbers = NUMBER, sample: Numbers = NUMBER) -> st.SearchStra
         DrillRecord,
         drill=TEXT,
         verdict=st.sampled_from(VERDICTS),
-        began=number,
+        started_at=st.floats(0, MAX_TIMESTAMP, exclude_max=True),
         target=TEXT,
         hosts=st.lists(TEXT, max_size=3).map(tuple),
         cluster=TEXT,
-        why=TEXT,
-        promise=st.builds(DrillGuarantee, TEXT, maybe(number), maybe(number), maybe(COUNT)),
+        message=TEXT,
+        guarantee=st.builds(DrillGuarantee, TEXT, maybe(number), maybe(number), maybe(COUNT)),
         detected_s=maybe(number),
         recovered_s=maybe(number),
         error_s=number,
@@ -66,14 +67,14 @@ def records(number: Numbers = NUMBER, sample: Numbers = NUMBER) -> st.SearchStra
         healed_at_s=maybe(number),
         requests=st.builds(RequestStats, COUNT, COUNT, COUNT, *[maybe(number)] * 5),
         primaries=st.lists(st.builds(PrimaryChange, TEXT, COUNT, number), max_size=5).map(tuple),
-        two_primaries=maybe(st.lists(TEXT, max_size=3).map(tuple)),
-        timeline=st.lists(st.builds(TimelineEvent, number, st.sampled_from(EVENT_KINDS), TEXT), max_size=8).map(tuple),
+        leadership_violations=maybe(st.lists(TEXT, max_size=3).map(tuple)),
+        timeline=st.lists(st.builds(TimelineEvent, number, st.from_type(EventKind), TEXT), max_size=8).map(tuple),
         samples=st.lists(st.builds(Sample, sample, sample.map(abs), st.booleans()), max_size=60).map(tuple),
-        forced=maybe(TEXT),
+        force_reason=maybe(TEXT),
         version=TEXT,
         since_undo=st.booleans(),
         trace=maybe(traces(number)),
-        reopened=COUNT,
-        cut_off=st.booleans(),
+        reconnects=COUNT,
+        connection_lost=st.booleans(),
         objective=maybe(st.builds(Objective, maybe(number), maybe(number))),
     )

@@ -57,7 +57,7 @@ def run_gameday(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> RunGameday:
 def test_gameday_continues_after_lost_connection(run_gameday: RunGameday) -> None:
     """The connection may drop during a drill or before it, or leave a stale lock behind."""
     records = run_gameday(
-        drill_returning("ABORTED", cut_off=True),
+        drill_returning("ABORTED", connection_lost=True),
         drill_raising(HostError("m1", "timed out")),
         drill_returning("PASS", recovered_s=1.0),
     )
@@ -70,16 +70,16 @@ def test_gameday_continues_after_lost_connection(run_gameday: RunGameday) -> Non
 
 def test_gameday_stops_after_abort_or_unsteady_cluster(run_gameday: RunGameday) -> None:
     records = run_gameday(drill_returning("PASS"), drill_returning("ABORTED"))
-    assert [(r.verdict, r.why) for r in records][1:] == [
+    assert [(r.verdict, r.message) for r in records][1:] == [
         ("ABORTED", ""),
         ("UNKNOWN", "not run: the earlier drill kill-primary was aborted"),
     ]
-    records = run_gameday(drill_returning("ABORTED", cut_off=True), unsteady=("m2 is not a voter",))
+    records = run_gameday(drill_returning("ABORTED", connection_lost=True), unsteady=("m2 is not a voter",))
     assert [r.verdict for r in records] == ["ABORTED", "UNKNOWN", "UNKNOWN"]
 
 
 def test_summary_appears_in_text_json_page_and_trace_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    records = [drill_returning("PASS", recovered_s=float(n), two_primaries=(), trace=Trace())() for n in (1, 2, 3)]
+    records = [drill_returning("PASS", recovered_s=float(n), leadership_violations=(), trace=Trace())() for n in (1, 2, 3)]
     page = save_gameday(tmp_path, records)
     gameday.show_gameday(records, page, json=False)
     output = capsys.readouterr().out
@@ -90,7 +90,7 @@ def test_summary_appears_in_text_json_page_and_trace_file(tmp_path: Path, capsys
     value = json.loads(capsys.readouterr().out)
     assert (value["summary"]["verdicts"], len(value["drills"])) == ({"PASS": 3}, 3)
     assert "0 overlaps" in page.read_text()
-    assert json.loads(page.with_suffix(".trace").read_text())["acts"] == []
+    assert json.loads(page.with_suffix(".trace").read_text())["actions"] == []
 
 
 def test_term_overlap_across_passed_drills_fails_gameday() -> None:

@@ -38,14 +38,14 @@ def test_forced_plan_shows_refusal_and_force_reason() -> None:
     assert lines["FORCED"].endswith("Reason: quorum test")
     assert lines["duration"].startswith("20 s;")
     data = plan_json(forced)
-    assert (data["forced"], data["hold_s"], data["drill"]) == ("quorum test", 20, "partition")
+    assert (data["force_reason"], data["hold_s"], data["drill"]) == ("quorum test", 20, "partition")
     assert "FORCED" not in dict(plan_lines(plan("kill-service", "service:api")))
 
 
 def test_plan_lists_unmanaged_containers_that_will_stop() -> None:
     drill_plan = replace(plan("stop-docker"), unmanaged_containers=("theirs on w2", "db on w2"))
     assert dict(plan_lines(drill_plan))["ALSO STOPS"].startswith("theirs on w2, db on w2: not managed by Nexus Ops")
-    assert plan_json(drill_plan)["also_ends"] == ["theirs on w2", "db on w2"]
+    assert plan_json(drill_plan)["unmanaged_containers"] == ["theirs on w2", "db on w2"]
     assert "ALSO STOPS" not in dict(plan_lines(plan("stop-docker")))
 
 
@@ -74,7 +74,7 @@ def test_record_json_has_documented_keys_and_no_samples() -> None:
         "recovered_s",
         "error_s",
         "requests",
-        "promise",
+        "guarantee",
         "primaries",
         "timeline",
     } <= data.keys()

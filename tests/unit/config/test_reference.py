@@ -134,7 +134,7 @@ def test_parser_refuses_what_services_schema_refuses(text: str) -> None:
         "{hosts: {m1: {ssh: a, roles: [manager]}}}",
         "{cluster: c, hosts: {m1: {ssh: a, roles: [manager]}}, consul: {version: v1}}",
         "{cluster: c, hosts: {m1: {ssh: a, roles: [manager]}}, https: {internal: 'yes'}}",
-        "{cluster: c, hosts: {m1: {ssh: a, roles: [manager]}}, promises: {kill-service: {recover_s: fast}}}",
+        "{cluster: c, hosts: {m1: {ssh: a, roles: [manager]}}, guarantees: {kill-service: {recover_s: fast}}}",
     ],
 )
 def test_parser_refuses_what_hosts_schema_refuses(text: str) -> None:

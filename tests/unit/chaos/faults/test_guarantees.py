@@ -86,11 +86,16 @@ def test_tighten_applies_stricter_limits_and_updates_text() -> None:
 @pytest.mark.parametrize(
     ("key", "name", "value", "message"),
     [
-        ("kill-service", "recover_s", 11, "promises.kill-service.recover_s: 11 is looser than the built-in limit of 10"),
-        ("stop-host", "failed_requests", 1, "promises.stop-host.failed_requests: 1 is looser than the built-in limit of 0"),
-        ("kill-servce", "recover_s", 1, "promises.kill-servce: unknown guarantee; did you mean kill-service"),
-        ("kill-service", "recovers", 1, "promises.kill-service.recovers: unknown key; did you mean recover_s?"),
-        ("kill-service", "text", "x", "promises.kill-service.text: unknown key"),
+        ("kill-service", "recover_s", 11, "guarantees.kill-service.recover_s: 11 is looser than the built-in limit of 10"),
+        (
+            "stop-host",
+            "failed_requests",
+            1,
+            "guarantees.stop-host.failed_requests: 1 is looser than the built-in limit of 0",
+        ),
+        ("kill-servce", "recover_s", 1, "guarantees.kill-servce: unknown guarantee; did you mean kill-service"),
+        ("kill-service", "recovers", 1, "guarantees.kill-service.recovers: unknown key; did you mean recover_s?"),
+        ("kill-service", "text", "x", "guarantees.kill-service.text: unknown key"),
         ("kill-service", "recover_s", None, "is not a non-negative number"),
         ("kill-service", "recover_s", "5", "is not a non-negative number"),
         ("kill-service", "recover_s", True, "is not a non-negative number"),

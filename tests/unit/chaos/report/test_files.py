@@ -12,6 +12,7 @@ import pytest
 
 from fabfile.chaos.report import files
 from fabfile.chaos.report.files import load_records, save_gameday, save_record
+from nexus_agents.protocol.codec import to_data
 from tests.support.samples import drill_records
 
 
@@ -46,11 +47,11 @@ def test_records_are_private_regardless_of_umask(tmp_path: Path) -> None:
 
 
 def test_load_sorts_oldest_first_and_filters_by_exact_drill_name(tmp_path: Path) -> None:
-    records = [replace(drill_records.passed(), began=drill_records.STARTED_AT + n) for n in (30, 10, 20)]
+    records = [replace(drill_records.passed(), started_at=drill_records.STARTED_AT + n) for n in (30, 10, 20)]
     for record in (*records, replace(records[0], drill="re-kill-service"), drill_records.failed()):
         save_record(tmp_path, record)
-    assert [r.began - drill_records.STARTED_AT for _, r in load_records(tmp_path, "kill-service")] == [10, 20, 30]
-    assert [r.began - drill_records.STARTED_AT for _, r in load_records(tmp_path, "kill-service", limit=2)] == [20, 30]
+    assert [r.started_at - drill_records.STARTED_AT for _, r in load_records(tmp_path, "kill-service")] == [10, 20, 30]
+    assert [r.started_at - drill_records.STARTED_AT for _, r in load_records(tmp_path, "kill-service", limit=2)] == [20, 30]
     assert len(load_records(tmp_path)) == 5
     assert load_records(tmp_path, "kill-agent") == []
     assert load_records(tmp_path / "none") == []
@@ -80,7 +81,7 @@ def test_load_skips_corrupt_files(tmp_path: Path) -> None:
 @pytest.mark.parametrize("call", ["fsync", "replace"])
 @pytest.mark.parametrize("failing_call", [1, 2])
 def test_interrupted_save_leaves_no_partial_file(tmp_path: Path, monkeypatch, call: str, failing_call: int) -> None:
-    save_record(tmp_path, replace(drill_records.passed(), began=1.0))
+    save_record(tmp_path, replace(drill_records.passed(), started_at=1.0))
     before = {p.name: p.read_bytes() for p in tmp_path.iterdir()}
     real, calls = getattr(os, call), []
 
@@ -103,7 +104,7 @@ def test_interrupted_save_leaves_no_partial_file(tmp_path: Path, monkeypatch, ca
 
 def test_load_ignores_temporary_files(tmp_path: Path) -> None:
     """A process that is killed while writing leaves one behind."""
-    valid_json = json.dumps(drill_records.passed().to_json())
+    valid_json = json.dumps(to_data(drill_records.passed()))
     (tmp_path / ".20261123T201504Z-kill-service.json").write_text(valid_json)
     (tmp_path / ".20261123T201504Z-kill-service.json.abcdefgh").write_text(valid_json)
     assert load_records(tmp_path) == []
@@ -111,7 +112,7 @@ def test_load_ignores_temporary_files(tmp_path: Path) -> None:
 
 def test_save_is_idempotent_and_never_overwrites_another_record(tmp_path: Path) -> None:
     """This holds for a different run in the same second, and for a corrupt file with the same name."""
-    first, second = drill_records.passed(), replace(drill_records.passed(), began=drill_records.STARTED_AT + 0.5)
+    first, second = drill_records.passed(), replace(drill_records.passed(), started_at=drill_records.STARTED_AT + 0.5)
     assert save_record(tmp_path, first) == save_record(tmp_path, first)
     assert save_record(tmp_path, second) != save_record(tmp_path, first)
     assert [r for _, r in load_records(tmp_path, "kill-service")] == [first, second]
@@ -126,20 +127,22 @@ def test_drill_name_cannot_escape_directory(tmp_path: Path) -> None:
     for name in ("../../etc/passwd", ".hidden", "", "a/b", drill_records.HOSTILE, "x" * 500):
         page = save_record(tmp_path / "drills", replace(drill_records.passed(), drill=name))
         assert page.parent == tmp_path / "drills"
-        assert drill_records.passed().began in [r.began for _, r in load_records(tmp_path / "drills", name)]
+        assert drill_records.passed().started_at in [r.started_at for _, r in load_records(tmp_path / "drills", name)]
     assert [p.name for p in tmp_path.iterdir()] == ["drills"]
 
 
 def test_report_compares_with_earlier_runs_of_same_drill(tmp_path: Path) -> None:
     for n in (1, 2):
-        save_record(tmp_path, replace(drill_records.passed(), began=drill_records.STARTED_AT - 100 * n, recovered_s=4.0))
+        save_record(
+            tmp_path, replace(drill_records.passed(), started_at=drill_records.STARTED_AT - 100 * n, recovered_s=4.0)
+        )
     page = save_record(tmp_path, drill_records.passed()).read_text()
     assert "2.16 s faster than the median of 2 earlier runs, 4.00 s." in page
     assert "no earlier runs" in save_record(tmp_path, drill_records.failed()).read_text()
 
 
 def test_gameday_saves_one_page_and_no_record(tmp_path: Path) -> None:
-    save_record(tmp_path, replace(drill_records.passed(), began=1.0, recovered_s=9.0))
+    save_record(tmp_path, replace(drill_records.passed(), started_at=1.0, recovered_s=9.0))
     records = [drill_records.passed(), drill_records.failed(), drill_records.skipped()]
     for record in records:
         save_record(tmp_path, record)
@@ -162,9 +165,9 @@ def test_record_with_nan_is_not_saved(tmp_path: Path) -> None:
 
 def test_save_reads_only_recent_records(tmp_path: Path, monkeypatch) -> None:
     for n in range(30):
-        save_record(tmp_path, replace(drill_records.without_load(), began=float(n)))
+        save_record(tmp_path, replace(drill_records.without_load(), started_at=float(n)))
     read = []
     real = files._read_record_file
     monkeypatch.setattr(files, "_read_record_file", lambda path: read.append(path) or real(path))
-    save_record(tmp_path, replace(drill_records.without_load(), began=100.0))
+    save_record(tmp_path, replace(drill_records.without_load(), started_at=100.0))
     assert len(read) <= 12

@@ -80,7 +80,7 @@ def test_report_is_self_contained_with_strict_csp(make) -> None:
 
 
 def test_markup_and_control_characters_are_escaped() -> None:
-    text = render_report([drill_records.hostile()], [replace(drill_records.hostile(), began=1.0)])
+    text = render_report([drill_records.hostile()], [replace(drill_records.hostile(), started_at=1.0)])
     assert "<script" not in text
     assert "</text><" not in text.replace("</text>\n", "")
     assert not [c for c in text if (c < " " and c != "\n") or c in "\u202e\ud800"]
@@ -114,7 +114,7 @@ def test_report_shows_verdict_times_guarantee_and_requests() -> None:
 
 
 def test_missing_recovery_is_shown_as_not_observed() -> None:
-    text = Page(render_report([drill_records.failed()], [replace(drill_records.failed(), began=1.0)])).text
+    text = Page(render_report([drill_records.failed()], [replace(drill_records.failed(), started_at=1.0)])).text
     assert "not observed within 30 s" in text
     assert text.count("never recovered") > text.count("this run: never recovered")  # the timeline's label
     assert "this run: never recovered" in text
@@ -123,9 +123,9 @@ def test_missing_recovery_is_shown_as_not_observed() -> None:
 
 def test_run_without_verdict_is_shown_as_not_evaluated() -> None:
     for make in (drill_records.unknown, drill_records.aborted):
-        page = Page(render_report([make()], [replace(make(), began=1.0)]))
+        page = Page(render_report([make()], [replace(make(), started_at=1.0)]))
         assert "not evaluated" in page.text
-        assert "broken" not in [v for _, n, v in page.attributes if n == "class"]
+        assert "violated" not in [v for _, n, v in page.attributes if n == "class"]
         assert "never recovered" not in page.text
 
 
@@ -147,7 +147,7 @@ def test_gameday_table_links_to_section_per_drill() -> None:
 
 def test_soak_report_omits_sections_of_passed_drills() -> None:
     """This keeps the page small enough for a browser. The summary and the percentiles come first."""
-    runs = [replace(drill_records.passed(), began=1e9 + n) for n in range(2 * MAX_SECTIONS)]
+    runs = [replace(drill_records.passed(), started_at=1e9 + n) for n in range(2 * MAX_SECTIONS)]
     text = render_report([*runs, drill_records.failed()])
     page = Page(text)
     assert page.text.index("121 drills in") < page.text.index("p99") < page.text.index("recovery vs. limit")

@@ -36,7 +36,7 @@ def test_verdict_maps_to_junit_outcome(make, tag: str | None, kind: str | None) 
     outcomes = [child for child in case if child.tag in ("failure", "error", "skipped")]
     assert [e.tag for e in outcomes] == ([] if tag is None else [tag])
     for outcome in outcomes:
-        assert outcome.get("message") == make().why
+        assert outcome.get("message") == make().message
         assert outcome.get("type") == kind
 
 

@@ -18,7 +18,7 @@ NOW = drill_records.STARTED_AT + 40 * 86400
 
 def test_table_and_page_show_same_states_and_escape_text() -> None:
     records = [make() for make in drill_records.ALL_RECORDS]
-    hostile = DrillRecord("hostile", "FAIL", NOW, why=drill_records.HOSTILE, cluster=drill_records.HOSTILE)
+    hostile = DrillRecord("hostile", "FAIL", NOW, message=drill_records.HOSTILE, cluster=drill_records.HOSTILE)
     names = {"hostile": ("",), "kill-service": ("back",), "hang-service": ("back",), "never-run": ("x",)}
     score = compute_score([*records, hostile], names, NOW)
     page = Page(render_score_page(score, [*records, hostile], drill_records.HOSTILE, NOW))

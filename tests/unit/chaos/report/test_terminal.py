@@ -34,7 +34,7 @@ def unwrap(text: str) -> str:
 
 @pytest.mark.parametrize("make", drill_records.ALL_RECORDS, ids=lambda f: f.__name__)
 def test_summary_fits_80_by_24_and_starts_with_verdict(make) -> None:
-    text = render(render_summary(make(), [replace(make(), began=float(n)) for n in range(20)], PAGE))
+    text = render(render_summary(make(), [replace(make(), started_at=float(n)) for n in range(20)], PAGE))
     lines = text.splitlines()
     assert len(lines) < 24
     assert max(cell_len(line) for line in lines) <= 80
@@ -46,7 +46,7 @@ def test_summary_fits_80_by_24_and_starts_with_verdict(make) -> None:
 @given(records())
 def test_any_record_fits_screen_without_control_characters(record: DrillRecord) -> None:
     for renderable, max_lines in (
-        (render_summary(record, [replace(record, began=-2e12)], PAGE), 24),
+        (render_summary(record, [replace(record, started_at=-2e12)], PAGE), 24),
         (render_runs_table([record] * 3), 10_000),
     ):
         text = render(renderable)
@@ -62,7 +62,9 @@ def test_escape_sequences_and_rich_markup_are_printed_literally() -> None:
 
 
 def test_summary_shows_all_fields() -> None:
-    earlier = [replace(drill_records.two_failovers(), began=float(n), recovered_s=t) for n, t in enumerate((3.0, 2.9, 99.0))]
+    earlier = [
+        replace(drill_records.two_failovers(), started_at=float(n), recovered_s=t) for n, t in enumerate((3.0, 2.9, 99.0))
+    ]
     text = unwrap(render(render_summary(drill_records.two_failovers(), earlier, PAGE)))
     for expected in (
         "✓ PASS Recovered after 1.92 s, expected within 5 s.",
@@ -134,6 +136,8 @@ def test_empty_runs_table_prints_message_without_header() -> None:
 
 def test_long_rows_wrap_while_the_screen_has_room() -> None:
     reason = "the only instance of the service, and we want to see how long the outage lasts without it"
-    assert f"forced {reason}" in unwrap(render(render_summary(replace(drill_records.failed(), forced=reason), [], PAGE)))
+    assert f"forced {reason}" in unwrap(
+        render(render_summary(replace(drill_records.failed(), force_reason=reason), [], PAGE))
+    )
     narrow = unwrap(render(render_summary(drill_records.two_failovers(), [], PAGE), width=55))
     assert "history one primary at a time: met (consistent history)" in narrow

@@ -78,7 +78,7 @@ def test_marks_are_drawn_at_measured_times() -> None:
 def test_recovery_measured_from_undo_is_drawn_after_undo() -> None:
     marks = {m.kind: m for m in build_marks(drill_records.long_drill())}
     assert marks["recovered"].until_s == pytest.approx(576.2)
-    assert (marks["recovered"].from_s, marks["promised"].until_s) == (570.0, 600.0)
+    assert (marks["recovered"].from_s, marks["limit"].until_s) == (570.0, 600.0)
     assert [name for name, *_ in close_up_windows(drill_records.long_drill())] == ["fault", "undo"]
 
 
@@ -119,17 +119,17 @@ def test_sparkline_is_legible_and_marks_missing_recoveries(last: float | None) -
 
 def test_bullet_bar_passes_limit_only_if_violated() -> None:
     exceeds_limit = {}
-    for value, outcome in ((5.0, "kept"), (15.0, "broken")):
+    for value, outcome in ((5.0, "met"), (15.0, "violated")):
         picture = draw_bullet_chart(value, 10.0, 0.5, outcome)  # type: ignore[arg-type]
         bar = next(r for r in picture.rects if r.css_class.startswith("bar"))
-        tick = next(line for line in picture.lines if line.css_class == "promise")
+        tick = next(line for line in picture.lines if line.css_class == "guarantee")
         exceeds_limit[outcome] = bar.x + bar.width > tick.x1
-    assert exceeds_limit == {"kept": False, "broken": True}
+    assert exceeds_limit == {"met": False, "violated": True}
     assert not [r for r in draw_bullet_chart(None, 10.0, 0.5, "never").rects if r.css_class.startswith("bar")]
 
 
 def test_recovery_without_limit_has_no_limit_mark() -> None:
-    assert "promised" not in [m.kind for m in build_marks(replace(drill_records.passed(), promise=DrillGuarantee()))]
+    assert "limit" not in [m.kind for m in build_marks(replace(drill_records.passed(), guarantee=DrillGuarantee()))]
 
 
 def test_unlabeled_primaries_are_counted_in_note() -> None:

@@ -45,7 +45,7 @@ def make_record(trace: Trace | HostError, monkeypatch: pytest.MonkeyPatch, name:
 @pytest.mark.parametrize("name", ["kill-primary", "kill-service"])
 def test_record_has_trace_from_first_epoch_and_reconnect_count(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     record = make_record(CONSISTENT, monkeypatch, name)
-    assert (record.verdict, record.two_primaries, record.reopened) == ("PASS", (), 2)
+    assert (record.verdict, record.leadership_violations, record.reconnects) == ("PASS", (), 2)
     assert record.trace == replace(CONSISTENT, actions=ACTIONS[1:], terms=TERMS[1:])
 
 
@@ -56,7 +56,7 @@ def test_overlapping_terms_fail_any_drill(name: str, monkeypatch: pytest.MonkeyP
         replace(CONSISTENT, terms=(*TERMS[:1], replace(TERMS[1], until=310.0), TERMS[2])), monkeypatch, name
     )
     assert record.verdict == "FAIL"
-    assert "two leadership terms overlap by 10.000 s" in record.why
+    assert "two leadership terms overlap by 10.000 s" in record.message
 
 
 def test_violation_before_drill_fails_only_manager_drills(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +69,7 @@ def test_unreadable_history_makes_only_manager_drills_unknown(monkeypatch: pytes
     error = HostError("cluster", "no manager is reachable")
     assert make_record(error, monkeypatch, "kill-primary").verdict == "UNKNOWN"
     record = make_record(error, monkeypatch, "kill-service")
-    assert (record.verdict, record.two_primaries, record.trace) == ("PASS", None, None)
+    assert (record.verdict, record.leadership_violations, record.trace) == ("PASS", None, None)
 
 
 def test_unreachable_manager_is_recorded_without_failing_drill(monkeypatch: pytest.MonkeyPatch) -> None:

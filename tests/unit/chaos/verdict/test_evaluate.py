@@ -52,13 +52,13 @@ def test_missing_recovery_fails_regardless_of_error_bar() -> None:
 @pytest.mark.parametrize(
     ("measured", "outcome", "verdict"),
     [
-        (9.99, "kept", "PASS"),
-        (10.0, "kept", "PASS"),
+        (9.99, "met", "PASS"),
+        (10.0, "met", "PASS"),
         (10.01, "close", "PASS"),
         (10.5, "close", "PASS"),
-        (10.51, "broken", "FAIL"),
-        (20.0, "broken", "FAIL"),
-        (0.0, "kept", "PASS"),
+        (10.51, "violated", "FAIL"),
+        (20.0, "violated", "FAIL"),
+        (0.0, "met", "PASS"),
         (None, "never", "FAIL"),
     ],
 )
@@ -73,7 +73,7 @@ def test_time_passes_up_to_limit_plus_error_bar(measured: float | None, outcome:
 
 @given(st.floats(0, 100), st.floats(0.1, 100), st.floats(0, 10), st.floats(0, 10))
 def test_longer_time_never_gets_better_outcome(value: float, limit: float, error: float, increase: float) -> None:
-    rank = ("kept", "close", "broken")
+    rank = ("met", "close", "violated")
     assert rank.index(compare_to_limit(value, limit, error)) <= rank.index(compare_to_limit(value + increase, limit, error))
 
 
@@ -82,7 +82,7 @@ def test_guarantee_without_limits_always_passes() -> None:
         DrillGuarantee("x"), detected_s=None, recovered_s=None, error_s=0.5, requests=RequestStats(9, 9)
     )
     assert (verdict, reason) == ("PASS", "No violation of the guarantee was observed.")
-    assert compare_to_limit(None, None, 0.5) == compare_to_limit(1e9, None, 0.5) == "free"
+    assert compare_to_limit(None, None, 0.5) == compare_to_limit(1e9, None, 0.5) == "unlimited"
 
 
 def test_failed_request_limit_is_inclusive() -> None:
@@ -102,11 +102,11 @@ def test_two_primaries_fail_regardless_of_measurements() -> None:
     findings = check_history(SPLIT_BRAIN)
     assert findings
     for errors in ([], ["the probes paused"]):
-        verdict, reason = decide_verdict(GUARANTEE, **PASSING, two_primaries=findings, measurement_errors=errors)
+        verdict, reason = decide_verdict(GUARANTEE, **PASSING, leadership_violations=findings, measurement_errors=errors)
         assert verdict == "FAIL"
         assert findings[0] in reason
     assert "and 1 more" in reason
-    assert decide_verdict(GUARANTEE, **PASSING, two_primaries=check_history(SPLIT_BRAIN[:2]))[0] == "PASS"
+    assert decide_verdict(GUARANTEE, **PASSING, leadership_violations=check_history(SPLIT_BRAIN[:2]))[0] == "PASS"
 
 
 REGULAR = [n * 0.5 for n in range(41)]  # every 0.5 s from 0 to 20 s

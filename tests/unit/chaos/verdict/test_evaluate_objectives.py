@@ -38,8 +38,8 @@ def test_missed_objective_fails_drill(requests: RequestStats, expected: str) -> 
 
 def test_measures_have_row_per_configured_objective() -> None:
     record = DrillRecord("kill", "FAIL", 0, requests=RequestStats(1000, 2, p99_ms=40.0), objective=OBJECTIVE)
-    rows = {row.name: (row.measured, row.promised, row.outcome) for row in build_measures(record)}
-    assert rows["slo p99"] == ("40 ms", "at most 500 ms", "kept")
-    assert rows["slo errors"] == ("0.2 % (2 of 1,000)", "at most 0.1 %", "broken")
+    rows = {row.name: (row.measured, row.limit_text, row.outcome) for row in build_measures(record)}
+    assert rows["slo p99"] == ("40 ms", "at most 500 ms", "met")
+    assert rows["slo errors"] == ("0.2 % (2 of 1,000)", "at most 0.1 %", "violated")
     aborted = DrillRecord("kill", "ABORTED", 0, requests=RequestStats(1000, 2, p99_ms=40.0), objective=Objective(errors=0.1))
-    assert [row.outcome for row in build_measures(aborted) if row.name.startswith("slo")] == ["void"]
+    assert [row.outcome for row in build_measures(aborted) if row.name.startswith("slo")] == ["unevaluated"]

@@ -13,7 +13,7 @@ from fabfile.health.history import Trace
 from tests.support.samples import drill_records
 
 BASE = DrillRecord(
-    "kill-service", "PASS", 1000.0, cluster="shop", promise=DrillGuarantee("", 10), recovered_s=2.0, error_s=0.5
+    "kill-service", "PASS", 1000.0, cluster="shop", guarantee=DrillGuarantee("", 10), recovered_s=2.0, error_s=0.5
 )
 
 
@@ -23,8 +23,8 @@ def row(record: DrillRecord, name: str) -> Measure:
 
 def test_time_row_shows_error_bar_limit_and_outcome() -> None:
     measure = row(BASE, "recovered")
-    assert (measure.measured, measure.promised, measure.label) == ("2.00 s ± 0.5 s", "within 10 s", "met")
-    assert row(replace(BASE, since_undo=True), "recovered").promised == "within 10 s of the undo"
+    assert (measure.measured, measure.limit_text, measure.label) == ("2.00 s ± 0.5 s", "within 10 s", "met")
+    assert row(replace(BASE, since_undo=True), "recovered").limit_text == "within 10 s of the undo"
 
 
 def test_missing_recovery_is_violated_and_has_no_value() -> None:
@@ -38,36 +38,36 @@ def test_time_over_limit_but_within_error_bar_is_labeled() -> None:
 
 @pytest.mark.parametrize("verdict", ["UNKNOWN", "ABORTED"])
 def test_without_verdict_only_history_is_evaluated(verdict: str) -> None:
-    record = replace(drill_records.aborted(), verdict=verdict, two_primaries=("two",), recovered_s=None)
+    record = replace(drill_records.aborted(), verdict=verdict, leadership_violations=("two",), recovered_s=None)
     assert row(record, "recovered").label == "not evaluated"
     assert row(record, "primaries").label == "violated"
 
 
 def test_rows_appear_only_for_measured_or_guaranteed_values() -> None:
     assert [m.name for m in build_measures(BASE)] == ["recovered"]
-    assert [m.name for m in build_measures(replace(BASE, two_primaries=()))] == ["recovered", "primaries"]
-    assert row(replace(BASE, two_primaries=()), "primaries").measured == "consistent history"
-    assert row(replace(BASE, two_primaries=()), "primaries").promised == "one primary at a time"
-    traced = replace(BASE, two_primaries=(), trace=Trace(missing=("m3 is unreachable",)))
+    assert [m.name for m in build_measures(replace(BASE, leadership_violations=()))] == ["recovered", "primaries"]
+    assert row(replace(BASE, leadership_violations=()), "primaries").measured == "consistent history"
+    assert row(replace(BASE, leadership_violations=()), "primaries").limit_text == "one primary at a time"
+    traced = replace(BASE, leadership_violations=(), trace=Trace(missing=("m3 is unreachable",)))
     assert row(traced, "primaries").measured == "0 actions in 0 epochs, 0 terms of 0 managers; m3 is unreachable"
-    assert row(replace(BASE, two_primaries=("a", "b")), "primaries").measured == "2 findings"
+    assert row(replace(BASE, leadership_violations=("a", "b")), "primaries").measured == "2 findings"
 
 
 @pytest.mark.parametrize(
     ("requests", "limit", "measured", "limit_text", "outcome"),
     [
-        (RequestStats(1000, 3), 0, "3 of 1,000", "none", "broken"),
-        (RequestStats(1000, 0), 0, "0 of 1,000", "none", "kept"),
-        (RequestStats(1000, 3), 3, "3 of 1,000", "at most 3", "kept"),
-        (RequestStats(1000, 3), None, "3 of 1,000", "no limit", "free"),
-        (RequestStats(), 0, "no load generated", "none", "free"),
+        (RequestStats(1000, 3), 0, "3 of 1,000", "none", "violated"),
+        (RequestStats(1000, 0), 0, "0 of 1,000", "none", "met"),
+        (RequestStats(1000, 3), 3, "3 of 1,000", "at most 3", "met"),
+        (RequestStats(1000, 3), None, "3 of 1,000", "no limit", "unlimited"),
+        (RequestStats(), 0, "no load generated", "none", "unlimited"),
     ],
 )
 def test_failed_requests_row_compares_count_with_limit(
     requests: RequestStats, limit: int | None, measured: str, limit_text: str, outcome: str
 ) -> None:
-    measure = row(replace(BASE, requests=requests, promise=DrillGuarantee("", failed_requests=limit)), "failed requests")
-    assert (measure.measured, measure.promised, measure.outcome) == (measured, limit_text, outcome)
+    measure = row(replace(BASE, requests=requests, guarantee=DrillGuarantee("", failed_requests=limit)), "failed requests")
+    assert (measure.measured, measure.limit_text, measure.outcome) == (measured, limit_text, outcome)
 
 
 def test_latencies_are_shown_only_if_a_request_succeeded() -> None:
@@ -84,7 +84,7 @@ def test_latencies_are_shown_only_if_a_request_succeeded() -> None:
 
 def make_runs(*times: float | None) -> list[DrillRecord]:
     verdicts = ["FAIL" if t is None else "PASS" for t in times]
-    return [replace(BASE, began=float(n), recovered_s=t, verdict=verdicts[n]) for n, t in enumerate(times)]
+    return [replace(BASE, started_at=float(n), recovered_s=t, verdict=verdicts[n]) for n, t in enumerate(times)]
 
 
 def test_run_is_compared_with_median_of_recovered_runs() -> None:

@@ -15,7 +15,7 @@ from nexus_agents.protocol.codec import ProtocolError, from_data, to_data
 from tests.support.samples import drill_records
 from tests.support.samples.drill_strategies import examples, records
 
-MINIMAL = {"drill": "kill-service", "verdict": "PASS", "began": 0}
+MINIMAL = {"drill": "kill-service", "verdict": "PASS", "started_at": 0}
 
 
 @settings(max_examples=examples(150), deadline=None)
@@ -36,7 +36,7 @@ def test_sample_records_survive_json_round_trip(make) -> None:
 def test_json_has_documented_keys() -> None:
     """Scripts depend on these names. A time that was never observed is null, not 0."""
     data = to_data(drill_records.failed())
-    required = "drill target verdict detected_s recovered_s error_s requests promise primaries timeline"
+    required = "drill target verdict detected_s recovered_s error_s requests guarantee primaries timeline"
     assert set(required.split()) <= set(data)
     assert {"sent", "failed", "p50_ms", "p99_ms"} <= set(data["requests"])
     assert data["recovered_s"] is None
@@ -50,7 +50,7 @@ def test_parse_tolerates_missing_and_unknown_keys() -> None:
     record = from_data(
         DrillRecord, {**MINIMAL, "invented": 1, "timeline": [{"at_s": 1, "kind": "note", "text": "x", "more": 2}]}
     )
-    assert (record.detected_s, record.two_primaries, record.since_undo) == (None, None, False)
+    assert (record.detected_s, record.leadership_violations, record.since_undo) == (None, None, False)
     assert record.timeline[0].kind == "note"
 
 
@@ -61,16 +61,16 @@ def test_parse_tolerates_missing_and_unknown_keys() -> None:
         ({"detected_s": "0"}, "detected_s"),
         ({"recovered_s": float("nan")}, "recovered_s"),
         ({"recovered_s": True}, "recovered_s"),
-        ({"began": float("inf")}, "began"),
+        ({"started_at": float("inf")}, "started_at"),
         ({"since_undo": 1}, "since_undo"),
         ({"requests": {"sent": 0.5}}, "requests.sent"),
-        ({"promise": []}, "promise"),
+        ({"guarantee": []}, "guarantee"),
         (
             {"timeline": [{"at_s": 1, "kind": "note", "text": "x"}, {"at_s": None, "kind": "note", "text": ""}]},
             "timeline.at_s",
         ),
         ({"samples": [[0, 1, True], [0, 1, 2]]}, "samples"),
-        ({"two_primaries": "none"}, "two_primaries"),
+        ({"leadership_violations": "none"}, "leadership_violations"),
     ],
 )
 def test_parse_rejects_invalid_value_with_its_path(change: dict[str, object], path: str) -> None:
@@ -87,7 +87,7 @@ def test_parse_rejects_non_record() -> None:
 
 def test_recovery_and_deadline_count_from_fault_or_undo() -> None:
     record = replace(
-        drill_records.passed(), fault_at_s=10.0, healed_at_s=40.0, recovered_s=2.0, promise=DrillGuarantee("", 5.0)
+        drill_records.passed(), fault_at_s=10.0, healed_at_s=40.0, recovered_s=2.0, guarantee=DrillGuarantee("", 5.0)
     )
     assert (record.recovered_at_s, record.deadline_at_s) == (12.0, 15.0)
     held = replace(record, since_undo=True)
@@ -117,15 +117,15 @@ def test_percentiles_exclude_failed_requests() -> None:
 
 def test_earlier_runs_are_last_ten_of_same_drill_and_cluster() -> None:
     current = drill_records.passed()
-    runs = [replace(current, began=current.began - n) for n in range(14)]
+    runs = [replace(current, started_at=current.started_at - n) for n in range(14)]
     others = [
         replace(runs[2], drill="kill-agent"),
         replace(runs[2], cluster="other"),
         replace(runs[2], verdict="SKIPPED"),
-        replace(current, began=current.began + 1),
+        replace(current, started_at=current.started_at + 1),
     ]
     result = earlier_runs(current, [*others, *runs])
-    assert [current.began - r.began for r in result] == list(range(10, 0, -1))
+    assert [current.started_at - r.started_at for r in result] == list(range(10, 0, -1))
     assert set(result) <= set(runs)
 
 

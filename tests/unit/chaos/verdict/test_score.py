@@ -16,9 +16,15 @@ KEYS = {"kill": ("kill", "kill-primary")}
 
 
 def make_run(days_ago: float, verdict: Any = "PASS", recovered: float | None = 1.0, key: str = "kill") -> DrillRecord:
-    began, reason = NOW - days_ago * DAY, f"{verdict} {days_ago:g}"
+    started_at, reason = NOW - days_ago * DAY, f"{verdict} {days_ago:g}"
     return DrillRecord(
-        "kill", verdict, began, why=reason, promise=DrillGuarantee("any text", 10), recovered_s=recovered, promise_key=key
+        "kill",
+        verdict,
+        started_at,
+        message=reason,
+        guarantee=DrillGuarantee("any text", 10),
+        recovered_s=recovered,
+        guarantee_key=key,
     )
 
 
@@ -50,7 +56,7 @@ def test_pass_for_other_guarantee_does_not_clear_failure() -> None:
     """A fault has one guarantee per kind of target. Failures of a guarantee that no longer exists are ignored."""
     other_key = "kill-primary"
     failed = score_of(make_run(1), make_run(3, "FAIL", None, other_key))
-    assert (failed.state, failed.why, failed.at) == ("failed", "FAIL 3", NOW - 3 * DAY)
+    assert (failed.state, failed.message, failed.at) == ("failed", "FAIL 3", NOW - 3 * DAY)
     assert score_of(make_run(1), make_run(2, key=other_key), make_run(3, "FAIL", None, other_key)).state == "proven"
     assert score_of(make_run(1), make_run(3, "FAIL", None, "kill-removed")).state == "proven"
 
@@ -62,7 +68,7 @@ def test_trend_requires_six_runs_and_significant_change() -> None:
     assert score_of(*slow[1:]).trend == ""
     assert score_of(*(make_run(n, recovered=1 + n / 50) for n in range(8))).trend == ""
     never = score_of(*slow, make_run(1, recovered=None))
-    assert (never.runs, never.never, never.worst, never.median) == (7, 1, 2.5, 1.6)
+    assert (never.runs, never.unrecovered, never.worst, never.median) == (7, 1, 2.5, 1.6)
 
 
 def test_summary_counts_faults_that_never_ran() -> None:

@@ -32,10 +32,10 @@ def make_record(number: int, name: str = "kill-primary", recovered: float | None
         name,
         "PASS",
         1000.0 + 60 * number,
-        promise=DrillGuarantee("", 5),
+        guarantee=DrillGuarantee("", 5),
         recovered_s=recovered,
         trace=trace,
-        two_primaries=(),
+        leadership_violations=(),
     )
     return replace(record, **changes)  # type: ignore[arg-type]
 
@@ -74,7 +74,7 @@ def test_term_overlap_across_drills_is_detected() -> None:
 
 
 def test_summary_reports_reconnects_and_missing_logs() -> None:
-    interrupted = make_record(1, verdict="ABORTED", cut_off=True, reopened=2)
+    interrupted = make_record(1, verdict="ABORTED", connection_lost=True, reconnects=2)
     soak = summarize_soak([interrupted, make_record(2, trace=make_trace(make_term(2), missing=("m3 is unreachable",)))])
     assert soak.lines[2:] == (
         "Incomplete: m3 is unreachable.",
