@@ -1,1 +1,1 @@
-"""Convert Compose, Kamal, Procfile and systemd files to services.yml."""
+"""Convert Compose files, Kamal files and Procfiles to services.yml."""

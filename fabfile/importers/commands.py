@@ -14,7 +14,7 @@ from ..console.output import print_message
     name="import",
     positional=["file"],
     help={
-        "file": "a Compose file, a Kamal deploy.yml, a Procfile, or systemd units (web.service,web.timer)",
+        "file": "a Compose file, a Kamal deploy.yml or a Procfile",
         "output": "file to write (default: stdout)",
         "yes": "overwrite the output file if it exists",
     },

@@ -31,13 +31,12 @@ from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
-from .formats.systemd import read_systemd_units
 from .model import ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .mounts import declare_writers
 from .values import as_list, empty_if_unset, required_variables, try_interpolate
 from .writer import list_ignored_keys, list_next_steps, list_required_variables, render_services_file
 
-SUPPORTED_FORMATS_HINT = "specify a Compose file, a Kamal deploy.yml, a Procfile, or systemd units (web.service,web.timer)"
+SUPPORTED_FORMATS_HINT = "specify a Compose file, a Kamal deploy.yml or a Procfile"
 _ACCESS_KEYS = ("allow_from", "forward_auth", "basic_auth")
 _ARGV_KEYS = ("args", "entrypoint", "release")  # lists from which a single item cannot be removed
 
@@ -174,11 +173,11 @@ def read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: V
     """Detect the format of the files and read their services. Raises InputError if it is unknown or a file is invalid."""
     name, text = next(iter(files.items()))
     if re.search(r"^\[(Unit|Service|Timer)\]\s*$", text, re.MULTILINE):
-        return read_systemd_units(files, project_files.read, lookup)
+        raise InputError([f"{name}: systemd units are not supported"], SUPPORTED_FORMATS_HINT)
     if len(files) > 1:
         trees = {file: _parse_document(encode_merge_tags(content), file) for file, content in files.items()}
         if not all(map(_is_compose, trees.values())):
-            message = f"{', '.join(files)}: only systemd units or Compose files can be imported together"
+            message = f"{', '.join(files)}: only Compose files can be imported together"
             raise InputError([message], "import one file at a time; for Kamal, specify only the destination's file")
         return _note_yaml_errors(read_compose([*trees.values()], project_files, lookup), trees)
     if re.search(r'^job\s+"[^"]+"\s*\{', text, re.MULTILINE):

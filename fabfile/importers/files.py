@@ -12,7 +12,7 @@ from ..workspace.editing import read_config_text
 from .convert import ImportResult, convert_files
 from .model import ProjectFiles
 
-_FILE_TYPES_HINT = "specify a Compose file, a Kamal deploy.yml, a Procfile, or systemd units"
+_FILE_TYPES_HINT = "specify a Compose file, a Kamal deploy.yml or a Procfile"
 
 
 def import_files(file_list: str) -> ImportResult:

@@ -29,7 +29,7 @@ def set_command(draft: ServiceDraft, text: str, key: str) -> None:
     if argv and re.match(r"[A-Za-z_][A-Za-z0-9_]*=", argv[0]):
         argv = ["sh", "-c", line]
     draft.keys["command"] = argv
-    detect_listen_port(draft, key)
+    _detect_listen_port(draft, key)
 
 
 def _is_single_command(line: str) -> bool:
@@ -37,7 +37,7 @@ def _is_single_command(line: str) -> bool:
     return not re.search(r"[;&|<>()]|^\s*(cd|exec|export|if|for|while|\.|source)\s|^\S+=", line)
 
 
-def detect_listen_port(draft: ServiceDraft, key: str) -> None:
+def _detect_listen_port(draft: ServiceDraft, key: str) -> None:
     """Set the listen port from the program's arguments or PORT, and make the program bind to all interfaces."""
     argv = draft.keys["command"] = _bind_to_all_interfaces(draft, draft.keys.get("command", []), key)
     if match := _PORT_ARGUMENT.search(" ".join(argv)):

@@ -24,7 +24,6 @@ FILES = {
     "compose": ["compose.yml"],
     "kamal": ["config/deploy.yml"],
     "procfile": ["Procfile"],
-    "units": ["site.service", "report.service", "report.timer"],
 }
 PASSWORD = "hunter2-is-a-secret"
 # Every service key in the Compose specification, each with a non-default value.

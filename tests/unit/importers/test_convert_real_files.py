@@ -73,8 +73,3 @@ def test_unsupported_construct_is_reported(definition: dict[str, Any], expected:
 def test_procfile_unix_socket_becomes_port() -> None:
     [web] = parse_result(convert_files({"Procfile": "web: unicorn --listen tmp/a.sock"}, ProjectFiles(), {}))
     assert (web.command, web.port) == (("unicorn", "--listen", "0.0.0.0:8000"), 8000)
-
-
-def test_login_shell_gets_note_about_hidden_home() -> None:
-    unit = "[Service]\nUser=d\nWorkingDirectory=/home/d/a\nExecStart=/bin/bash -lc 'bundle exec sidekiq'\n"
-    assert "home directory, which is hidden" in messages(convert_files({"a.service": unit}, ProjectFiles(), {}))

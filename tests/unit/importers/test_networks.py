@@ -94,13 +94,6 @@ def test_port_that_cannot_be_published_is_reported(entry: str) -> None:
     assert (web.domain, [port for port in web.ports if port.public], lost(result)) == (None, [], ["ports"])
 
 
-@pytest.mark.parametrize(("setting", "expected"), [("", ("host", 81)), ("PrivateNetwork=yes", ("none", None))])
-def test_systemd_unit_keeps_its_network(setting: str, expected: Any) -> None:
-    unit = f"[Service]\nExecStart=/bin/serve --port 81\n{setting}\n"
-    [service] = parse_result(convert_files({"a.service": unit}, ProjectFiles(), {}))
-    assert (service.network, service.port) == expected
-
-
 def test_procfile_processes_share_a_port_number() -> None:
     services = parse_result(convert_files({"Procfile": "web: a -p $PORT\napi: b -p $PORT\n"}, ProjectFiles(), {}))
     assert [(service.network, service.port) for service in services] == [("cluster", 5000)] * 2
