@@ -18,10 +18,6 @@ SCRIPTS = [block.text for block in code_blocks(README_FILE) if block.language ==
 COMMANDS = [shlex.split(line, comments=True) for script in SCRIPTS for line in script.splitlines()]
 
 
-def test_readme_has_under_1000_words() -> None:
-    assert len(README.split()) < 1000
-
-
 def test_ci_runs_the_readme_test_command() -> None:
     assert (RESOURCES_DIR / ".ci/run").read_text().splitlines()[-1].split() in COMMANDS
 

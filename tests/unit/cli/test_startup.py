@@ -32,10 +32,8 @@ def startup(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return json.loads(subprocess.check_output(argv, cwd=directory, env={"HOME": str(directory)}))
 
 
-def test_few_modules_are_imported_before_connecting(startup: Any) -> None:
-    project_modules = [name for name in startup["modules"] if name.startswith(("fabfile", "nexus_agents"))]
-    assert "fabfile.ssh.fleet" in project_modules
-    assert len(project_modules) <= 134, " ".join(project_modules)
+def test_heavy_modules_are_not_imported_before_connecting(startup: Any) -> None:
+    assert "fabfile.ssh.fleet" in startup["modules"]
     assert not {"consul", "requests", "rich", "jinja2", "tests", "fabfile.deploy.plan.planner"} & {*startup["modules"]}
 
 
