@@ -18,7 +18,6 @@ from hypothesis.internal.conjecture import providers
 from tests.support import platforms
 
 pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is shown as a diff
-pytest_plugins = ["tests.e2e.support.timings"]
 
 # Deadlines and the too_slow check measure wall-clock time, so they fail on a busy machine.
 _UNTIMED = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])

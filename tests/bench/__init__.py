@@ -5,7 +5,7 @@ are in tests/unit/bench.
 
 deploy, scale                               benchmarks of deploy speed
 balancer/, change/, clouds/, failover/,
-maintenance/, network/                      one benchmark each; start reading at `benchmark.py`
+network/                                    one benchmark each; start reading at `benchmark.py`
 harness/                                    measurement, statistics, reports, and the tools under comparison
 lab/                                        control of the lab's hosts, and simulated fleets
 """

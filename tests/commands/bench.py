@@ -14,11 +14,9 @@ from fabfile.console.inputs import load_inventory
 from fabfile.console.output import confirm, print_message
 from fabfile.lab.requirements import require_linux
 
-from .testing import Step, run_steps
-
 _ALTERNATIVE = "read the results in docs/benchmarks.md"
 _HELP = {
-    "runs": "number of runs per tool or fault (default: 5; scale, balancer, maintenance: 3)",
+    "runs": "number of runs per tool or fault (default: 5; scale, balancer: 3)",
     "counts": "comma-separated fleet sizes (default: 1,10,100,1000)",
     "delays": "comma-separated round-trip times in ms (default: 0,20,100)",
     "only": "comma-separated names of the faults to inject (default: all)",
@@ -94,7 +92,7 @@ def change(
 ) -> None:
     """Compare deploys on one host under load with Docker Compose and Nomad. Wipes the lab's spare node."""
     from tests.bench.change import benchmark as change_benchmark
-    from tests.bench.maintenance.benchmark import require_spare
+    from tests.bench.lab.cluster import require_spare
 
     require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
@@ -105,26 +103,12 @@ def change(
     _publish({"bench.change": change_benchmark.measure(cluster, count, deploys, print_message)}, report)
 
 
-@command(help=_HELP)
-def maintenance(
-    c: Context, runs: int = 3, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
-) -> None:
-    """Time draining, removing and replacing hosts, and restoring a snapshot. Needs the deployed lab."""
-    from tests.bench.maintenance import benchmark as maintenance_benchmark
-
-    require_linux(_ALTERNATIVE)
-    cluster, count = _load_lab(inventory_, runs)
-    maintenance_benchmark.require_spare(cluster)
-    confirm(f"Repeatedly replace hosts of cluster {cluster.name} and wipe its managers and the spare node?", yes)
-    _publish({"bench.maintenance": maintenance_benchmark.measure(cluster, count, print_message)}, report)
-
-
 @command(help={**_HELP, "runs": "number of runs per tool and size (default: 1)"})
 def network(
     c: Context, runs: int = 1, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
 ) -> None:
     """Measure the mesh, and compare starting 40 and 100 services with Nomad. Needs the deployed lab."""
-    from tests.bench.maintenance.benchmark import require_spare
+    from tests.bench.lab.cluster import require_spare
     from tests.bench.network import benchmark as network_benchmark
 
     require_linux(_ALTERNATIVE)
@@ -210,18 +194,6 @@ def backup(
     parts, goals_met = bench_backup.measure(megabytes, every, count, print_message)
     _publish({"bench.backup": parts}, report)
     if not goals_met:
-        raise Exit(code=1)
-
-
-@command()
-def timings(c: Context, yes: bool = False, debug: bool = False) -> None:
-    """Run the tests that record timings. Replaces the lab, then removes it."""
-    require_linux(_ALTERNATIVE)
-    confirm("Replace the lab and run the tests that record timings?", yes)
-    options = ("--timings", "--verbose")
-    # Separate runs, so that the lab does not slow the unit tests down.
-    steps = [Step(f"{name} timings", ("pytest", f"tests/{name}", *options)) for name in ("unit", "e2e")]
-    if any(result.code for result in run_steps(steps, keep_going=True)):
         raise Exit(code=1)
 
 

@@ -7,7 +7,6 @@ import itertools
 import socket
 import threading
 import time
-from itertools import pairwise
 
 from fabfile.chaos.runner.load import REQUEST_TIMEOUT, LoadTarget, fetch, make_tls_context
 
@@ -61,11 +60,6 @@ class Writers:
         while len(self.acknowledged) < total:
             assert time.monotonic() < deadline, f"{total - len(self.acknowledged)} of {count} writes are missing"
             time.sleep(0.05)
-
-    def longest_pause(self) -> float:
-        """Return the longest interval between two consecutive acknowledgements, in seconds."""
-        times = sorted(self.acknowledged.values())
-        return max((later - earlier for earlier, later in pairwise(times)), default=0.0)
 
     def _write(self) -> None:
         connection: http.client.HTTPConnection | None = None

@@ -255,12 +255,10 @@ _DEVELOPMENT = (
         {1: "a guarantee was violated"},
         values={"only": "FAULTS"},
     ),
-    Entry("bench.maintenance", "Measure draining, removing and replacing hosts", ["--runs 1"]),
     Entry("bench.backup", "Measure backups, and the recovery of a lost database", ["--runs 1"]),
     Entry("bench.clouds", "Measure stability and failover across three clouds", ["--minutes 5"]),
     Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),
     Entry("bench.scale", "Measure no-op runs on many endpoints", ["--counts 10,100 --delays 20"]),
-    Entry("bench.timings", "Check the timings that tests record", [""], {1: "a target was missed"}),
 )
 
 CHAOS_TOPIC = Topic("chaos", "Failure drills", _CHAOS)

@@ -17,7 +17,7 @@ from fabfile.health.model import evaluate_health
 from fabfile.health.primary import fetch_events
 from fabfile.health.queries import fetch_consul_status, manager_remotes
 from fabfile.lab import demo_services, engine
-from fabfile.lab.compose import NODES
+from fabfile.lab.compose import NODES, SPARE
 from fabfile.lab.nodes import STATE_DIRECTORY
 from fabfile.lab.power import LabPowerSwitch
 from fabfile.ssh.fleet import Fleet, for_each_host
@@ -32,6 +32,15 @@ _PIDS = """systemctl list-units --plain --no-legend 'nexus-svc-*.service' | whil
   pid=$(systemctl show -P MainPID "$unit"); [ "$pid" = 0 ] || printf '%s %s\\n' "$unit" "$pid"
 done"""
 _ATTEMPTS = 5
+
+
+def require_spare(cluster: Cluster) -> None:
+    """Raise RefusedError if the spare node is already part of the cluster."""
+    [spare] = [node for node in NODES if node.name == SPARE]
+    if taken := next((h.name for h in cluster.hosts if h.ssh == spare.ssh), ""):
+        raise RefusedError(
+            Refusal.ALREADY_MEMBER, f"the lab's spare node is {taken} of {cluster.name}", f"inv host.remove {taken}"
+        )
 
 
 def require_lab(cluster: Cluster) -> None:

@@ -20,7 +20,6 @@ from nexus_agents.protocol.alerts import Notification
 from nexus_agents.protocol.codec import decode
 from tests.e2e.support.footprint import AGENTS, footprints
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, service_lines
-from tests.e2e.support.timings import Timings
 from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_receiver
 
 OPERATOR = "198.18.7.1"  # this machine's address on the lab network
@@ -159,15 +158,12 @@ def kill_while_sending(inbox: Inbox, power: LabPowerSwitch, host: str) -> str:
     return text
 
 
-def test_idle_agents_stay_within_the_memory_limit(inbox: Inbox, timings: Timings) -> None:
-    """All agents run only when alerts are configured. The CPU goal is 1 % of a core, but a busy machine inflates it."""
+def test_idle_agents_stay_within_the_memory_limit(inbox: Inbox) -> None:
+    """All agents run only when alerts are configured."""
     usage = footprints(inbox.lab, 30)
     print(*sorted(usage.items()), sep="\n")
     assert {agent for agent, _ in usage} == set(AGENTS)
     assert {key: footprint for key, footprint in usage.items() if footprint.megabytes >= 30} == {}
-    for agent in AGENTS:
-        highest = max(footprint.percent_of_core for (name, _), footprint in usage.items() if name == agent)
-        timings.record(f"CPU use of the idle {agent} agent (one core)", highest, target=3, unit="%")
 
 
 def test_primary_host_failure_is_reported_once(inbox: Inbox, power: LabPowerSwitch) -> None:

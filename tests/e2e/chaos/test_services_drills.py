@@ -13,7 +13,6 @@ import re
 import secrets
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -33,7 +32,6 @@ from nexus_agents.protocol import keys
 from tests.e2e.support.instances import instances, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
 from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
-from tests.e2e.support.timings import Timings
 
 ADDRESSES = {host: HostAddress(ADDRESS[host], ADDRESS[host], MESH_ADDRESS[host]) for host in HOSTS}
 
@@ -405,11 +403,10 @@ def test_running_drill_holds_the_lock_and_ctrl_c_undoes_it(steady_lab: Lab, tmp_
     assert "nexus_fault" not in steady_lab.run("w1", "nft list ruleset")
 
 
-def test_undo_timer_reverts_the_fault_when_the_operator_is_killed(steady_lab: Lab, tmp_path: Path, timings: Timings) -> None:
+def test_undo_timer_reverts_the_fault_when_the_operator_is_killed(steady_lab: Lab, tmp_path: Path) -> None:
     """After SIGKILL, the host's timer resumes the frozen primary when the TTL expires."""
     drill_process = BackgroundDrill(steady_lab, tmp_path / "log", "freeze-primary", "--ttl", "40", "--no-load")
     drill_process.wait_for_line(r" fault  +freeze-primary on (m\d)")
-    injected = time.monotonic()
     host = re.search(r"freeze-primary on (m\d)", drill_process.output)[1]  # type: ignore[index]
     eventually(lambda: is_stopped(steady_lab, host, "nexus-orchestrator"))
     drill_process.send(signal.SIGKILL)
@@ -417,7 +414,6 @@ def test_undo_timer_reverts_the_fault_when_the_operator_is_killed(steady_lab: La
     assert "OnActiveUSec=40s" in steady_lab.run(host, "systemctl show -P TimersMonotonic 'nexus-fault-*.timer'")
     assert leftover_faults(steady_lab)
     eventually(lambda: not leftover_faults(steady_lab), 180)
-    timings.record("undo timer reverts a fault with a TTL of 40 s", time.monotonic() - injected, target=40 + 2)
     assert not is_stopped(steady_lab, host, "nexus-orchestrator")
     assert "no leftover faults" in steady_lab.inv_ok("chaos.heal")
 

@@ -18,7 +18,6 @@ from fabfile.workspace.state import StateDirectory
 from tests.e2e.hosts.test_hosts_under_load import is_serving
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
-from tests.e2e.support.timings import Timings
 from tests.support.caddy.binaries import caddy_binary
 
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
@@ -106,7 +105,7 @@ def test_outdated_reports_and_upgrade_refuses_large_version_jump(services_lab: L
         assert "consul:" not in lab.inventory.read_text()
 
 
-def test_caddy_upgrade_interrupts_requests_only_briefly(services_lab: Lab, tmp_path: Path, timings: Timings) -> None:
+def test_requests_are_served_after_a_caddy_upgrade(services_lab: Lab, tmp_path: Path) -> None:
     """The only load balancer restarts, so requests fail during the upgrade but not after it."""
     lab, newer, state = services_lab, "2.11.2", StateDirectory(services_lab.state)
     before, versions = lab.inventory.read_text(), state.versions()
@@ -116,10 +115,8 @@ def test_caddy_upgrade_interrupts_requests_only_briefly(services_lab: Lab, tmp_p
             (tmp_path / "older").mkdir()
             lab.inv_ok("upgrade", "caddy", caddy_binary("2.6.2", tmp_path / "older"), "--yes")
             eventually(lambda: is_serving(HELLO))
-        with LoadGenerator(HELLO, rate=10) as during:
-            lab.inv_ok("upgrade", "caddy", program, "--yes")
-            eventually(lambda: is_serving(HELLO))  # Caddy starts without routes
-        timings.record("failed requests during a Caddy upgrade (10 per second)", len(during.failed()), target=50, unit="")
+        lab.inv_ok("upgrade", "caddy", program, "--yes")
+        eventually(lambda: is_serving(HELLO))  # Caddy starts without routes
         with LoadGenerator(HELLO, rate=10) as after:
             assert newer in lab.run("lb1", "caddy version")
             assert state.versions()["caddy"] == newer

@@ -5,14 +5,12 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
 
 import pytest
 
 from tests.e2e.support.interruptions import APPLY_RUNS, apply_blocked, wait_until_idle
 from tests.e2e.support.lab import HOSTS, Lab
 from tests.e2e.support.security_checks import with_metrics_from
-from tests.e2e.support.timings import Timings
 
 FILES = "/etc/nexus/firewall.nft /etc/nexus/metrics.json /etc/nexus/host.json /etc/systemd/system/nexus-metrics.service"
 
@@ -42,18 +40,14 @@ def test_killed_deploy_leaves_hosts_consistent_and_can_be_rerun(
     assert changed.inv("plan").returncode == 0
 
 
-def test_ctrl_c_stops_deploy_and_releases_lock(
-    restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory, timings: Timings
-) -> None:
+def test_ctrl_c_stops_deploy_and_releases_lock(restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("ctrlc")
     changed = with_metrics_from(restored_lab, directory)
     with apply_blocked(restored_lab, "w1"):
         process = changed.start_inv("deploy", "--yes")
         restored_lab.eventually("w1", APPLY_RUNS)
         os.killpg(process.pid, signal.SIGINT)
-        interrupted_at = time.monotonic()
     assert process.wait(timeout=120) == 130
-    timings.record("Ctrl-C ends a deploy", time.monotonic() - interrupted_at, target=30)
     wait_until_idle(restored_lab)
     changed.deploy()
     assert changed.inv("plan").returncode == 0

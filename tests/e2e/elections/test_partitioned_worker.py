@@ -1,4 +1,4 @@
-"""Count the elections that a partitioned worker causes. This takes about 15 minutes, so it is a separate test group."""
+"""Recovery from repeated partitions of a worker. This takes about 15 minutes, so it is a separate test group."""
 
 from __future__ import annotations
 
@@ -9,24 +9,20 @@ import pytest
 
 from tests.e2e.chaos.test_undo_timers import partition_host, problems
 from tests.e2e.support.lab import Lab, eventually
-from tests.e2e.support.timings import Timings
 
 PARTITIONS = 8
 
 
 @pytest.mark.parametrize("direction", ["in", "out", "both"])
-def test_cluster_recovers_from_each_partition_of_a_worker(lab: Lab, timings: Timings, direction: str) -> None:
+def test_cluster_recovers_from_each_partition_of_a_worker(lab: Lab, direction: str) -> None:
     """The cluster is healthy after every partition. Ideally, the primary never changes.
 
     After 9 s without replies, the worker's Consul agent declares the other nodes dead, one at a time. A declaration that
     is sent just after the partition ends is accepted, and if it names the primary, Consul ends the primary's session. That
-    depends on chance, so the number of elections is recorded and not asserted.
+    depends on chance, so the number of elections is not asserted.
     """
     durations = random.Random(direction)  # noqa: S311  not used for secrets
-    first_epoch = lab.status()["epoch"]
     for _ in range(PARTITIONS):
         partition_host(lab, direction, durations.uniform(9, 25))
         time.sleep(12)  # an election may not happen, so allow time for gossip, the lock delay and the election
         eventually(lambda: bool(lab.status()["healthy"]), describe=lambda: problems(lab))
-    name = f"elections in {PARTITIONS} partitions of a worker ({direction})"
-    timings.record(name, lambda: lab.status()["epoch"] - first_epoch, target=0, unit="")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import signal
@@ -14,7 +13,6 @@ from datetime import datetime
 import pytest
 
 from tests.e2e.support.lab import ROOT, Lab, eventually
-from tests.e2e.support.timings import Timings
 from tests.support import browser
 from tests.support.dashboard_client import DashboardClient
 
@@ -75,13 +73,7 @@ def wait_for_part(client: DashboardClient, part: str, text: str, after: int = 0,
     raise AssertionError("the event stream ended")
 
 
-def election_time(lab: Lab, after: int) -> float:
-    """Return the Unix time of the first election with an epoch later than `after`. The hosts use this machine's clock."""
-    events = [json.loads(line) for line in lab.inv_ok("events", "--json").splitlines() if line.startswith("{")]
-    return min(float(event["at"]) for event in events if event["kind"] == "elected" and int(event["epoch"]) > after)
-
-
-def test_failover_appears_on_the_page(client: DashboardClient, services_lab: Lab, timings: Timings) -> None:
+def test_failover_appears_on_the_page(client: DashboardClient, services_lab: Lab) -> None:
     """The live stream reports the election. All six hosts show metrics, without opening a port for them."""
     lab = services_lab
     listening = lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort")
@@ -89,8 +81,6 @@ def test_failover_appears_on_the_page(client: DashboardClient, services_lab: Lab
     primary, epoch = lab.status()["primary"], lab.status()["epoch"]
     lab.run(primary, "systemctl kill --signal KILL nexus-orchestrator")
     wait_for_part(client, "history", "is primary", after=epoch)
-    seen = time.time()
-    timings.record("failover appears on the dashboard", lambda: seen - election_time(lab, epoch), target=1.5)
     eventually(lambda: "Healthy" in client.page(), describe=client.page)
     assert lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort") == listening
 

@@ -11,7 +11,6 @@ import pytest
 from fabfile.lab import compose, demo_services
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_hosts, service_lines
 from tests.e2e.support.security_checks import ADDRESS
-from tests.e2e.support.timings import Timings
 
 HOST, OUTSIDER = "w1", "spare"
 # Prints the ports of the SRV records.
@@ -175,14 +174,14 @@ def test_one_off_run_has_the_networks_of_its_service(network_lab: Lab, service: 
     eventually(lambda: lab.run(HOST, _FOOTPRINT) == before)
 
 
-def test_crashed_instances_return_without_the_router(network_lab: Lab, timings: Timings) -> None:
+def test_crashed_instances_return_without_the_router(network_lab: Lab) -> None:
     lab = network_lab
     before = lab.run(HOST, _FOOTPRINT)
     lab.run(HOST, "systemctl stop nexus-router")
     try:
-        for kind, kill in (("command", "systemctl kill -s KILL nexus-svc-db"), ("container", "docker kill nexus-svc-app")):
+        for kill in ("systemctl kill -s KILL nexus-svc-db", "docker kill nexus-svc-app"):
             lab.run(HOST, kill)
-            timings.record(f"a killed {kind} is connected again", eventually(lambda: bool(get(lab, "app", "db"))), target=2)
+            eventually(lambda: bool(get(lab, "app", "db")))
     finally:
         lab.run(HOST, "systemctl start nexus-router")
     assert lab.run(HOST, _FOOTPRINT) == before

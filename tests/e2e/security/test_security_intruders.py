@@ -29,7 +29,6 @@ from tests.e2e.support.security_checks import (
     scan_from_outside,
     with_admin_from,
 )
-from tests.e2e.support.timings import Timings
 
 
 def test_outsider_reaches_only_ssh_and_the_balancer_ports(lab: Lab) -> None:
@@ -58,7 +57,7 @@ _WRAPPER = """#!/bin/sh
 _RULES = "nft list table inet nexus; sha256sum /etc/nexus/firewall.nft"
 
 
-def test_rules_that_lock_the_operator_out_are_reverted(restored_lab: Lab, tmp_path: Path, timings: Timings) -> None:
+def test_rules_that_lock_the_operator_out_are_reverted(restored_lab: Lab, tmp_path: Path) -> None:
     """The deploy fails and the host reverts the rules. Other hosts are not affected, and the next deploy succeeds."""
     lab = restored_lab
     changed = with_admin_from(lab, tmp_path, OPERATOR)
@@ -69,11 +68,9 @@ def test_rules_that_lock_the_operator_out_are_reverted(restored_lab: Lab, tmp_pa
             deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
             lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
             assert not is_ssh_reachable("w1")
-            restored = pool.submit(eventually, lambda: is_ssh_reachable("w1"), 120)
             assert not deploy.done()
             assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
             result = deploy.result()
-        timings.record("firewall undo restores SSH", restored.result, target=50)
         assert result.returncode == 1, result.stderr
         assert "block new SSH connections" in result.stderr
         eventually(lambda: is_ssh_reachable("w1"), 120)

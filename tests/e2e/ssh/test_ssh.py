@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import subprocess
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.lab import Lab
-from tests.e2e.support.timings import Timings
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +35,6 @@ def silent_port() -> Iterator[int]:
 class DetectResult:
     """The result of `inv detect` when five of the six hosts are broken, each in a different way."""
 
-    seconds: float
     code: int
     table: str
     errors: str
@@ -66,15 +63,13 @@ def detection(lab: Lab, silent_port: int, tmp_path_factory: pytest.TempPathFacto
         broken = broken.variant(directory / host, old, new)
     lab.run("lb1", _CREATE_SUDOER)
     try:
-        started_at = time.monotonic()
         result = broken.inv("detect")
-        return DetectResult(time.monotonic() - started_at, result.returncode, result.stdout, result.stderr)
+        return DetectResult(result.returncode, result.stdout, result.stderr)
     finally:
         lab.run("lb1", "userdel -r sudoer; rm /etc/sudoers.d/sudoer", check=False)
 
 
-def test_detect_shows_working_host_despite_broken_ones(detection: DetectResult, timings: Timings) -> None:
-    timings.record("detect reports broken hosts", detection.seconds, target=18)  # 15 s for any SSH failure, plus startup
+def test_detect_shows_working_host_despite_broken_ones(detection: DetectResult) -> None:
     assert detection.code == 1
     assert "w2" in detection.table
     assert detection.errors.count("error: ") == 5

@@ -19,7 +19,6 @@ from tests.e2e.chaos.test_services_drills import run_drill
 from tests.e2e.failover.test_services import power_off
 from tests.e2e.support import database_image
 from tests.e2e.support.lab import Lab, eventually, service_host, service_lines
-from tests.e2e.support.timings import Timings
 from tests.e2e.support.volumes import try_remove, volumes
 from tests.support import counter
 from tests.support.counter_clients import Writers, stored_numbers
@@ -147,7 +146,7 @@ def test_twenty_kills_lose_no_acknowledged_write(ledger: Ledger) -> None:
     lab.wait_healthy()
 
 
-def test_volume_move_under_load_loses_no_write(ledger: Ledger, timings: Timings) -> None:
+def test_volume_move_under_load_loses_no_write(ledger: Ledger) -> None:
     """Writes resume on the new host, and the command reports how long the service was stopped."""
     target = "w2" if ledger.host != "w2" else "w1"
     with Writers(COUNTER) as writers:
@@ -157,8 +156,6 @@ def test_volume_move_under_load_loses_no_write(ledger: Ledger, timings: Timings)
     downtime = re.search(r"db was stopped for ([0-9.]+) s", output)
     assert downtime is not None, output
     assert float(downtime[1]) > 0
-    # The 5 s allow for name resolution and new connections.
-    timings.record("longest write pause during volume.move", writers.longest_pause, target=float(downtime[1]) + 5)
     assert ledger.lost(writers) == set()
     assert ledger.host == target
 

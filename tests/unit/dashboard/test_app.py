@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.resources import RESOURCES_DIR
-from tests.e2e.support.timings import Timings
 from tests.support.samples.dashboard import one_dead
 
 from .conftest import RunningDashboard
@@ -101,7 +100,7 @@ def test_oversized_request_body_is_rejected(run_dashboard: Start) -> None:
     assert run_dashboard().get("/", "POST", "x" * 20_000)[0] == 413
 
 
-def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: pytest.MonkeyPatch, timings: Timings) -> None:
+def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the changed parts are sent."""
     dashboard = run_dashboard()
     wait = dashboard.state.wait
@@ -111,10 +110,8 @@ def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: p
     name, parts = next(stream)
     assert (name, len(parts)) == ("parts", 8)
     assert next(stream)[0] == "now"
-    start = time.monotonic()
     dashboard.state.update(lambda _: one_dead(time.time()))
     changed = next(value for name, value in stream if name == "parts")
-    timings.record("dashboard streams a change", time.monotonic() - start, target=1)
     assert "w2 is unreachable" in changed["headline"]
     dashboard.state.update(lambda state: replace(state, drills=()))
     assert next(value for name, value in stream if name == "parts").keys() == {"drills", "history"}

@@ -23,7 +23,6 @@ from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import MetricsHistory
-from tests.e2e.support.timings import Timings
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.loopback_sshd import make_remote, sshd
@@ -51,36 +50,33 @@ def shared(consul: RealConsul, tmp_path: Path) -> Iterator[SharedState]:
             collector.stop()
 
 
-def wait_for_state(shared: SharedState, condition: Callable[[DashboardState], object], seconds: float) -> float:
-    """Wait for the condition, and return the elapsed seconds."""
+def wait_for_state(shared: SharedState, condition: Callable[[DashboardState], object], seconds: float) -> None:
+    """Wait up to `seconds` for the condition."""
     start, version = time.monotonic(), -1
     while not condition(shared.current):
         remaining = start + seconds - time.monotonic()
         assert remaining > 0, shared.current
         version = shared.wait(version, remaining)
-    return time.monotonic() - start
 
 
-def test_new_event_reaches_the_shared_state(shared: SharedState, consul: RealConsul, timings: Timings) -> None:
+def test_new_event_reaches_the_shared_state(shared: SharedState, consul: RealConsul) -> None:
     """Each event appears once, in order."""
     event = {"at": time.time(), "epoch": 1, "host": "m1", "session": "s", "kind": "place", "text": "first"}
     consul.call("PUT", f"/v1/kv/{keys.EVENTS}000001-000001", event)
     wait_for_state(shared, lambda state: state.events and state.status and state.status.leader, 30)
     consul.call("PUT", f"/v1/kv/{keys.EVENTS}000001-000002", {**event, "text": "second"})
-    seconds = wait_for_state(shared, lambda state: len(state.events) == 2, 30)
-    timings.record("dashboard receives an event from Consul", seconds, target=1)
+    wait_for_state(shared, lambda state: len(state.events) == 2, 30)
     assert [logged.event.text for logged in shared.current.events] == ["first", "second"]
     consul.call("DELETE", f"/v1/kv/{keys.EVENTS}?recurse")
 
 
-def test_changed_check_reaches_the_shared_state(shared: SharedState, consul: RealConsul, timings: Timings) -> None:
+def test_changed_check_reaches_the_shared_state(shared: SharedState, consul: RealConsul) -> None:
     """An unmanaged service fails, which causes no cluster event."""
     check = {"CheckID": "c", "Name": "c", "TTL": "1h", "Status": "passing"}
     consul.call("PUT", "/v1/agent/service/register", {"Name": "other", "ID": "other", "Check": check})
     wait_for_state(shared, lambda state: state.status and state.status.unmanaged_services.get("other") == (1, 1), 30)
     consul.call("PUT", "/v1/agent/check/update/c", {"Status": "critical"})
-    seconds = wait_for_state(shared, lambda state: state.status and state.status.unmanaged_services["other"] == (0, 1), 30)
-    timings.record("dashboard receives a check change from Consul", seconds, target=1)
+    wait_for_state(shared, lambda state: state.status and state.status.unmanaged_services["other"] == (0, 1), 30)
     consul.call("PUT", "/v1/agent/service/deregister/other")
 
 

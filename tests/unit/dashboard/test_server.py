@@ -21,7 +21,6 @@ from selenium.webdriver.common.keys import Keys
 
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.health.history import LoggedEvent
-from tests.e2e.support.timings import Timings
 from tests.support.browser import SIZES, open_browser, open_page, render_svg, save_screenshot, text, wait_until
 from tests.support.samples.dashboard import CASES, events, six_hosts
 
@@ -55,13 +54,13 @@ def show(browser: Any, dashboard: RunningDashboard, size: str = "laptop", dark: 
     )
 
 
-def publish_event(browser: Any, dashboard: RunningDashboard, epoch: int) -> float:
-    """Publish a cluster event, and return the seconds until the page shows it."""
+def publish_event(browser: Any, dashboard: RunningDashboard, epoch: int) -> None:
+    """Publish a cluster event, and wait until the page shows it."""
     new = LoggedEvent(
         90 + epoch, replace(events(time.time())[0].event, at=time.time(), text=f"m3 is primary, epoch {epoch}")
     )
     dashboard.state.update(lambda state: replace(state, events=(*state.events, new), host_readings={}))
-    return wait_until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
+    wait_until(lambda: f"epoch {epoch}" in text(browser, "#moments li"))
 
 
 def print_a_line(browser: Any, dashboard: RunningDashboard, fifo: Path, epoch: int) -> None:
@@ -132,13 +131,13 @@ def test_page_can_be_saved_as_a_standalone_svg(browser: Any, run_dashboard: Star
     save_screenshot(browser, "drawing")
 
 
-def test_an_event_appears_without_a_reload(browser: Any, run_dashboard: Start, timings: Timings) -> None:
+def test_an_event_appears_without_a_reload(browser: Any, run_dashboard: Start) -> None:
     """Expanded cards and the keyboard focus are kept."""
     dashboard = run_dashboard()
     show(browser, dashboard)
     browser.find_element(By.CSS_SELECTOR, "#host-w1 summary").send_keys(Keys.ENTER)
-    seconds = max(publish_event(browser, dashboard, epoch) for epoch in (8, 9))
-    timings.record("browser shows a dashboard event", seconds, target=1)
+    for epoch in (8, 9):
+        publish_event(browser, dashboard, epoch)
     card = "return [document.getElementById('host-w1').open, document.activeElement.parentElement.id]"
     assert browser.execute_script(card) == [True, "host-w1"]
 

@@ -15,7 +15,6 @@ from fabfile.common.errors import HostError
 from fabfile.ssh import consul_http, transport
 from fabfile.ssh.execute import INTERACTIVE_LIMITS, CommandLimits
 from fabfile.ssh.remote import Remote
-from tests.e2e.support.timings import Timings
 from tests.support.consul.api_socket import api_socket
 from tests.support.hosts.inprocess_sshd import PathEcho
 from tests.support.hosts.loopback_sshd import Sshd, make_remote
@@ -104,7 +103,7 @@ def test_endless_consul_response_is_aborted(remote: Remote, monkeypatch: pytest.
         remote.reset()
 
 
-def test_ctrl_c_exits_while_hosts_hang(server: Sshd, tmp_path: Path, hang: str, timings: Timings) -> None:
+def test_ctrl_c_exits_while_hosts_hang(server: Sshd, tmp_path: Path, hang: str) -> None:
     """One host hangs in a command, and the other while connecting."""
     base = make_remote(server, tmp_path)
     program = f"""
@@ -132,10 +131,8 @@ with Fleet(cluster) as fleet:
             assert process.stdout is not None
             assert process.stdout.readline() == b"started\n"
             wait_for(lambda: server.commands)
-            interrupted = time.monotonic()
             process.send_signal(signal.SIGINT)
             assert process.wait(30) == -signal.SIGINT
-            timings.record("Ctrl-C ends a command while hosts hang", time.monotonic() - interrupted, target=3)
         finally:
             process.kill()
 

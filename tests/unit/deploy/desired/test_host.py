@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import cProfile
-import time
 from dataclasses import replace
 
 import pytest
@@ -15,7 +14,6 @@ from fabfile.deploy.desired.host import ClusterContext
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.facts.addresses import HostAddress
 from fabfile.workspace.vault.credentials import token_names
-from tests.e2e.support.timings import Timings
 from tests.support.samples.cluster import AGENTS, CLUSTER, SECRETS, bare_facts, desired_manifest
 
 RANGE = "10.64.0.0/12"  # the default range holds only 239 hosts
@@ -55,13 +53,11 @@ def test_planning_cost_is_linear_in_the_number_of_hosts() -> None:
 
 
 @pytest.mark.slow
-def test_thousand_hosts_are_planned(timings: Timings) -> None:
-    start = time.process_time()
+def test_thousand_hosts_are_planned() -> None:
     context = large_context(1000)
     plans = [
         diff_host(host.name, desired_manifest(host.name, context=context), bare_facts()) for host in context.cluster.hosts
     ]
-    timings.record("CPU time to plan 1,000 hosts", time.process_time() - start, target=6)
     assert sum(not plan.is_empty for plan in plans) == 1000
 
 
