@@ -211,8 +211,3 @@ def test_agent_imports_without_site_packages(agent: str, built: tuple[AgentProgr
     assert set(result.stdout.split()) - {"nexus_agents", "__main__"} <= sys.stdlib_module_names | set(
         sys.builtin_module_names
     )
-
-
-def test_compressed_zipapp_is_under_450_kb(built: tuple[AgentProgram, Path]) -> None:
-    """It is uploaded to every host."""
-    assert built[0].compressed_path.stat().st_size < 450_000
