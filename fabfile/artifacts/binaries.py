@@ -222,20 +222,6 @@ def load_pins(program: Program) -> Pins:
     return parse_pins(raw[program])
 
 
-def resolve_binary(
-    program: Program,
-    desired: ClusterBinarySource,
-    arch: Arch,
-    cache: Path,
-    report: Reporter,
-    pins: Pins | None = None,
-    *,
-    fallback: bool = False,
-) -> Artifact:
-    """Like `resolve_binaries`, for one architecture and a cluster with no recorded version."""
-    return resolve_binaries(program, desired, (arch,), cache, None, report, pins, fallback=fallback)[arch]
-
-
 def resolve_binaries(
     program: Program,
     desired: ClusterBinarySource,

@@ -88,11 +88,6 @@ def from_first_election(actions: Sequence[PrimaryAction]) -> tuple[PrimaryAction
     return history[first:]
 
 
-def check_history(actions: Sequence[PrimaryAction], clock_error: float = 0.5) -> tuple[str, ...]:
-    """Return the text of each violation that `find_action_violations` finds."""
-    return tuple(violation.text for violation in find_action_violations(actions, clock_error))
-
-
 def find_action_violations(actions: Sequence[PrimaryAction], clock_error: float = 0.5) -> tuple[Violation, ...]:
     """Return the violations of P1, P3 and P5 in the actions. `clock_error` is the allowed clock skew in seconds."""
     history = _sort_actions(actions)

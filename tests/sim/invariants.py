@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from fabfile.health.history import ELECTED, check_history, from_first_election, parse_actions, parse_event
+from fabfile.health.history import ELECTED, from_first_election, parse_actions, parse_event
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.capacity import DEFAULT_REQUEST_MB
+from tests.support.primary_history import check_history
 
 from .agents import loaded
 from .observed import is_in_service, network_state, started_instances, stored_services

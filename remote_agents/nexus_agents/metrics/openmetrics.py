@@ -95,11 +95,6 @@ SUFFIXES: Mapping[Kind, tuple[str, ...]] = {
 }
 
 
-def sample_names() -> frozenset[str]:
-    """Return every sample name, including its suffix, as used in Prometheus queries."""
-    return frozenset(name + suffix for name, family in FAMILIES.items() for suffix in SUFFIXES[family.kind])
-
-
 class Sample(NamedTuple):
     """One value of a family in `FAMILIES`. `suffix` is required if the family's type has more than one."""
 

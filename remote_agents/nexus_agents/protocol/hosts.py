@@ -118,6 +118,3 @@ class HostRequestStatus:
 
     def drain_of(self, host: str) -> AcknowledgedRequest | None:
         return self.requests.get(f"{host}/{keys.DRAINED}")
-
-    def pause_of(self, host: str) -> AcknowledgedRequest | None:
-        return self.requests.get(f"{host}/{keys.PAUSED}")

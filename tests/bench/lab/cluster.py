@@ -12,7 +12,7 @@ from fabfile.common.errors import HostError, NexusError, RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.consul_client.api import Consul, ConsulApiError
-from fabfile.health.history import ELECTED, PrimaryAction, check_history, from_first_election, parse_actions
+from fabfile.health.history import ELECTED, PrimaryAction, from_first_election, parse_actions
 from fabfile.health.model import evaluate_health
 from fabfile.health.primary import fetch_events
 from fabfile.health.queries import fetch_consul_status, manager_remotes
@@ -25,6 +25,7 @@ from fabfile.ssh.remote import Remote
 from tests.bench.harness.targets import lab_targets
 from tests.bench.harness.tools import WORK
 from tests.bench.lab.watcher import ClusterWatcher
+from tests.support.primary_history import check_history
 
 SERVICE, PORT = "hello", 8080  # from the shipped services.yml
 Pids = Mapping[str, Mapping[str, str]]  # host -> service unit -> main PID

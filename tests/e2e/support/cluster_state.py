@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterable
 
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.config.model.network import BRIDGE_DEVICE, LAB_RANGE, MESH_DEVICE
-from fabfile.health.history import check_history, from_first_election, parse_actions, parse_event
+from fabfile.health.history import from_first_election, parse_actions, parse_event
 from fabfile.lab.compose import SPARE
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.leadership import PrimaryLock
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
+from tests.support.primary_history import check_history
 
 WORKERS = ("m1", "w1", "w2")
 HELLO = LoadTarget("127.0.7.6", "hello.lab.test")

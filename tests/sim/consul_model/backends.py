@@ -56,9 +56,9 @@ def consul_binary(directory: Path) -> Path:
     skip_unless_linux()
     try:
         arch = ARCHES[platform.machine()]
-        binary = binaries.resolve_binary(
-            "consul", BinarySource(version=VERSION), arch, binaries.cache_dir(os.environ), lambda text: None
-        )
+        binary = binaries.resolve_binaries(
+            "consul", BinarySource(version=VERSION), [arch], binaries.cache_dir(os.environ), None, lambda text: None
+        )[arch]
     except (ArtifactError, KeyError) as error:
         pytest.skip(f"Consul {VERSION} is not available: {error}")
     return unpack_binary(binary, directory)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.binaries import BinaryRequest, cache_dir, find_cached, load_pins, resolve_binary
+from fabfile.artifacts.binaries import BinaryRequest, cache_dir, find_cached, load_pins, resolve_binaries
 from fabfile.artifacts.model import Artifact, common_candidate_sources
 from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
@@ -46,7 +46,9 @@ def caddy_binary(version: str | None, directory: Path) -> str:
 def _download(version: str | None) -> Artifact | ArtifactUnavailableError:
     """Failures are cached too, so that each process waits for an unreachable source only once."""
     try:
-        return resolve_binary("caddy", BinarySource(version), ARCH, cache_dir(os.environ), print, fallback=True)
+        return resolve_binaries("caddy", BinarySource(version), [ARCH], cache_dir(os.environ), None, print, fallback=True)[
+            ARCH
+        ]
     except ArtifactUnavailableError as error:
         return error
 

@@ -146,7 +146,7 @@ def discard_output(line: str) -> None:
 
 
 def fetch(pins: Pins, cache: Path, source: BinarySource = DEFAULT, arch: Arch = "amd64") -> Artifact:
-    return binaries.resolve_binary("consul", source, arch, cache, discard_output, pins)
+    return binaries.resolve_binaries("consul", source, [arch], cache, None, discard_output, pins)[arch]
 
 
 def cached_files(cache: Path) -> list[str]:
@@ -313,7 +313,7 @@ def test_tarball_release_with_sha512_is_extracted(server: Server, tmp_path: Path
         url=pins.url.replace(".zip", ".tar.gz"),
         releases={"1.22.7": {"amd64": hashlib.sha512(tar).hexdigest()}},
     )
-    artifact = binaries.resolve_binary("caddy", BinarySource(), "amd64", tmp_path, discard_output, pins)
+    artifact = binaries.resolve_binaries("caddy", BinarySource(), ["amd64"], tmp_path, None, discard_output, pins)["amd64"]
     assert gzip.decompress(artifact.packed.read_bytes()) == PROGRAM
 
 
@@ -335,12 +335,13 @@ def test_killed_download_is_discarded_by_next_run(server: Server, tmp_path: Path
     code = (
         "import sys\n"
         "from pathlib import Path\n"
-        "from fabfile.artifacts.binaries import resolve_binary\n"
+        "from fabfile.artifacts.binaries import resolve_binaries\n"
         "from fabfile.artifacts.model import Pins\n"
         "from fabfile.config.model.cluster import BinarySource\n"
         "url, pin, cache = sys.argv[1:]\n"
         "pins = Pins('HashiCorp', '1.22.7', 'sha256', url, {}, {'1.22.7': {'amd64': pin}}, {})\n"
-        "resolve_binary('consul', BinarySource('1.22.7'), 'amd64', Path(cache), lambda s: print(s, flush=True), pins)\n"
+        "resolve_binaries('consul', BinarySource('1.22.7'), ['amd64'], Path(cache), None,"
+        " lambda s: print(s, flush=True), pins)\n"
     )
     argv = [sys.executable, "-c", code, pins.url, pins.releases["1.22.7"]["amd64"], str(tmp_path)]
     with subprocess.Popen(argv, cwd=RESOURCES_DIR, stdout=subprocess.PIPE) as process:
@@ -361,7 +362,9 @@ def test_concurrent_runs_download_once(server: Server, tmp_path: Path) -> None:
     artifacts: list[Artifact] = []
 
     def run() -> None:
-        artifacts.append(binaries.resolve_binary("consul", BinarySource(), "amd64", tmp_path, lines.append, pins))
+        artifacts.append(
+            binaries.resolve_binaries("consul", BinarySource(), ["amd64"], tmp_path, None, lines.append, pins)["amd64"]
+        )
 
     threads = [threading.Thread(target=run) for _ in range(2)]
     for thread in threads:
@@ -416,7 +419,9 @@ def test_checksum_mismatch_does_not_fall_back(server: Server, tmp_path: Path) ->
     pins = server.pins(amd64=ZIP)
     server.files = dict.fromkeys(server.files, make_zip(b"other"))
     with pytest.raises(ArtifactError, match="checksum mismatch"):
-        binaries.resolve_binary("consul", BinarySource(), "amd64", tmp_path, discard_output, pins, fallback=True)
+        binaries.resolve_binaries("consul", BinarySource(), ["amd64"], tmp_path, None, discard_output, pins, fallback=True)[
+            "amd64"
+        ]
 
 
 @pytest.fixture
@@ -519,7 +524,9 @@ def test_consul_downloads_from_real_debian_mirror(tmp_path: Path) -> None:
     if not debian.mirror_sites():  # not in a marker: apt takes a second, and every test process collects this file
         pytest.skip("no apt mirror is configured here")
     try:
-        artifact = binaries.resolve_binary("consul", BinarySource("1.8.7"), "amd64", tmp_path, discard_output)
+        artifact = binaries.resolve_binaries("consul", BinarySource("1.8.7"), ["amd64"], tmp_path, None, discard_output)[
+            "amd64"
+        ]
     except ArtifactError as error:
         if "cannot fetch" in error.message and "checksum mismatch" not in error.message:
             pytest.skip(error.message)  # offline, or apt knows only mirrors of another distribution

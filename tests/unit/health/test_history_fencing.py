@@ -10,8 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.health.history import ELECTED, RESIGNED, LoggedEvent, PrimaryAction, check_history, parse_actions, parse_event
+from fabfile.health.history import ELECTED, RESIGNED, LoggedEvent, PrimaryAction, parse_actions, parse_event
 from nexus_agents.protocol.leadership import Event, EventKind
+from tests.support.primary_history import check_history
 
 
 def history(*lines: str) -> list[PrimaryAction]:

@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError, parsing_host_data
 from fabfile.health.commands import _print_event
-from fabfile.health.history import ELECTED, check_history, parse_actions, parse_event
+from fabfile.health.history import ELECTED, parse_actions, parse_event
 from fabfile.health.services import parse_services_health
 from nexus_agents.protocol import keys
+from tests.support.primary_history import check_history
 
 JSON: st.SearchStrategy[Any] = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5) | st.just(10**400),

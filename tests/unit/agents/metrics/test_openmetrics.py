@@ -25,7 +25,6 @@ from nexus_agents.metrics.openmetrics import (
     convert_caddy_metrics,
     convert_consul_metrics,
     render,
-    sample_names,
 )
 from nexus_agents.protocol.monitoring import (
     AgentStats,
@@ -35,6 +34,7 @@ from nexus_agents.protocol.monitoring import (
     TrafficStats,
     WorkerStats,
 )
+from tests.support.metric_names import sample_names
 
 EXAMPLES = RESOURCES_DIR / "docs/examples/prometheus"
 AGENT_STATS: Mapping[str, AgentStats] = {

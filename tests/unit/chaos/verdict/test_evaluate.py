@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from fabfile.chaos.limits import DrillGuarantee, compare_to_limit
 from fabfile.chaos.verdict.evaluate import decide_verdict, measurement_errors
 from fabfile.chaos.verdict.record import RequestStats
-from fabfile.health.history import PrimaryAction, check_history
+from fabfile.health.history import PrimaryAction
+from tests.support.primary_history import check_history
 
 GUARANTEE = DrillGuarantee("recovered in 10 s, detected in 5 s, no failed request", 10, 5, 0)
 PASSING: dict[str, Any] = {"detected_s": 1.0, "recovered_s": 2.0, "error_s": 0.5, "requests": RequestStats(100, 0)}
