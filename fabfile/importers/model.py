@@ -141,8 +141,8 @@ class ServiceDraft:
             self.note_unsupported(input_key or key, f"services.yml does not support {key} yet")
 
     def set_pids_limit(self, value: Any, input_key: str) -> None:
-        """Set `pids_limit`, unless the value means unlimited: 0 or -1 in Docker, `infinity` in systemd."""
-        if str(value) in ("0", "-1", "infinity"):
+        """Set `pids_limit`, unless the value means unlimited: 0 or -1 in Docker."""
+        if str(value) in ("0", "-1"):
             self.note_ignored(input_key)
         else:
             self.set_key("pids_limit", value, input_key)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.errors import InputError
 from fabfile.importers.convert import ImportResult, convert_files
 from fabfile.importers.model import ProjectFiles
 
@@ -73,3 +74,25 @@ def test_unsupported_construct_is_reported(definition: dict[str, Any], expected:
 def test_procfile_unix_socket_becomes_port() -> None:
     [web] = parse_result(convert_files({"Procfile": "web: unicorn --listen tmp/a.sock"}, ProjectFiles(), {}))
     assert (web.command, web.port) == (("unicorn", "--listen", "0.0.0.0:8000"), 8000)
+
+
+@pytest.mark.parametrize(
+    ("start", "command", "port"),
+    [
+        ("/usr/bin/gunicorn --bind unix:/run/web/web.sock a:app", "/usr/bin/gunicorn --bind 0.0.0.0:8000 a:app", 8000),
+        ("/usr/bin/gunicorn -b 127.0.0.1:9001 a:app", "/usr/bin/gunicorn -b 0.0.0.0:9001 a:app", 9001),
+        ("/usr/bin/puma -b unix:///run/web/p.sock", "/usr/bin/puma -b tcp://0.0.0.0:8000", 8000),
+        ("/usr/bin/serve --host=localhost --port 3000", "/usr/bin/serve --host=0.0.0.0 --port 3000", 3000),
+        ("/usr/bin/serve --db 127.0.0.1:5432", "/usr/bin/serve --db 127.0.0.1:5432", None),
+    ],
+)
+def test_local_listen_address_is_rewritten_for_load_balancers(start: str, command: str, port: int | None) -> None:
+    """Addresses that the program connects to are unchanged."""
+    result = convert_files({"Procfile": f"api: {start}"}, ProjectFiles(), {})
+    assert parse_result(result).service("api").command == tuple(command.split())
+    assert ("the load balancers connect from other hosts" in messages(result)) == (port is not None)
+
+
+def test_systemd_unit_is_rejected() -> None:
+    with pytest.raises(InputError, match="systemd units are not supported"):
+        convert_files({"a.service": "[Service]\nExecStart=/bin/app\n"}, ProjectFiles(), {})

@@ -108,9 +108,6 @@ def test_privileged_numeric_group_of_container_is_flagged(user: str, keys: list[
 @pytest.mark.parametrize(("user", "keys"), [("root", ["user"]), ("app:docker", ["user"]), ("app:app", [])])
 def test_privileged_user_or_group_of_command_is_flagged(user: str, keys: list[str]) -> None:
     assert flagged_by_plan({"command": ["/bin/app"], "user": user}) == keys
-    name, _, group = user.partition(":")
-    unit = f"[Service]\nExecStart=/bin/app\nUser={name}\nGroup={group or name}\n"
-    assert flagged_by_import("web.service", unit) == keys
 
 
 def test_net_admin_with_host_network_is_flagged() -> None:
