@@ -206,7 +206,7 @@ class DriftReport:
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
-        return {"at": self.at, "differs": list(self.differences)}
+        return {"at": self.at, "differences": list(self.differences)}
 
 
 def parse_drift_reports(values: Mapping[str, Any]) -> dict[str, DriftReport]:

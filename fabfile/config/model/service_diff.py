@@ -26,10 +26,10 @@ _INTERNAL_FIELDS = (
     "check_host",
     "routed",
     "home_paths",
-    "instead_of",
+    "rolled_back_from",
     "unverified",
-    "run",
-    "alone",
+    "run_id",
+    "static_only",
     *VARIANT_KEYS,
 )
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
@@ -38,8 +38,8 @@ _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets"
 _ROUTE_KEYS = {
     "accounts": "basic_auth",
     "aliases": "domain",
-    "own_certificate": "tls",
-    "files": "static",
+    "custom_certificate": "tls",
+    "static_sha256": "static",
 }
 
 

@@ -25,7 +25,7 @@ from nexus_agents.protocol.spec import (
 # These are JSON keys. Versions are compared as JSON, so that new fields and those of a newer release need no code here.
 _UNVERSIONED_FIELDS = UNVERSIONED_KEYS | {"secrets_digest"}
 _ALWAYS_CURRENT_FIELDS = (
-    _UNVERSIONED_FIELDS - VARIANT_KEYS - {"name", "revision", "check_host", "in_place", "exclusive", "instead_of"}
+    _UNVERSIONED_FIELDS - VARIANT_KEYS - {"name", "revision", "check_host", "in_place", "exclusive", "rolled_back_from"}
 )
 # JSON key of a spec -> its key in services.yml, where that differs
 YAML_KEYS = {

@@ -253,13 +253,13 @@ def _bounded_report(data: Any) -> Any:
     Decoding tens of thousands of entries would outlast the lease. Texts are copied into the primary's transactions, where
     an escaped character takes up to 12 bytes.
     """
-    for section, text_key in (("services", "note"), ("releases", "why")):
+    for section, text_key in (("services", "note"), ("releases", "reason")):
         if not isinstance(data, dict) or not isinstance(data.get(section), dict):
             continue
         data[section] = dict(islice(data[section].items(), 2 * MAX_INSTANCES))  # as many again may be stopping
         for entry in (entry for entry in data[section].values() if isinstance(entry, dict)):
-            if isinstance(entry.get("unkept"), list):
-                del entry["unkept"][MAX_REPORTED_PATHS:]
+            if isinstance(entry.get("anonymous_volumes"), list):
+                del entry["anonymous_volumes"][MAX_REPORTED_PATHS:]
             if isinstance(text := entry.get(text_key), str) and len(json.dumps(text[:MAX_TEXT])) > 2 * MAX_TEXT:
                 entry[text_key] = text[: 2 * MAX_TEXT // 12]
     return data

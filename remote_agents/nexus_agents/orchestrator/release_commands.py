@@ -51,7 +51,7 @@ class IndexedRelease:
     def assignment_entry(self) -> object:
         """Return the JSON of its `AssignedRelease`."""
         if self.record.spec is None:
-            return {"run": self.record.run_id, "spec": self.unreadable_spec}
+            return {"run_id": self.record.run_id, "spec": self.unreadable_spec}
         return to_data(AssignedRelease(run_id=self.record.run_id, spec=self.record.spec))
 
     def has_ended(self, state: ReleaseState, revision: str) -> bool:

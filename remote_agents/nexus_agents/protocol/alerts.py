@@ -11,7 +11,6 @@ from .codec import (
     TIMESTAMP,
     Extensible,
     StrEnum,
-    timestamp,
     wire,
 )
 from .hosts import OperatorRequest
@@ -25,12 +24,12 @@ class Condition:
     id: str  # stable for as long as it is the same problem
     rule: str
     text: str
-    resolved_text: str = field(default="", metadata=wire("over"))
+    resolved_text: str = ""
     action: str = ""  # what the cluster does about it
-    next_command: str = field(default="", metadata=wire("next"))
+    next_command: str = ""
     host: str = ""  # empty for the whole cluster
-    min_duration: float = field(default=0.0, metadata=wire("patience"))  # seconds before it is sent
-    started_at: float | None = field(default=None, metadata=wire("began"))
+    min_duration: float = 0.0  # seconds before it is sent
+    started_at: float | None = None
     level: int = 0  # an increase is sent again
     urgent: bool = False
     once: bool = False  # an occurrence, which never resolves
@@ -42,23 +41,23 @@ class Incident:
 
     condition: Condition
     since: float
-    notified_at: float | None = field(default=None, metadata=wire("told"))
-    notified_level: int = field(default=0, metadata=wire("level"))
-    cleared_at: float | None = field(default=None, metadata=wire("gone"))
-    pending: bool = field(default=False, metadata=wire("owed", lenient=True))  # must be sent even if it clears first
+    notified_at: float | None = None
+    notified_level: int = 0
+    cleared_at: float | None = None
+    pending: bool = field(default=False, metadata=LENIENT)  # must be sent even if it clears first
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlertState:
     """The state of alerting. The responsible manager writes it to `keys.ALERT_STATE` with check-and-set."""
 
-    evaluator: str = field(default="", metadata=wire("by", lenient=True))
-    updated_at: float = field(default=0.0, metadata=wire("beat", lenient=True))
+    evaluator: str = field(default="", metadata=LENIENT)
+    updated_at: float = field(default=0.0, metadata=LENIENT)
     incidents: Mapping[str, Incident] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
-    sent_at: tuple[float, ...] = field(default=(), metadata=wire("sent", lenient=True, skip_invalid=True))
+    sent_at: tuple[float, ...] = field(default=(), metadata=wire(lenient=True, skip_invalid=True))
     primary: PrimaryLock | None = field(default=None, metadata=LENIENT)  # only its host and epoch
     # Services that have had all their instances at some time.
-    once_ready: tuple[str, ...] = field(default=(), metadata=wire("whole", lenient=True, skip_invalid=True))
+    once_ready: tuple[str, ...] = field(default=(), metadata=wire(lenient=True, skip_invalid=True))
     # Hosts that have been in the catalog.
     members: tuple[str, ...] = field(default=(), metadata=wire(lenient=True, skip_invalid=True))
 
@@ -69,7 +68,7 @@ class NotificationState(StrEnum):
     FIRING = "firing"
     RESOLVED = "resolved"
     TEST = "test"
-    HEARTBEAT = "well"
+    HEARTBEAT = "heartbeat"
     UNKNOWN = "unknown"
 
 
@@ -83,16 +82,16 @@ class Notification(Extensible):
     state: NotificationState = field(default=NotificationState.UNKNOWN, metadata=LENIENT)
     urgent: bool = field(default=False, metadata=LENIENT)
     cluster: str = field(default="", metadata=LENIENT)
-    created_by: str = field(default="", metadata=wire("told_by", lenient=True))
-    condition_ids: tuple[str, ...] = field(default=(), metadata=wire("about"))
+    created_by: str = field(default="", metadata=LENIENT)
+    condition_ids: tuple[str, ...] = ()
     at: float = field(metadata=TIMESTAMP)
-    pending_channels: tuple[str, ...] = field(metadata=wire("left"))
-    first_sender: str = field(metadata=wire("first"))
-    only_sender: str | None = field(default=None, metadata=wire("only"))
-    current_sender: str | None = field(default=None, metadata=wire("trying"))
+    pending_channels: tuple[str, ...]
+    first_sender: str
+    only_sender: str | None = None
+    current_sender: str | None = None
     failed: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # host -> channel -> error
     sent: Mapping[str, str] = field(default_factory=dict)  # channel -> host
-    done_at: float | None = field(default=None, metadata=wire("done"))
+    done_at: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,9 +102,9 @@ class HostFacts:
     # Mount point -> percent used.
     disks: Mapping[str, float] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
     # Unit -> problem. None if systemd did not respond.
-    failing_units: Mapping[str, str] | None = field(default=None, metadata=wire("silent", lenient=True))
-    last_snapshot_at: float | None = field(default=None, metadata=wire("snapshot", lenient=True, clean=timestamp))
-    certificate_expires_at: float | None = field(default=None, metadata=wire("certificate", lenient=True, clean=timestamp))
+    failing_units: Mapping[str, str] | None = field(default=None, metadata=LENIENT)
+    last_snapshot_at: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)
+    certificate_expires_at: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,7 +43,7 @@ class ReleaseState(StrEnum):
 class AssignedRelease:
     """One run of a service's release command."""
 
-    run_id: str = field(metadata=wire("run"))
+    run_id: str
     spec: ServiceSpec
 
 
@@ -60,10 +60,10 @@ class ReleaseRecord:
     """A service's latest release. The primary writes it to `keys.release_key`; a deploy deletes a failed one to retry it."""
 
     revision: str = field(default="", metadata=LENIENT)
-    run_id: str = field(default="", metadata=wire("run", lenient=True))
+    run_id: str = field(default="", metadata=LENIENT)
     host: str = field(default="", metadata=LENIENT)
     state: ReleaseState = field(default=ReleaseState.UNKNOWN, metadata=LENIENT)
-    reason: str = field(default="", metadata=wire("why", lenient=True))
+    reason: str = field(default="", metadata=LENIENT)
     epoch: int = field(default=0, metadata=LENIENT)
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     spec: ServiceSpec | None = field(default=None, metadata=wire(omit=True, lenient=True))  # while it runs
@@ -75,4 +75,4 @@ class PlacementFailure:
 
     revision: str
     until: float = field(metadata=TIMESTAMP)  # Unix seconds
-    reason: str = field(metadata=wire("why"))
+    reason: str

@@ -1,7 +1,7 @@
 """Convert messages to and from JSON. dacite builds and type-checks the dataclasses.
 
-A field is stored under its own name, is always written, and invalidates its message if it has the wrong type. `wire`
-changes these rules for one field. Numbers are never converted between int and float, because revisions are hashes of
+A field is stored under its own name. It is always written, and invalidates its message if it has the wrong type; `wire`
+changes these two rules for one field. Numbers are never converted between int and float, because revisions are hashes of
 the JSON. Unknown fields are ignored unless the message is `Extensible`.
 """
 
@@ -25,7 +25,7 @@ _MAX_DEPTH = 16  # of an unknown field's value
 
 
 class ProtocolError(ValueError):
-    """A value is not a valid message. `path` has the dotted Python field names. The value may be secret and is omitted."""
+    """A value is not a valid message. `path` has the dotted field names. The value may be secret and is omitted."""
 
     def __init__(self, problem: str, path: str = "") -> None:
         super().__init__(f"{path}: {problem}" if path else problem)
@@ -68,7 +68,6 @@ class TracksRejected:
 
 
 class _Rules(NamedTuple):
-    name: str = ""
     omit: bool = False
     lenient: bool = False
     skip_invalid: bool = False
@@ -76,7 +75,6 @@ class _Rules(NamedTuple):
 
 
 def wire(
-    name: str = "",
     *,
     omit: bool = False,
     lenient: bool = False,
@@ -86,13 +84,12 @@ def wire(
     """Return the metadata of a dataclass field.
 
     Args:
-        name: The JSON key, if it differs from the field's name.
         omit: Do not write the field while it has its default value.
         lenient: Replace an invalid value with the default.
         skip_invalid: Drop the invalid entries of a mapping or tuple and keep the others.
         clean: Normalizes the JSON value before the type check, or raises ValueError.
     """
-    return {"wire": _Rules(name, omit, lenient, skip_invalid, clean)}
+    return {"wire": _Rules(omit, lenient, skip_invalid, clean)}
 
 
 OPTIONAL = wire(omit=True)
@@ -163,10 +160,10 @@ def to_data(message: object) -> Any:
         return {key: to_data(value) for key, value in message.items()}
     data = dict(message.unknown_fields) if isinstance(message, Extensible) else {}
     message_type: Any = type(message)
-    for stored in _stored_fields(message_type).values():
-        value = getattr(message, stored.attribute)
+    for name, stored in _stored_fields(message_type).items():
+        value = getattr(message, name)
         if not (stored.rules.omit and value == stored.default):
-            data[stored.key] = to_data(value)
+            data[name] = to_data(value)
     return data
 
 
@@ -192,8 +189,6 @@ LENIENT_TIMESTAMP = wire(lenient=True, clean=timestamp)
 
 
 class _StoredField(NamedTuple):
-    attribute: str
-    key: str
     hint: Any
     default: Any
     rules: _Rules
@@ -204,15 +199,14 @@ _CONFIG = dacite.Config()
 
 @cache
 def _stored_fields(message_type: Any) -> dict[str, _StoredField]:
-    """Return a message's fields by JSON key, and register the hooks for their types."""
+    """Return a message's fields by name, and register the hooks for their types."""
     hints = get_type_hints(message_type)
     stored = {}
     for item in fields(message_type):
         if item.name not in ("unknown_fields", "rejected"):
             rules = item.metadata.get("wire", _Rules())
             default = item.default if item.default_factory is MISSING else item.default_factory()
-            key = rules.name or item.name
-            stored[key] = _StoredField(item.name, key, hints[item.name], default, rules)
+            stored[item.name] = _StoredField(hints[item.name], default, rules)
             _register_hooks(hints[item.name])
     return stored
 
@@ -291,9 +285,9 @@ def _build_message(message_type: type[T], data: Any) -> T:
             cleaned = item.rules.clean(value) if item.rules.clean else value
         except ValueError:
             if not item.rules.lenient:
-                raise _invalid(item.attribute) from None
+                raise _invalid(key) from None
             continue
-        values[item.attribute] = _without_invalid(item.hint, cleaned, rejected) if item.rules.skip_invalid else cleaned
+        values[key] = _without_invalid(item.hint, cleaned, rejected) if item.rules.skip_invalid else cleaned
     message = _build_leniently(message_type, values)
     # Set directly, so that dacite does not traverse these unvalidated values.
     if unknown and isinstance(message, Extensible):
@@ -312,8 +306,8 @@ def _build_leniently(message_type: type[T], values: dict[str, Any]) -> T:
             return dacite.from_dict(message_type, values, _CONFIG)
         except dacite.DaciteFieldError as error:
             attribute = (error.field_path or "").partition(".")[0]
-            stored = _stored_fields(message_type).values()  # type: ignore[arg-type]
-            if attribute not in values or not any(item.attribute == attribute and item.rules.lenient for item in stored):
+            stored = _stored_fields(message_type)  # type: ignore[arg-type]
+            if attribute not in values or not stored[attribute].rules.lenient:
                 raise
             del values[attribute]
 

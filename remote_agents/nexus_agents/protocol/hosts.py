@@ -34,8 +34,8 @@ class OperatorRequest:
     """When, by whom and why an operator made a request."""
 
     since: float = field(default=0, metadata=LENIENT_TIMESTAMP)
-    requested_by: str = field(default="", metadata=wire("by", lenient=True))
-    reason: str = field(default="", metadata=wire("why", lenient=True))  # for display only
+    requested_by: str = field(default="", metadata=LENIENT)
+    reason: str = field(default="", metadata=LENIENT)  # for display only
 
 
 class DrainPurpose(StrEnum):
@@ -52,9 +52,9 @@ class DrainPurpose(StrEnum):
 class Drain(OperatorRequest):
     """A request to empty a host. The operator writes it to `keys.drain_key`. A damaged value counts as `Drain()`."""
 
-    allow_downtime: bool = field(default=False, metadata=wire("downtime", lenient=True))
+    allow_downtime: bool = field(default=False, metadata=LENIENT)
     # None: until the drain ends.
-    silence_until: float | None = field(default=None, metadata=wire("until", omit=True, clean=_expiry))
+    silence_until: float | None = field(default=None, metadata=wire(omit=True, clean=_expiry))
     # Release 0.2.0 writes neither of these two. Read them through `legacy`.
     purpose: DrainPurpose | None = field(default=None, metadata=wire(omit=True, lenient=True))
     replacement_address: str | None = field(default=None, metadata=wire(omit=True, lenient=True))  # set by `host.replace`
@@ -86,7 +86,7 @@ class RemainingReason(StrEnum):
 class RemainingService:
     """A service that is still on a drained host. If it is `stuck`, it stays until an operator acts."""
 
-    reason: str = field(default="", metadata=wire("why", lenient=True))  # for display only
+    reason: str = field(default="", metadata=LENIENT)  # for display only
     stuck: bool = field(default=False, metadata=LENIENT)
     # Release 0.2.0 does not write it.
     code: RemainingReason | None = field(default=None, metadata=wire(omit=True, lenient=True))
@@ -97,10 +97,8 @@ class AcknowledgedRequest:
     """A drain or pause that the primary has applied. A pause has only `text`."""
 
     text: str = field(default="", metadata=LENIENT)
-    allow_downtime: bool | None = field(default=None, metadata=wire("downtime", omit=True, lenient=True))
-    remaining: Mapping[str, RemainingService] = field(
-        default_factory=dict, metadata=wire("left", lenient=True, skip_invalid=True)
-    )
+    allow_downtime: bool | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    remaining: Mapping[str, RemainingService] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,13 +106,9 @@ class HostRequestStatus:
     """The requests that are in effect. The primary writes it to `keys.HOST_REQUEST_STATUS`."""
 
     # By `HOST/drained` or `HOST/paused`.
-    requests: Mapping[str, AcknowledgedRequest] = field(
-        default_factory=dict, metadata=wire("hosts", lenient=True, skip_invalid=True)
-    )
+    requests: Mapping[str, AcknowledgedRequest] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
     # Service -> how many instances cannot be placed because of drains.
-    missing_replicas: Mapping[str, int] = field(
-        default_factory=dict, metadata=wire("short", lenient=True, skip_invalid=True)
-    )
+    missing_replicas: Mapping[str, int] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
 
     def drain_of(self, host: str) -> AcknowledgedRequest | None:
         return self.requests.get(f"{host}/{keys.DRAINED}")

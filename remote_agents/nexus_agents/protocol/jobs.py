@@ -33,7 +33,7 @@ class ActiveRun:
     id: str
     due: float = field(metadata=TIMESTAMP)
     host: str
-    assigned_at: float = field(metadata=wire("at", clean=timestamp))
+    assigned_at: float = field(metadata=wire(clean=timestamp))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,10 +43,10 @@ class PastRun:
     due: float = field(metadata=TIMESTAMP)
     host: str | None = field(default=None, metadata=LENIENT)
     result: JobResult = field(default=JobResult.UNKNOWN, metadata=LENIENT)
-    reason: str = field(default="", metadata=wire("why", lenient=True))
-    started_at: float | None = field(default=None, metadata=wire("began", omit=True, lenient=True, clean=timestamp))
-    duration: float | None = field(default=None, metadata=wire("seconds", omit=True, lenient=True))  # seconds
-    exit_code: int | None = field(default=None, metadata=wire("code", omit=True, lenient=True))
+    reason: str = field(default="", metadata=LENIENT)
+    started_at: float | None = field(default=None, metadata=wire(omit=True, lenient=True, clean=timestamp))
+    duration: float | None = field(default=None, metadata=wire(omit=True, lenient=True))  # seconds
+    exit_code: int | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,8 +54,8 @@ class JobState:
     """One job. The primary writes it to `keys.job_key`, in the same transaction as the run's assignment."""
 
     schedule: Schedule | None = field(default=None, metadata=LENIENT)  # from which `next_due` was computed
-    computed_at: float = field(default=0.0, metadata=wire("at"))
-    next_due: int | None = field(default=None, metadata=wire("next", clean=timestamp))
-    schedule_error: str = field(default="", metadata=wire("why"))  # why `next_due` cannot be computed
+    computed_at: float = 0.0
+    next_due: int | None = field(default=None, metadata=wire(clean=timestamp))
+    schedule_error: str = ""  # why `next_due` cannot be computed
     run: ActiveRun | None = None
-    history: tuple[PastRun, ...] = field(default=(), metadata=wire("last", skip_invalid=True))  # newest first
+    history: tuple[PastRun, ...] = field(default=(), metadata=wire(skip_invalid=True))  # newest first

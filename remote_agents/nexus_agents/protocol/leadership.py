@@ -28,15 +28,15 @@ class Heartbeat:
     """The primary writes it to `keys.HEARTBEAT` every second, and the standbys watch it."""
 
     session: str
-    sequence: int = field(metadata=wire("beat"))
+    sequence: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionRequest:
     """The operator writes it to `keys.PROMOTION`. The named manager adds its session when it can take over."""
 
-    host: str = field(metadata=wire("to"))
-    ready_session: str | None = field(default=None, metadata=wire("ready", omit=True, lenient=True))
+    host: str
+    ready_session: str | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
 
 class EventKind(StrEnum):
@@ -50,7 +50,7 @@ class EventKind(StrEnum):
     REPLACE = "replace"
     SCALE = "scale"
     BLOCKED = "wait"
-    ANONYMOUS_VOLUMES = "unkept"
+    ANONYMOUS_VOLUMES = "anonymous-volumes"
     RELEASE = "release"
     REVERTED = "reverted"
     ROLLOUT_FAILED = "failed"  # and not reverted
@@ -88,6 +88,6 @@ class LeadershipTerm:
     session: str = ""
     since: float
     until: float
-    end_reason: str = field(metadata=wire("ended"))  # empty until the term has ended
+    end_reason: str  # empty until the term has ended
     # Wall time minus monotonic time; changes when the clock is set.
-    clock_origin: float = field(default=0.0, metadata=wire("clock"))
+    clock_origin: float = 0.0

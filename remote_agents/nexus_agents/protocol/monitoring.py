@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from .codec import (
+    OPTIONAL,
     TIMESTAMP,
     wire,
 )
@@ -55,8 +56,8 @@ class InstanceStats:
 
     up: bool
     restarts: int
-    cpu_seconds: float | None = field(default=None, metadata=wire("cpu"))
-    memory_bytes: float | None = field(default=None, metadata=wire("memory"))
+    cpu_seconds: float | None = None
+    memory_bytes: float | None = None
     check_seconds: float | None = None  # the duration of its last HTTP or TCP check, if that passed
 
 
@@ -92,7 +93,7 @@ class BalancerStats(AgentStats):
     """The balancer's statistics, by service."""
 
     traffic: Mapping[str, TrafficStats] = field(default_factory=dict, metadata=wire(skip_invalid=True))
-    caddy: str = field(default="", metadata=wire(omit=True))  # Caddy's own metrics, in Prometheus text format
+    caddy: str = field(default="", metadata=OPTIONAL)  # Caddy's own metrics, in Prometheus text format
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,7 +101,7 @@ class DriftReport:
     """How a host differs from its last deploy. The host writes it to `keys.drift_report_key`."""
 
     at: float = field(metadata=TIMESTAMP)  # Unix seconds
-    differences: tuple[str, ...] = field(metadata=wire("differs", skip_invalid=True))  # for display only
+    differences: tuple[str, ...] = field(metadata=wire(skip_invalid=True))  # for display only
     # One for each difference, in the same order. Release 0.2.0 does not write it.
     kinds: tuple[DifferenceKind, ...] = field(default=(), metadata=wire(omit=True, lenient=True))
 

@@ -11,14 +11,12 @@ from .codec import (
     LENIENT_TIMESTAMP,
     StrEnum,
     short_text,
-    timestamp,
     wire,
     within,
 )
 
 MAX_CPU = 1e6  # percent of one core
 _TEXT = wire(lenient=True, clean=short_text)
-_REASON = wire("why", lenient=True, clean=short_text)
 
 
 class InstanceState(StrEnum):
@@ -54,12 +52,12 @@ class JobRunReport:
     """The latest run of a job on a worker. The worker also stores it on disk."""
 
     id: str
-    started_at: float | None = field(default=None, metadata=wire("began", lenient=True, clean=timestamp))  # Unix seconds
+    started_at: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     ended: bool = field(default=False, metadata=LENIENT)
     lost: bool = field(default=False, metadata=LENIENT)  # the outcome is unknown
-    duration: float | None = field(default=None, metadata=wire("seconds", lenient=True, clean=timestamp))  # seconds
-    exit_code: int | None = field(default=None, metadata=wire("code", lenient=True, clean=within(1 - 2**32, 2**32)))
-    reason: str = field(default="", metadata=_REASON)
+    duration: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)  # seconds
+    exit_code: int | None = field(default=None, metadata=wire(lenient=True, clean=within(1 - 2**32, 2**32)))
+    reason: str = field(default="", metadata=_TEXT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +68,7 @@ class RecentRestarts:
     crashes: int = field(default=0, metadata=LENIENT)  # unplanned restarts in which the program failed
     unplanned: int = field(default=0, metadata=LENIENT)  # automatic restarts after it was ready, except by drills
     causes: str = field(default="", metadata=_TEXT)
-    crash_loop: bool = field(default=False, metadata=wire("loop", lenient=True))
+    crash_loop: bool = field(default=False, metadata=LENIENT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,9 +92,7 @@ class InstanceReport:
     pulled_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))
     total_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))
     run: JobRunReport | None = field(default=None, metadata=wire(omit=True, lenient=True))
-    anonymous_volumes: tuple[str, ...] = field(
-        default=(), metadata=wire("unkept", omit=True, lenient=True, skip_invalid=True)
-    )
+    anonymous_volumes: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True, skip_invalid=True))
     recent_restarts: RecentRestarts | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
 
@@ -104,9 +100,9 @@ class InstanceReport:
 class ReleaseReport:
     """The progress of a release command on a worker."""
 
-    run_id: str = field(metadata=wire("run"))
+    run_id: str
     state: ReleaseState = field(default=ReleaseState.UNKNOWN, metadata=LENIENT)
-    reason: str = field(default="", metadata=_REASON)
+    reason: str = field(default="", metadata=_TEXT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +112,7 @@ class WorkerReport:
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     services: Mapping[str, InstanceReport] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
-    supports_jobs: bool = field(default=False, metadata=wire("jobs", lenient=True))
+    supports_jobs: bool = field(default=False, metadata=LENIENT)
     releases: Mapping[str, ReleaseReport] = field(
         default_factory=dict, metadata=wire(omit=True, lenient=True, skip_invalid=True)
     )

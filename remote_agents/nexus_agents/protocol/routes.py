@@ -55,10 +55,10 @@ class Route(Extensible):
     accounts: Mapping[str, str] = field(default_factory=dict, repr=False, metadata=OPTIONAL)  # user -> bcrypt hash
     forward_auth: ForwardAuth | None = field(default=None, metadata=OPTIONAL)
     allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # networks
-    custom_certificate: bool = field(default=False, metadata=wire("own_certificate", omit=True))
+    custom_certificate: bool = field(default=False, metadata=OPTIONAL)
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
-    static_sha256: str | None = field(default=None, metadata=wire("files", omit=True))
-    static_only: bool = field(default=False, metadata=wire("alone", omit=True))  # the route has no instances
+    static_sha256: str | None = field(default=None, metadata=OPTIONAL)
+    static_only: bool = field(default=False, metadata=OPTIONAL)  # the route has no instances
 
     @property
     def domains(self) -> tuple[str, ...]:

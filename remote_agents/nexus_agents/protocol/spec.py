@@ -130,7 +130,7 @@ class Schedule(Extensible):
     days: tuple[int, ...] = ()
     months: tuple[int, ...] = ()
     weekdays: tuple[int, ...] = ()  # 0 is Sunday
-    day_or_weekday: bool = field(default=False, metadata=wire("either"))  # as in cron, one of the two is enough
+    day_or_weekday: bool = False  # as in cron, one of the two is enough
     time_zone: str = "UTC"
     catch_up: bool = False  # run once after a missed due time
     timeout: float = field(default=DEFAULT_JOB_TIMEOUT, metadata=OPTIONAL)  # seconds
@@ -162,7 +162,7 @@ class RolledBackVersion(Extensible):
     """The version that services.yml described when the operator rolled it back."""
 
     version: str
-    source_sha256: str = field(default="", metadata=wire("source"))
+    source_sha256: str = ""
 
 
 # JSON keys that describe a version's code. A version can gain an architecture without a restart, so they are not part of
@@ -181,9 +181,9 @@ UNVERSIONED_KEYS = frozenset(
         "routed",
         "in_place",
         "exclusive",
-        "instead_of",
+        "rolled_back_from",
         "unverified",
-        "run",
+        "run_id",
         "slot",
         "address",
         "aliases",
@@ -260,10 +260,10 @@ class ServiceSpec(Extensible):
     # `image`, `release_image` or `source_sha256` -> architecture -> the build that such hosts have under that name.
     variants: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
-    rolled_back_from: RolledBackVersion | None = field(default=None, metadata=wire("instead_of", omit=True))
+    rolled_back_from: RolledBackVersion | None = field(default=None, metadata=OPTIONAL)
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.
     unverified: bool = field(default=False, metadata=OPTIONAL)
-    run_id: str | None = field(default=None, metadata=wire("run", omit=True))  # only in assignments: one run of a job
+    run_id: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments: one run of a job
     slot: int = field(default=1, metadata=OPTIONAL)  # only in assignments: distinguishes the instances on one host
     address: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments, in the mode CLUSTER
     restart_id: str = field(default="", metadata=OPTIONAL)  # only in assignments: the `RestartRequest` that it satisfies

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .codec import (
+    LENIENT,
     LENIENT_TIMESTAMP,
     wire,
 )
@@ -25,14 +26,14 @@ def _hold(value: Any) -> Any:
     """Treat an unreadable hold as a hold, so that nothing starts on data that may be incomplete."""
     if not value:
         return None
-    return value if isinstance(value, dict) else {"why": "unreadable" if isinstance(value, list) else json.dumps(value)}
+    return value if isinstance(value, dict) else {"reason": "unreadable" if isinstance(value, list) else json.dumps(value)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeHold:
     """An operator's command is working on the volume, so no service may use it."""
 
-    reason: str = field(default="", metadata=wire("why", lenient=True))
+    reason: str = field(default="", metadata=LENIENT)
     since: float = field(default=0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     command: str = field(default="", metadata=wire(omit=True, lenient=True))  # release 0.2.0 does not write it
 
@@ -58,4 +59,4 @@ class AnonymousVolumes:
     """Data directories of an image that no volume covers. The primary writes it in `keys.ANONYMOUS_VOLUMES`."""
 
     revision: str
-    paths: tuple[str, ...] = field(metadata=wire("folders", skip_invalid=True))
+    paths: tuple[str, ...] = field(metadata=wire(skip_invalid=True))

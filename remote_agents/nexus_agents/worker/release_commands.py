@@ -7,7 +7,7 @@ the result. Each run starts only once, even if its assignment is read again, unl
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ..common.consul import Consul, decode_entry
@@ -16,7 +16,7 @@ from ..common.runtime import Event
 from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.assignments import AssignedRelease, ReleaseAssignment, ReleaseState
-from ..protocol.codec import try_from_data, wire
+from ..protocol.codec import try_from_data
 from ..protocol.reports import ReleaseReport
 from ..protocol.spec import ServiceSpec
 from . import release_units, systemd
@@ -30,7 +30,7 @@ from .release_units import one_off_name
 class _UnreadableRelease:
     """An assigned run whose spec cannot be decoded. It cannot start, but must not be stopped if it already has."""
 
-    run_id: str = field(default="", metadata=wire("run"))
+    run_id: str = ""
 
 
 class ReleaseRunner:

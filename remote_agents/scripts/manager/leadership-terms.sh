@@ -14,7 +14,7 @@ main() {
   date '+now %s.%N'
   read -r up _ </proc/uptime
   printf 'up %s\n' "$up"
-  file="$1/var/lib/nexus-orchestrator/beliefs"
+  file="$1/var/lib/nexus-orchestrator/leadership-terms"
   if [ -f "$file" ]; then
     sed -n 's/ *$//; /./p' "$file"
   else

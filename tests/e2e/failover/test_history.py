@@ -14,7 +14,7 @@ from nexus_agents.protocol.leadership import Event, EventKind
 from tests.e2e.support.cluster_state import consul_request, manager_request, primary
 from tests.e2e.support.lab import MANAGERS, Lab, eventually
 
-TERM_LOG = "/var/lib/nexus-orchestrator/beliefs"
+TERM_LOG = "/var/lib/nexus-orchestrator/leadership-terms"
 
 
 def history_checks(lab: Lab) -> dict[str, dict[str, Any]]:
@@ -53,9 +53,9 @@ def test_leadership_term_is_logged_and_ends_before_the_next(services_lab: Lab, c
     lab = services_lab
     host, epoch = failover(lab, command)
     # A frozen primary records the end of its lease only after it resumes.
-    eventually(lambda: bool(next(term for term in leadership_terms(lab, host) if term["epoch"] == epoch)["ended"]))
+    eventually(lambda: bool(next(term for term in leadership_terms(lab, host) if term["epoch"] == epoch)["end_reason"]))
     old = next(term for term in leadership_terms(lab, host) if term["epoch"] == epoch)
-    assert old["ended"] == end_reason or not end_reason
+    assert old["end_reason"] == end_reason or not end_reason
     later = [term for m in MANAGERS for term in leadership_terms(lab, m) if term["epoch"] > epoch]
     assert later
     assert min(term["since"] for term in later) >= old["until"]

@@ -62,7 +62,7 @@ def test_container_port_is_open_only_to_the_cluster(ufw_lab: tuple[Lab, str]) ->
     lab.eventually("lb1", f"curl -fsS -m 5 {boxed.url('/health')}")
     assert "hello from" in run_in_network(lab, boxed, "curl -fsS -m 5 http://hello:8080/")
     assert scan_from_outside(lab, (22, BOXED_PORT, 8301), (host,)) == {(host, 22)}
-    assert run_drift_check(lab, host)["differs"] == []
+    assert run_drift_check(lab, host)["differences"] == []
 
 
 def test_published_port_changes_no_ufw_rule(ufw_lab: tuple[Lab, str]) -> None:

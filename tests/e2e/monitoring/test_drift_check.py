@@ -26,7 +26,9 @@ def last_drift_report(lab: Lab, host: str) -> dict[str, Any]:
 def test_freshly_deployed_hosts_have_no_drift(lab: Lab) -> None:
     """The sandboxed unit must be able to read secrets, systemd's state and the kernel's firewall rules."""
     for host in HOSTS:
-        assert run_drift_check(lab, host)["differs"] == [], lab.run(host, "journalctl -u nexus-check --no-pager | tail -20")
+        assert run_drift_check(lab, host)["differences"] == [], lab.run(
+            host, "journalctl -u nexus-check --no-pager | tail -20"
+        )
 
 
 def test_manual_changes_are_reported_as_drift(restored_lab: Lab) -> None:
@@ -35,7 +37,7 @@ def test_manual_changes_are_reported_as_drift(restored_lab: Lab) -> None:
     lab.run("w1", f"mkdir -p $(dirname {DROPIN}); printf '[Service]\\nNice=1\\n' >{DROPIN}; systemctl daemon-reload")
     lab.run("w1", f"echo 'client_addr = \"0.0.0.0\"' >{OVERRIDE}")
     try:
-        differences = run_drift_check(lab, "w1")["differs"]
+        differences = run_drift_check(lab, "w1")["differences"]
     finally:
         lab.run("w1", f"rm -r {OVERRIDE} $(dirname {DROPIN}); systemctl daemon-reload")
     assert differences == [
@@ -47,7 +49,9 @@ def test_manual_changes_are_reported_as_drift(restored_lab: Lab) -> None:
     ]
     assert "w1 had drift at " in lab.inv("status").stdout
     lab.deploy()
-    eventually(lambda: last_drift_report(lab, "w1")["differs"] == [])  # the deploy triggers a check, long before the timer
+    eventually(
+        lambda: last_drift_report(lab, "w1")["differences"] == []
+    )  # the deploy triggers a check, long before the timer
 
 
 def test_drift_check_is_skipped_while_the_cluster_is_locked(restored_lab: Lab) -> None:

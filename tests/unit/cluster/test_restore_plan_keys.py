@@ -74,7 +74,7 @@ def test_new_managers_get_the_audit_log_from_the_snapshot() -> None:
 
 
 def test_primary_lock_and_promotion_request_are_cleared() -> None:
-    stored = encoded({keys.PRIMARY_LOCK: "m1", keys.HEARTBEAT: 1, keys.PROMOTION: {"to": "m2"}})
+    stored = encoded({keys.PRIMARY_LOCK: "m1", keys.HEARTBEAT: 1, keys.PROMOTION: {"host": "m2"}})
     assert merged(stored, stored) == {keys.EPOCH: RESTORE_EPOCH_GAP}
 
 
@@ -185,7 +185,7 @@ def test_specs_that_would_crash_the_primary_are_dropped(override: dict[str, Any]
 def test_drain_is_restored_only_on_new_managers() -> None:
     """New managers must not refill a drained host. On a running cluster, a missing key means that the drain has ended."""
     old = encoded(
-        {keys.drain_key("w3"): {"why": "disk replacement"}, keys.ROLLING_OPERATIONS + "reboot": {"hosts": {"w3": {}}}}
+        {keys.drain_key("w3"): {"reason": "disk replacement"}, keys.ROLLING_OPERATIONS + "reboot": {"hosts": {"w3": {}}}}
     )
     assert merged({}, old) == {**{key: json.loads(value) for key, value in old.items()}, keys.EPOCH: RESTORE_EPOCH_GAP}
     assert merged(encoded({keys.DESIRED_SERVICES: {}}), old) == {keys.EPOCH: RESTORE_EPOCH_GAP}

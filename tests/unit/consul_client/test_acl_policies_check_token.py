@@ -25,7 +25,7 @@ def test_host_can_write_only_its_own_drift_report(tmp_path: Path) -> None:
         assert consul.call("PUT", f"/v1/acl/policy?token={management}", policy)[0] == 200
         token = consul.call("PUT", f"/v1/acl/token?token={management}", {"Policies": [{"Name": "check"}]})[2]["SecretID"]
         client = Consul(token, f"127.0.0.1:{consul.port}", 60)
-        report = {"at": 1000.5, "differs": ["/x was edited"]}
+        report = {"at": 1000.5, "differences": ["/x was edited"]}
         assert client.put(f"/v1/kv/{keys.drift_report_key('w1')}", report) is True
         for other in (keys.drift_report_key("w10"), keys.drift_report_key("m1"), keys.PRIMARY_LOCK):
             with pytest.raises(ConsulError, match="403"):

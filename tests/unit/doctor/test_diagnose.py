@@ -138,7 +138,7 @@ def test_snapshot_check_has_grace_period_after_deploy_or_boot(newest: float, upt
 
 def status_with_drift(*differences: str, ago: float = 3600) -> ConsulStatus:
     """Return a status in which w1's daily check reported these differences."""
-    checks = parse_drift_reports({drift_report_key("w1"): {"at": NOW - ago, "differs": list(differences)}})
+    checks = parse_drift_reports({drift_report_key("w1"): {"at": NOW - ago, "differences": list(differences)}})
     return status(services_health=ServicesHealth((WEB,), "m1", 3, drift_reports=checks))
 
 

@@ -38,7 +38,7 @@ def test_status_shows_reported_drift_as_note_not_problem() -> None:
     assert note.endswith(f": {EDITED}, {DROPIN}, c and 1 more; inv plan --hosts w1")
     assert health.problems == ()
     [check] = [host["check"] for host in health.json()["hosts"] if host["name"] == "w2"]
-    assert check == {"at": NOW - 3600, "differs": []}
+    assert check == {"at": NOW - 3600, "differences": []}
 
 
 def test_summary_lists_hosts_without_report_as_pending() -> None:
@@ -53,10 +53,10 @@ def test_doctor_omits_reported_drift_that_it_checks_directly() -> None:
     assert "changed by hand" not in {f.check for f in diagnose(diagnostics_with_drift(w1=(EDITED,))).findings}
 
 
-@pytest.mark.parametrize("value", [None, [], {"at": "x", "differs": []}, {"at": 1}, {"at": 1e15, "differs": []}])
+@pytest.mark.parametrize("value", [None, [], {"at": "x", "differences": []}, {"at": 1}, {"at": 1e15, "differences": []}])
 def test_malformed_report_is_ignored(value: Any) -> None:
     """A host can write any value to its key."""
-    assert parse_drift_reports({keys.drift_report_key("w1"): value, f"{keys.ROOT}other": {"at": 1, "differs": []}}) == {}
+    assert parse_drift_reports({keys.drift_report_key("w1"): value, f"{keys.ROOT}other": {"at": 1, "differences": []}}) == {}
     assert ServicesHealth().drift_reports == {}
 
 

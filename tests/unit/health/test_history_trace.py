@@ -86,13 +86,13 @@ def script_output(log_text: str, now: float, up: float) -> str:
 
 def test_parses_term_log_written_by_orchestrator(tmp_path_factory: pytest.TempPathFactory) -> None:
     """`script_output` reproduces the format of leadership-terms.sh."""
-    path = tmp_path_factory.mktemp("state") / "beliefs"
+    path = tmp_path_factory.mktemp("state") / "leadership-terms"
     log = TermLog(path)
     log.begin(4, "s-4", 3.0)
     log.end("resigned: stopped")
     log.begin(6, "s-6", 3.0)
     entry = json.loads(path.read_text().split("\n")[1])
-    record = parse_term_log("m1", script_output(path.read_text(), entry["since"], entry["since"] - entry["clock"]))
+    record = parse_term_log("m1", script_output(path.read_text(), entry["since"], entry["since"] - entry["clock_origin"]))
     assert [(term.host, term.epoch, term.session, term.ended, term.step) for term in record.terms] == [
         ("m1", 4, "s-4", "resigned: stopped", 0.0),
         ("m1", 6, "s-6", "", 0.0),
@@ -102,7 +102,9 @@ def test_parses_term_log_written_by_orchestrator(tmp_path_factory: pytest.TempPa
 
 
 def log_line(**changes: object) -> str:
-    return json.dumps({"epoch": 4, "session": "s", "since": 1000.0, "until": 1003.0, "ended": "", "clock": 900.0, **changes})
+    return json.dumps(
+        {"epoch": 4, "session": "s", "since": 1000.0, "until": 1003.0, "end_reason": "", "clock_origin": 900.0, **changes}
+    )
 
 
 def test_wall_clock_step_is_recorded_on_term() -> None:
@@ -127,7 +129,7 @@ def test_wall_clock_step_is_recorded_on_term() -> None:
         log_line(until=1e300),
         log_line(until=float("nan")),
         log_line(session=3),
-        log_line(ended=None),
+        log_line(end_reason=None),
         '{"epoch": 4}',
         "[" * 100_000,
     ],
@@ -178,7 +180,7 @@ def consistent_traces(draw: st.DrawFn) -> Trace:
         epoch += draw(st.integers(1, 3))
         duration, pause = draw(st.floats(0.01, 100)), draw(st.floats(0, 10))
         host = draw(st.sampled_from(["m1", "m2", "m3"]))
-        terms.append(LeadershipTerm(host, epoch, f"s{number}", at, at + duration, "ended"))
+        terms.append(LeadershipTerm(host, epoch, f"s{number}", at, at + duration, "end_reason"))
         at += duration + pause
     actions = [PrimaryAction(10 * term.epoch, term.since, term.epoch, term.host, term.session, ELECTED) for term in terms]
     return Trace(tuple(actions), tuple(terms))

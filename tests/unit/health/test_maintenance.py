@@ -21,14 +21,14 @@ EMPTY_HOST = DrainedHost("w1", "a new disk", "ann@laptop", 100.0, acknowledged=T
 
 def parse_host(remaining: dict[str, Any] | None, assigned: str = "", reported: str = "", **drain: Any) -> DrainedHost:
     """Parse the drain of w1. `remaining` is the primary's list, or None if it has not acknowledged the drain."""
-    acknowledged = {} if remaining is None else {"w1/drained": {"text": "", "downtime": False, "left": remaining}}
+    acknowledged = {} if remaining is None else {"w1/drained": {"text": "", "allow_downtime": False, "remaining": remaining}}
     values = {keys.drain_key("w1"): to_data(replace(DRAIN, **drain))}
-    status = from_data(HostRequestStatus, {"hosts": acknowledged})
+    status = from_data(HostRequestStatus, {"requests": acknowledged})
     [host] = parse_drained_hosts(values, status, {"w1": assigned.split()}, {"w1": reported.split()})
     return host
 
 
-STUCK = {"db": {"why": "its data is on this host", "stuck": True}}
+STUCK = {"db": {"reason": "its data is on this host", "stuck": True}}
 CASES: dict[str, tuple[DrainedHost, tuple[RemainingService, ...], bool, bool]] = {  # remaining, empty, finished
     "not acknowledged": (parse_host(None, "web", "web"), (RemainingService("web", "stopping"),), False, False),
     "not acknowledged, no services": (parse_host(None), (), False, False),
@@ -47,7 +47,7 @@ CASES: dict[str, tuple[DrainedHost, tuple[RemainingService, ...], bool, bool]] =
         False,
     ),
     "malformed entry": (parse_host({"db": 3}, "db"), (RemainingService("db", "stopping"),), False, False),
-    "malformed fields": (parse_host({"db": {"why": 3, "stuck": 1}}, "db"), (RemainingService("db", ""),), False, False),
+    "malformed fields": (parse_host({"db": {"reason": 3, "stuck": 1}}, "db"), (RemainingService("db", ""),), False, False),
 }
 
 
@@ -72,7 +72,7 @@ def test_drain_ignores_report_of_dead_or_departed_host(health: str | None, remai
 
     entries = [
         entry(keys.drain_key("w1"), DRAIN),
-        entry(keys.HOST_REQUEST_STATUS, {"hosts": {"w1/drained": {"downtime": False}}}),
+        entry(keys.HOST_REQUEST_STATUS, {"requests": {"w1/drained": {"allow_downtime": False}}}),
         entry(keys.report_key("w1"), {"services": {"web": {"state": "stopping"}}}),
     ]
     checks = [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": health}] if health else []
@@ -84,7 +84,7 @@ def test_paused_host_does_not_block_convergence_and_is_listed() -> None:
     assert not ServiceHealth("web", 1, (old,)).is_converged
     assert ServiceHealth("web", 1, (replace(old, paused=True),)).is_converged
     hosts = {"w1/paused": {"text": "placement on w1 is paused"}, "w2/drained": {}, "all/paused": {"text": 3}}
-    paused = parse_pauses(from_data(HostRequestStatus, {"hosts": hosts}))
+    paused = parse_pauses(from_data(HostRequestStatus, {"requests": hosts}))
     assert maintenance_lines(ServicesHealth(paused=paused)) == [
         "placement is paused; inv resume",
         "placement on w1 is paused; inv resume --host w1",

@@ -78,7 +78,7 @@ RUNNING_ON_W1 = {"w1": {"web": report()}}
 ALL_PASSING = "@w1 web@w1"
 
 
-@pytest.mark.parametrize("history", [None, 7, {"count": "many", "loop": True}])
+@pytest.mark.parametrize("history", [None, 7, {"count": "many", "crash_loop": True}])
 def test_missing_or_damaged_restart_history_is_ignored(history: object) -> None:
     service = parse_service(WEB, ON_W1, {"w1": {"web": to_data(report()) | {"recent_restarts": history}}}, ALL_PASSING)
     assert (service.is_converged, service.restart_lines()) == (True, [])
@@ -136,9 +136,9 @@ def test_passing_instance_of_desired_revision_is_converged() -> None:
 @pytest.mark.parametrize(
     ("stored", "directories"),
     [
-        ({"web": {"revision": "r1", "folders": ["/data"]}}, ("/data",)),
-        ({"api": {"folders": ["/data"]}}, ()),
-        ({"web": {"folders": 3}}, ()),
+        ({"web": {"revision": "r1", "paths": ["/data"]}}, ("/data",)),
+        ({"api": {"paths": ["/data"]}}, ()),
+        ({"web": {"paths": 3}}, ()),
         ({"web": 3}, ()),
         (3, ()),
     ],
@@ -344,7 +344,7 @@ def test_waiting_reason_is_read_and_escaped(stored: Any, reason: str) -> None:
 def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
     entries = kv(WEB, ON_W1, RUNNING_ON_W1)
     reason = "not ready for 60 s: its check: 503"
-    stored = {"web": {"w2": {"revision": "r1", "until": 1, "why": reason}, "w3": "?"}, "gone": {}}
+    stored = {"web": {"w2": {"revision": "r1", "until": 1, "reason": reason}, "w3": "?"}, "gone": {}}
     [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, stored)], checks(ALL_PASSING)).services
     assert service.backoff_hosts == (("w2", reason),)
     assert service.is_converged

@@ -22,7 +22,7 @@ from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", w1="worker")
 ELECTION = {"at": 100.0, "epoch": 1, "host": "m1", "session": "s-1", "kind": ELECTED, "text": "m1 is primary"}
-LOG_ENTRY = {"epoch": 1, "session": "s-1", "since": 100.1, "until": 109.0, "ended": "", "clock": 50.0}
+LOG_ENTRY = {"epoch": 1, "session": "s-1", "since": 100.1, "until": 109.0, "end_reason": "", "clock_origin": 50.0}
 CONSISTENT = Trace((PrimaryAction(7, 100.0, 1, "m1", "s-1", ELECTED),), (LeadershipTerm("m1", 1, "s-1", 100.1, 109.0),))
 
 

@@ -137,11 +137,14 @@ def test_ending_unknown_silence_lists_active_ones(consul_port: int, run_cli: Run
 
 def test_list_warns_if_alert_state_is_stale(consul_port: int, run_cli: RunCli) -> None:
     """If all alert agents are dead, their last state may wrongly show no open alerts."""
-    consul, state = Consul(None, f"127.0.0.1:{consul_port}", 60), {"by": "m1", "beat": time.time() - 7200, "incidents": {}}
+    consul, state = (
+        Consul(None, f"127.0.0.1:{consul_port}", 60),
+        {"evaluator": "m1", "updated_at": time.time() - 7200, "incidents": {}},
+    )
     consul.put(f"/v1/kv/{keys.ALERT_STATE}", state)
     _, _, err = run_cli("alerts.list")
     assert ("no open alerts" in err, "alerts were last evaluated at" in err) == (False, True)
-    consul.put(f"/v1/kv/{keys.ALERT_STATE}", {**state, "beat": time.time()})
+    consul.put(f"/v1/kv/{keys.ALERT_STATE}", {**state, "updated_at": time.time()})
     _, _, err = run_cli("alerts.list")
     assert ("no open alerts" in err, "last evaluated" in err) == (True, False)
 
@@ -149,10 +152,10 @@ def test_list_warns_if_alert_state_is_stale(consul_port: int, run_cli: RunCli) -
 def test_list_shows_drained_and_paused_hosts(consul_port: int, run_cli: RunCli) -> None:
     """Their alerts are suppressed, and a drain never expires, so it is easily forgotten."""
     consul = Consul(None, f"127.0.0.1:{consul_port}", 60)
-    consul.put(f"/v1/kv/{keys.drain_key('w1')}", {"why": "a new disk", "by": "ann", "since": 1e9})
+    consul.put(f"/v1/kv/{keys.drain_key('w1')}", {"reason": "a new disk", "requested_by": "ann", "since": 1e9})
     consul.put(
         f"/v1/kv/{keys.HOST_REQUEST_STATUS}",
-        {"hosts": {"all/paused": {"text": "placement is paused until 14:00: a move (bob)"}}},
+        {"requests": {"all/paused": {"text": "placement is paused until 14:00: a move (bob)"}}},
     )
     _, _, err = run_cli("alerts.list")
     for expected in ("w1 is drained since 2001", "a new disk (ann)", "a move (bob)", "alerts are suppressed"):

@@ -38,5 +38,5 @@ def test_alert_state_lists_open_alerts_sent_and_active_silences() -> None:
 
 
 def test_corrupt_alert_state_is_tolerated() -> None:
-    for value in (None, [], "x", {"incidents": [1], "left": 5}):
+    for value in (None, [], "x", {"incidents": [1], "pending_channels": 5}):
         assert parse_alert_state({keys.ALERT_STATE: value, f"{keys.ALERT_OUTBOX}1": value, f"{keys.SILENCES}x": value}, 0)

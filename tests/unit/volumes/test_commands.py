@@ -57,7 +57,7 @@ def test_list_exits_nonzero_for_held_volume(hosts: VolumeHosts, run_cli: RunCli)
     code, out, _ = run_cli("volume.list", "--json")
     (volume,) = json.loads(out)
     assert (code, volume["name"], volume["host"], volume["services"], volume["state"]) == (0, "data", "w1", ["db"], "in use")
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"why": "volume.move data w2", "since": 1}})
+    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
     code, out, _ = run_cli("volume.list")
     assert code == 1
     assert "volume.move data w2" in out
@@ -98,7 +98,7 @@ def test_move_that_clears_hold_waits_for_service(
 ) -> None:
     """A move to the volume's current host succeeds only once the service is running again."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"why": "volume.move data w2", "since": 1}})
+    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
     monkeypatch.setattr(wait, "wait_until_converged", lambda *_, **__: False)
     code, _, err = run_cli("volume.move", "data", "w1", "--yes")
     assert (code, "cleaned up" in err, "db did not become ready" in err) == (1, True, True)

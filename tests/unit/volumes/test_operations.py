@@ -72,7 +72,7 @@ def test_move_preserves_content_and_metadata(hosts: VolumeHosts) -> None:
     assert old_copy.startswith("data.moved-")
     assert tree(hosts.volume_dir("w1", old_copy)) == before
     held, moved = hosts.consul.written[-2:]
-    assert (held["host"], held["hold"]["why"].split()[0]) == ("w1", "volume.test")
+    assert (held["host"], held["hold"]["reason"].split()[0]) == ("w1", "volume.test")
     assert moved == {"host": "w2", "hold": None}
 
 
@@ -167,7 +167,7 @@ def test_killed_move_can_be_completed_or_reverted(
 ) -> None:
     """For each state that `kill -9` can leave, a move to either host ends with intact data."""
     before, placed_on = tree(hosts.volume_dir("w1", "data")), interrupted_state(hosts)
-    hold = {"why": "volume.move data w2", "since": 1.5} if placed_on == "w1" else None
+    hold = {"reason": "volume.move data w2", "since": 1.5} if placed_on == "w1" else None
     hosts.consul.put(keys.volume_key("data"), {"host": placed_on, "hold": hold})
     move(hosts, target_host)
     assert hosts.placement("data") == {"host": target_host, "hold": None}

@@ -17,7 +17,7 @@ from ...common.runtime import now, wall_time
 from ...protocol.codec import encode, try_decode
 from ...protocol.leadership import LeadershipTerm
 
-TERM_LOG_FILE = "beliefs"  # in the orchestrator's state directory
+TERM_LOG_FILE = "leadership-terms"  # in the orchestrator's state directory
 LINE_SIZE, MAX_LINES = 256, 256  # bytes per line, and the number of terms that are retained
 _MAX_REASON_LENGTH = 60
 

@@ -98,7 +98,7 @@ def test_tokens_grant_only_the_required_permissions(server: RealConsul, receiver
     for thread in threads:
         thread.start()
     try:
-        wait(lambda: (root.read(keys.ALERT_STATE)[1] or {}).get("by") == "m1")
+        wait(lambda: (root.read(keys.ALERT_STATE)[1] or {}).get("evaluator") == "m1")
         wait(lambda: all(root.read(keys.HOST_FACTS + host)[1] for host in TOKENS))
     finally:
         for alerter, thread in zip(agents, threads, strict=True):
@@ -252,7 +252,7 @@ def test_systemd_timeout_retains_the_failing_units(
     clock.until(lambda: root.read(f"{keys.HOST_FACTS}w1")[1], alerter.tick)
     first = root.read(f"{keys.HOST_FACTS}w1")[1]
     clock.until(lambda: root.read(f"{keys.HOST_FACTS}w1")[1]["at"] > first["at"] + 1, alerter.tick)
-    assert root.read(f"{keys.HOST_FACTS}w1")[1]["silent"] == first["silent"] == {"nexus-worker": "is failed"}
+    assert root.read(f"{keys.HOST_FACTS}w1")[1]["failing_units"] == first["failing_units"] == {"nexus-worker": "is failed"}
 
 
 def test_unresponsive_systemd_is_reported(

@@ -33,8 +33,8 @@ def load(stored: object) -> Mapping[str, Incident]:
 def test_corrupt_incident_is_dropped(invalid: object) -> None:
     """Otherwise the agent would crash at startup on every manager, and no alert would be sent."""
     assert list(load(VALID)) == ["a"]
-    for field in ("id", "rule", "text", "host", "patience"):
-        if not isinstance(invalid, str) or field == "patience":
+    for field in ("id", "rule", "text", "host", "min_duration"):
+        if not isinstance(invalid, str) or field == "min_duration":
             corrupt = {**VALID["a"], "condition": {**VALID["a"]["condition"], field: invalid}}
             assert load({"a": corrupt, "b": VALID["a"]}).keys() == {"b"}, field
     assert load({"a": {**VALID["a"], "since": invalid}}) == {}
@@ -45,10 +45,10 @@ def test_dead_host_is_reported_despite_corrupt_state(tmp_path: Path, clock: Cloc
     with real_consul(tmp_path, node_name="m1") as consul, http_receiver() as receiver:
         cluster = Cluster(consul, receiver, clock)
         cluster.put(keys.DESIRED_SERVICES, DesiredServices(services={"web": make_spec()}))
-        cluster.put(keys.HOST_REQUEST_STATUS, {"short": {"web": "x"}})
+        cluster.put(keys.HOST_REQUEST_STATUS, {"missing_replicas": {"web": "x"}})
         cluster.node("m3", "critical")
         cluster.elect("m1", 7)
-        corrupt_states = ({"sent": 1}, {"primary": {"epoch": "x"}}, {"primary": {}}, {"incidents": {"a": 1}})
+        corrupt_states = ({"sent_at": 1}, {"primary": {"epoch": "x"}}, {"primary": {}}, {"incidents": {"a": 1}})
         for number, state in enumerate(corrupt_states, 1):
             cluster.put(keys.ALERT_STATE, state)
             clock.until(lambda number=number: len(cluster.messages()) == number, lambda: cluster.tick("m1"))

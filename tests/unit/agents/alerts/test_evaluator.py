@@ -246,7 +246,13 @@ def test_service_job_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> N
 
 def test_malformed_host_facts_do_not_block_notifications(cluster: Cluster) -> None:
     """The facts contain out-of-range times, a newline and a lone surrogate."""
-    facts = {"at": -1e300, "certificate": -1e300, "snapshot": -1e300, "disks": {"/a\nb\ud800": 99}, "silent": {}}
+    facts = {
+        "at": -1e300,
+        "certificate_expires_at": -1e300,
+        "last_snapshot_at": -1e300,
+        "disks": {"/a\nb\ud800": 99},
+        "failing_units": {},
+    }
     cluster.put(f"{keys.HOST_FACTS}w1", facts)
     cluster.node("m3", "critical")
     cluster.clock.until(lambda: "m3 is down" in " ".join(m.text for m in cluster.messages()), lambda: cluster.tick("m1"))

@@ -49,13 +49,13 @@ def test_old_messages_and_test_messages_expire() -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        {"left": [[]]},
-        {"left": None},
-        {"only": []},
+        {"pending_channels": [[]]},
+        {"pending_channels": None},
+        {"only_sender": []},
         {"failed": []},
         {"at": "x"},
         {"title": 1},
-        {"about": [[]]},
+        {"condition_ids": [[]]},
         {"at": 10**400},
         {"at": float("inf")},
     ],

@@ -38,14 +38,14 @@ HASH = "$2b$10$" + "a" * 53
         {"aliases": ["{env.HOME}"]},
         {"maintenance": 1},
         {"maintenance": "\\{x}"},
-        {"own_certificate": None},
-        {"files": "../../etc"},
-        {"files": 1},
+        {"custom_certificate": None},
+        {"static_sha256": "../../etc"},
+        {"static_sha256": 1},
         {"scheme": "ftp"},
         {"allow_from": "10.0.0.0/8"},
         {"allow_from": ["10.0.0.1/8"]},
         {"allow_from": ["fe80::1%eth0"]},
-        {"alone": 1},
+        {"static_only": 1},
     ],
 )
 def test_route_with_an_invalid_option_is_excluded(options: dict[str, Any]) -> None:

@@ -101,7 +101,7 @@ def host(deployed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Fak
 
 def test_unchanged_host_reports_no_drift_once_a_day(host: FakeHost) -> None:
     assert host.run_check() == "the host matches its last deploy"
-    assert to_data(host.reports) == [{"at": pytest.approx(time.time(), abs=60), "differs": []}]
+    assert to_data(host.reports) == [{"at": pytest.approx(time.time(), abs=60), "differences": []}]
     assert host.run_check() == ""
     assert len(host.reports) == 1
 

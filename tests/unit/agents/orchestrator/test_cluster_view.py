@@ -292,12 +292,12 @@ def test_lock_is_free_when_its_key_is_missing_or_has_no_session(values: dict[str
 @pytest.mark.parametrize(
     ("value", "expected"),
     [
-        ({"to": "m2"}, PromotionRequest(host="m2", index=1)),
-        ({"to": "m2", "ready": "s-2"}, PromotionRequest(host="m2", index=1, ready_session="s-2")),
-        ({"to": "m2", "ready": 7}, PromotionRequest(host="m2", index=1)),
+        ({"host": "m2"}, PromotionRequest(host="m2", index=1)),
+        ({"host": "m2", "ready_session": "s-2"}, PromotionRequest(host="m2", index=1, ready_session="s-2")),
+        ({"host": "m2", "ready_session": 7}, PromotionRequest(host="m2", index=1)),
         ({}, None),
-        ({"to": ""}, None),
-        ({"to": 7}, None),
+        ({"host": ""}, None),
+        ({"host": 7}, None),
         ([], None),
         (b"", None),
         (b"no json", None),
@@ -440,7 +440,7 @@ def test_apply_actions_updates_assignments_without_mutating_input(
     before = {"w1": {"web": spec("old"), "api": spec("old")}}
     original = encode(before)
     texts = [text.split() for text in actions.split(", ") if text]
-    updated = apply_actions(before, tuple(Action(k, s, h, "r", "why") for k, s, h in texts), SPECS)  # type: ignore[arg-type]
+    updated = apply_actions(before, tuple(Action(k, s, h, "r", "reason") for k, s, h in texts), SPECS)  # type: ignore[arg-type]
     expected = {h: {s: SPECS[s] if r == "new" else spec("old") for s, r in o.items()} for h, o in assignments.items()}
     assert updated == expected
     assert encode(before) == original
@@ -454,7 +454,7 @@ ACTIONS = st.lists(
         st.sampled_from(SERVICES),
         st.sampled_from(HOSTS),
         st.just("r"),
-        st.just("why"),
+        st.just("reason"),
     ),
     max_size=8,
 )
@@ -690,8 +690,8 @@ def test_a_primary_that_lost_its_lock_writes_nothing(tmp_path: Path) -> None:
 
 def test_promoted_primary_deletes_the_request_and_continues(tmp_path: Path) -> None:
     """Once the host named by `inv promote` is primary, the key is deleted, so that no host hands over again."""
-    store = FakeStore({keys.PROMOTION: {"to": "m1"}})
-    orchestrator = make_primary(store, tmp_path, {"web": spec()}, promotion=[entry(keys.PROMOTION, {"to": "m1"})])
+    store = FakeStore({keys.PROMOTION: {"host": "m1"}})
+    orchestrator = make_primary(store, tmp_path, {"web": spec()}, promotion=[entry(keys.PROMOTION, {"host": "m1"})])
     orchestrator._act_as_primary()
     assert keys.PROMOTION not in store.values
     assert store.placed() == {"w0": {"web"}}
@@ -708,7 +708,7 @@ def test_primary_hands_over_once_the_promoted_host_is_ready(tmp_path: Path) -> N
     assert store.placed() == {"w0": {"web"}}
     store = FakeStore()
     orchestrator = make_primary(
-        store, tmp_path, {"web": spec()}, promotion=promotion_entries("m2", ready="s-2"), health=can_be_primary("m2")
+        store, tmp_path, {"web": spec()}, promotion=promotion_entries("m2", ready_session="s-2"), health=can_be_primary("m2")
     )
     orchestrator._act_as_primary()
     assert store.released
@@ -858,7 +858,7 @@ def can_be_primary(host: str) -> list[dict[str, Any]]:
 
 
 def promotion_entries(host: str, **overrides: str) -> list[dict[str, Any]]:
-    return [entry(keys.PROMOTION, {"to": host, **overrides})]
+    return [entry(keys.PROMOTION, {"host": host, **overrides})]
 
 
 @pytest.mark.parametrize(
@@ -866,7 +866,7 @@ def promotion_entries(host: str, **overrides: str) -> list[dict[str, Any]]:
 )
 def test_promotion_of_an_unhealthy_manager_is_declined(tmp_path: Path, health: list[dict[str, Any]]) -> None:
     """The host is dead, or its orchestrator check is not passing."""
-    store = FakeStore({keys.PROMOTION: {"to": "m2"}})
+    store = FakeStore({keys.PROMOTION: {"host": "m2"}})
     make_primary(store, tmp_path, {}, promotion=promotion_entries("m2"), health=health)._act_as_primary()
     assert not store.released
     assert keys.PROMOTION not in store.values
@@ -875,9 +875,9 @@ def test_promotion_of_an_unhealthy_manager_is_declined(tmp_path: Path, health: l
 
 def test_failed_handover_is_not_retried(tmp_path: Path) -> None:
     """A host that took the lock because the promoted host did not must keep it, or the lock would circulate forever."""
-    store = FakeStore({keys.PROMOTION: {"to": "m2"}})
+    store = FakeStore({keys.PROMOTION: {"host": "m2"}})
     orchestrator = make_primary(
-        store, tmp_path, {}, promotion=promotion_entries("m2", ready="s-2"), health=can_be_primary("m2")
+        store, tmp_path, {}, promotion=promotion_entries("m2", ready_session="s-2"), health=can_be_primary("m2")
     )
     orchestrator._promotions.lock_acquired(orchestrator._view.promotion_request())
     orchestrator._act_as_primary()
@@ -909,7 +909,7 @@ BIG = {f"s{n}": spec(env={"A": "x" * 30_000}) for n in range(20)}
 @pytest.mark.slow
 def test_large_assignments_are_split_by_transaction_size() -> None:
     """Each transaction has at least one action, and no action is lost or repeated."""
-    actions = tuple(Action("place", s, f"w{n}", "r1", "why") for n in range(3) for s in BIG)
+    actions = tuple(Action("place", s, f"w{n}", "r1", "reason") for n in range(3) for s in BIG)
     assignments: Any = {}
     rounds = 0
     while actions:
@@ -980,7 +980,7 @@ def test_crash_looping_instance_is_moved_and_backoff_is_stored(tmp_path: Path) -
     run_cycles(orchestrator, store)
     assert store.sizes == [2 + 2 + 2 + 1 + 2]
     assert store.placed() == {"w0": set(), "w1": {"web"}}
-    assert store.values[keys.PLACEMENT_FAILURES]["web"]["w0"]["why"] == reason
+    assert store.values[keys.PLACEMENT_FAILURES]["web"]["w0"]["reason"] == reason
     assert [e["text"] for e in store.events()] == [
         f"place web on w1: w0 cannot run it ({reason})",
         f"remove web on w0: the worker cannot run it ({reason})",
@@ -1004,7 +1004,7 @@ def test_non_integer_failure_count_is_read_as_zero(failures: object) -> None:
 @pytest.mark.parametrize("value", ["x" * 100_000, ["x"] * 100_000, "\ud800"], ids=["long", "list", "surrogate"])
 def test_a_report_cannot_overflow_the_primarys_transaction(value: Any) -> None:
     """These fields are copied into events, job states and the status line."""
-    report = {"revision": value, "state": value, "note": value, "run": {"id": "1", "why": value, "code": 10**4000}}
+    report = {"revision": value, "state": value, "note": value, "run": {"id": "1", "reason": value, "exit_code": 10**4000}}
     bounded = make_view(reports=[entry(keys.report_key("w1"), {"services": {"web": report}})]).reports()["w1"]
     assert len(json.dumps(to_data(bounded), ensure_ascii=False).encode()) < 2000
     assert bounded["web"].run is not None

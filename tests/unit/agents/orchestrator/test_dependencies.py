@@ -49,7 +49,7 @@ def report(primary: Primary, crashing: str = "", **releases: ReleaseState) -> No
         instances[name] = make_instance_report(revision=spec.revision, address=spec.address, passing=True)
         if f"{spec.name}:{spec.revision}" == crashing:
             instances[name] = replace(instances[name], passing=False, state=InstanceState.CRASH_LOOP, failures=3)
-    results = {n: ReleaseReport(run_id=primary.get(keys.release_key(n))["run"], state=s) for n, s in releases.items()}
+    results = {n: ReleaseReport(run_id=primary.get(keys.release_key(n))["run_id"], state=s) for n, s in releases.items()}
     primary.put(keys.report_key("m1"), WorkerReport(services=instances, releases=results, supports_jobs=True))
     primary.run()
     primary.confirm()

@@ -180,7 +180,7 @@ def test_term_log_records_start_extension_and_end(cluster: FakeCluster, lock: Fe
         return newest
 
     first = last_line()
-    assert (first["epoch"], first["session"], first["ended"]) == (1, "s-1", "")
+    assert (first["epoch"], first["session"], first["end_reason"]) == (1, "s-1", "")
     assert first["until"] - first["since"] == pytest.approx(LAN.lease, abs=0.5)
     cluster.at += 0.02
     lock.heartbeat()
@@ -188,11 +188,11 @@ def test_term_log_records_start_extension_and_end(cluster: FakeCluster, lock: Fe
     cluster.rejects = True
     with pytest.raises(NotPrimaryError):
         lock.heartbeat()
-    assert last_line()["ended"] == "Consul rejected a write"
+    assert last_line()["end_reason"] == "Consul rejected a write"
     cluster.rejects = False
     lock.acquire()
     lock.resign("stopped")
-    assert (last_line()["epoch"], last_line()["ended"]) == (2, "resigned: stopped")
+    assert (last_line()["epoch"], last_line()["end_reason"]) == (2, "resigned: stopped")
 
 
 def test_lock_is_not_yielded_after_a_failed_handover_unlock(cluster: FakeCluster, lock: FencedLock) -> None:

@@ -29,15 +29,15 @@ def read_lines(path: Path) -> list[dict[str, Any]]:
 
 
 def test_term_is_one_line_updated_on_extend_and_end(tmp_path: Path, clocks: list[float]) -> None:
-    log = TermLog(path := tmp_path / "beliefs")
+    log = TermLog(path := tmp_path / "leadership-terms")
     log.begin(7, SESSION, 2.5)
     line = {
         "epoch": 7,
         "session": SESSION,
         "since": 1_800_000_000.0,
         "until": 1_800_000_002.5,
-        "ended": "",
-        "clock": 1_799_999_500.0,
+        "end_reason": "",
+        "clock_origin": 1_799_999_500.0,
     }
     assert read_lines(path) == [line]
     clocks[0] += 1
@@ -45,15 +45,15 @@ def test_term_is_one_line_updated_on_extend_and_end(tmp_path: Path, clocks: list
     log.extend(3.0)
     assert read_lines(path) == [{**line, "until": 1_800_000_004.0}]
     log.end("resigned: stopped")
-    assert read_lines(path) == [{**line, "until": 1_800_000_001.0, "ended": "resigned: stopped"}]
+    assert read_lines(path) == [{**line, "until": 1_800_000_001.0, "end_reason": "resigned: stopped"}]
     log.extend(3.0)
     log.end("again")
-    assert read_lines(path)[0]["ended"] == "resigned: stopped"
+    assert read_lines(path)[0]["end_reason"] == "resigned: stopped"
 
 
 def test_term_ends_no_later_than_its_lease(tmp_path: Path, clocks: list[float]) -> None:
     """A frozen process notices the end only when it resumes."""
-    log = TermLog(path := tmp_path / "beliefs")
+    log = TermLog(path := tmp_path / "leadership-terms")
     log.begin(7, SESSION, 3.0)
     clocks[0] += 60
     log.end("no write was committed for 3 s")
@@ -62,11 +62,11 @@ def test_term_ends_no_later_than_its_lease(tmp_path: Path, clocks: list[float]) 
 
 def test_unlock_ends_the_term_of_a_killed_process(tmp_path: Path, clocks: list[float]) -> None:
     """systemd's ExecStopPost ends the term before it releases the lock. A term that has already ended is unchanged."""
-    TermLog(path := tmp_path / "beliefs").begin(7, SESSION, 3.0)
+    TermLog(path := tmp_path / "leadership-terms").begin(7, SESSION, 3.0)
     clocks[0] += 0.5
     settings = {"state": str(tmp_path), "runtime": str(tmp_path / "gone")}
     assert unlock.main(settings, "token") == 0
-    assert (read_lines(path)[0]["until"], read_lines(path)[0]["ended"]) == (1_800_000_000.5, "its process exited")
+    assert (read_lines(path)[0]["until"], read_lines(path)[0]["end_reason"]) == (1_800_000_000.5, "its process exited")
     clocks[0] += 9
     unlock.main(settings, "token")
     assert read_lines(path)[0]["until"] == 1_800_000_000.5
@@ -74,16 +74,16 @@ def test_unlock_ends_the_term_of_a_killed_process(tmp_path: Path, clocks: list[f
 
 def test_wall_clock_step_is_recorded(tmp_path: Path, clocks: list[float]) -> None:
     """A reader needs the offset to know that the times are unreliable."""
-    log = TermLog(path := tmp_path / "beliefs")
+    log = TermLog(path := tmp_path / "leadership-terms")
     log.begin(7, SESSION, 3.0)
     clocks[0] += 6
     log.extend(3.0)
-    assert read_lines(path)[0]["clock"] == 1_799_999_506.0
+    assert read_lines(path)[0]["clock_origin"] == 1_799_999_506.0
 
 
 def test_log_retains_only_the_newest_terms(tmp_path: Path, clocks: list[float]) -> None:
     """The file is a ring buffer, and a new process continues at the previous position."""
-    path = tmp_path / "beliefs"
+    path = tmp_path / "leadership-terms"
     for epoch in range(1, MAX_LINES + 11):
         log = TermLog(path)
         log.begin(epoch, SESSION, 3.0)
@@ -92,7 +92,7 @@ def test_log_retains_only_the_newest_terms(tmp_path: Path, clocks: list[float]) 
 
 
 def test_write_failure_is_logged_once_and_not_raised(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    log = TermLog(tmp_path / "missing" / "beliefs")
+    log = TermLog(tmp_path / "missing" / "leadership-terms")
     log.begin(7, SESSION, 3.0)
     log.extend(3.0)
     log.end("stopped")
@@ -100,9 +100,9 @@ def test_write_failure_is_logged_once_and_not_raised(tmp_path: Path, capsys: pyt
 
 
 def test_corrupt_log_is_overwritten(tmp_path: Path, clocks: list[float]) -> None:
-    path = tmp_path / "beliefs"
+    path = tmp_path / "leadership-terms"
     path.write_text("rubbish\n[]\n3\n")
     TermLog(path).begin(7, SESSION, 3.0)
     assert [line["epoch"] for line in read_lines(path)] == [7]
     TermLog(path).end_abandoned("its process exited")
-    assert read_lines(path)[0]["ended"] == "its process exited"
+    assert read_lines(path)[0]["end_reason"] == "its process exited"

@@ -374,7 +374,7 @@ def test_unknown_time_zone_is_reported_once() -> None:
     assert len([event for event in cluster.events if "Mars" in event]) == 1
 
 
-@pytest.mark.parametrize("value", [None, [], {"run": 5}, {"run": {"id": "x"}, "last": 3}, {"next": "soon"}])
+@pytest.mark.parametrize("value", [None, [], {"run": 5}, {"run": {"id": "x"}, "history": 3}, {"next_due": "soon"}])
 def test_corrupt_job_state_is_read_as_empty(value: object) -> None:
     """It retains its index, so that the next write replaces it."""
     entry = {"Key": keys.job_key("job"), "Value": base64.b64encode(json.dumps(value).encode()).decode(), "ModifyIndex": 7}

@@ -33,15 +33,15 @@ def test_drain_moves_the_service_and_reports_status_and_events(tmp_path: Path) -
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, hosts=[drained("w0")], **watches)
     run_cycles(orchestrator, store)
     assert store.placed() == {"w0": {"web"}, "w1": {"web"}}
-    status = store.values[keys.HOST_REQUEST_STATUS]["hosts"]["w0/drained"]
+    status = store.values[keys.HOST_REQUEST_STATUS]["requests"]["w0/drained"]
     assert status["text"] == "w0 is drained: a new disk (ann@laptop)"
-    assert status["left"] == {
-        "web": {"why": "until it is ready on w1 (starting)", "stuck": False, "code": RemainingReason.REPLACEMENT_STARTING}
+    assert status["remaining"] == {
+        "web": {"reason": "until it is ready on w1 (starting)", "stuck": False, "code": RemainingReason.REPLACEMENT_STARTING}
     }
     assert [e["kind"] for e in store.events()] == ["drained", "place"]
     orchestrator._view._values["hosts"] = None
     run_cycles(orchestrator, store)
-    assert store.values[keys.HOST_REQUEST_STATUS] == {"hosts": {}, "short": {}}
+    assert store.values[keys.HOST_REQUEST_STATUS] == {"requests": {}, "missing_replicas": {}}
     assert "w0 is no longer drained" in [e["text"] for e in store.events()]
 
 
@@ -49,25 +49,30 @@ def test_replica_shortfall_caused_by_a_drain_is_reported(tmp_path: Path) -> None
     """A deploy must not wait for an instance that no worker can run."""
     store = FakeStore()
     run_cycles(make_primary(store, tmp_path, {"web": spec("r1", 3)}, hosts=[drained("w0")]), store)
-    assert store.values[keys.HOST_REQUEST_STATUS]["short"] == {"web": 1}
+    assert store.values[keys.HOST_REQUEST_STATUS]["missing_replicas"] == {"web": 1}
     assert store.placed() == {"w1": {"web"}, "w2": {"web"}}
 
 
 def paused(host: str, until: object) -> dict[str, Any]:
-    return entry(keys.pause_key(host), {"until": until, "why": "new kernels", "by": ""})
+    return entry(keys.pause_key(host), {"until": until, "reason": "new kernels", "requested_by": ""})
 
 
 def test_cluster_pause_stops_placement_until_it_expires(tmp_path: Path) -> None:
     """The pause is reported once, and the drain status is retained."""
     store = FakeStore(
-        {keys.HOST_REQUEST_STATUS: {"hosts": {"w2/drained": {"text": "w2 is drained", "left": {}}}, "short": {"web": 1}}}
+        {
+            keys.HOST_REQUEST_STATUS: {
+                "requests": {"w2/drained": {"text": "w2 is drained", "remaining": {}}},
+                "missing_replicas": {"web": 1},
+            }
+        }
     )
     until = wall_time() + 60
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, hosts=[paused("all", until), drained("w2")])
     run_cycles(orchestrator, store)
     assert store.placed() == {}
     status = store.values[keys.HOST_REQUEST_STATUS]
-    assert (set(status["hosts"]), status["short"]) == ({"all/paused", "w2/drained"}, {"web": 1})
+    assert (set(status["requests"]), status["missing_replicas"]) == ({"all/paused", "w2/drained"}, {"web": 1})
     [event] = store.events()
     assert event["text"] == f"placement is paused until {format_utc(until)}: new kernels"
     orchestrator._view._values["hosts"] = [paused("all", wall_time() - 1), drained("w2")]
@@ -85,17 +90,17 @@ def test_pause_without_a_valid_end_is_ignored(until: object) -> None:
 def test_drain_is_acknowledged_once_without_any_services(tmp_path: Path) -> None:
     store = FakeStore()
     run_cycles(make_primary(store, tmp_path, None, hosts=[drained("m2")]), store)
-    assert list(store.values[keys.HOST_REQUEST_STATUS]["hosts"]) == ["m2/drained"]
+    assert list(store.values[keys.HOST_REQUEST_STATUS]["requests"]) == ["m2/drained"]
     assert len(store.sizes) == 1
 
 
-@pytest.mark.parametrize("value", [b"no json", 7, [], {"downtime": "yes"}, {"why": None}])
+@pytest.mark.parametrize("value", [b"no json", 7, [], {"allow_downtime": "yes"}, {"reason": None}])
 def test_corrupt_drain_is_read_as_a_drain_without_downtime(value: object) -> None:
     [drain] = read_drains([entry(keys.drain_key("w1"), value)]).values()
     assert drain == Drain()
 
 
-@pytest.mark.parametrize("stored", [None, 7, [], {"hosts": 3}, {"hosts": {"w1/drained": 3}, "short": []}])
+@pytest.mark.parametrize("stored", [None, 7, [], {"requests": 3}, {"requests": {"w1/drained": 3}, "missing_replicas": []}])
 def test_corrupt_host_request_status_is_read_as_empty(stored: object) -> None:
     assert read_notices(FakeStore({keys.HOST_REQUEST_STATUS: stored})).maintenance == HostRequestStatus()  # type: ignore[arg-type]
 

@@ -380,7 +380,10 @@ def test_a_forged_report_neither_attracts_nor_blocks_a_service(primary: Primary)
 
 
 def test_a_huge_report_is_trimmed_before_it_is_decoded() -> None:
-    services = {"a": {"note": "\U0001f600" * 300, "unkept": ["x"] * 50_000}, **{f"s{n}": {} for n in range(20_000)}}
+    services = {
+        "a": {"note": "\U0001f600" * 300, "anonymous_volumes": ["x"] * 50_000},
+        **{f"s{n}": {} for n in range(20_000)},
+    }
     reports = make_view(reports=[entry(keys.report_key("w1"), {"services": services})]).reports()["w1"]
     assert len(reports) == 2 * MAX_INSTANCES
     assert len(encode(reports["a"])) < 1000

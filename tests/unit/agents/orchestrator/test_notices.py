@@ -16,7 +16,7 @@ KNOWN = {"wiki": AnonymousVolumes(revision="r2", paths=("/data",))}
 
 def reported(revision: str = "r2", paths: object = ("/data",)) -> dict[str, dict[str, InstanceReport]]:
     value = list(paths) if isinstance(paths, tuple) else paths
-    wiki = from_data(InstanceReport, {"revision": revision, "unkept": value})
+    wiki = from_data(InstanceReport, {"revision": revision, "anonymous_volumes": value})
     return {"w1": {"wiki": wiki, "web": make_instance_report()}, "w2": {}}
 
 

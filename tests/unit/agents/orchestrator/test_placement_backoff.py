@@ -146,7 +146,7 @@ def test_backed_off_worker_is_used_as_a_last_resort() -> None:
     plan_actions(tracker, make_state("w1 w2", "web@w1", w1=LOOPING))
     assert plan_actions(tracker, make_state("w1 w2:dead", "web@w2")) == ["place web w1", "remove web w2"]
     tracker = BackoffTracker()
-    tracker.load({"web": {h: {"revision": "r1", "until": 2e9, "why": "x"} for h in ("w1", "w2")}})
+    tracker.load({"web": {h: {"revision": "r1", "until": 2e9, "reason": "x"} for h in ("w1", "w2")}})
     assert plan_actions(tracker, make_state("w1 w2", "web@w1", w1=LOOPING)) == []
 
 
@@ -185,7 +185,7 @@ def test_revision_that_always_fails_never_replaces_an_old_instance(workers: int,
 def test_revision_that_is_ready_somewhere_is_updated_in_place() -> None:
     """A ready instance shows that the worker was the cause of the failure."""
     tracker = BackoffTracker()
-    tracker.load({"web": {"w3": {"revision": "r1", "until": 2e9, "why": "x"}}})
+    tracker.load({"web": {"w3": {"revision": "r1", "until": 2e9, "reason": "x"}}})
     assert plan_actions(tracker, make_state("w1 w2 w3", "web@w1 web@w2:r0"), "web=2") == ["replace web w2"]
     assert plan_actions(tracker, make_state("w1 w2 w3", "web@w1:r0 web@w2:r0"), "web=2") == []
 
@@ -208,9 +208,12 @@ def test_backoff_ends_after_its_duration_or_with_a_new_revision() -> None:
 def test_backoff_from_a_clock_that_was_ahead_is_capped(until: Any) -> None:
     """It lasts at most BACKOFF_DURATION on the new primary's clock."""
     tracker, moved = BackoffTracker(), make_state("w1 w2", "web@w2")
-    tracker.load({"web": {"w1": {"revision": "r1", "until": until, "why": "x"}}})
+    tracker.load({"web": {"w1": {"revision": "r1", "until": until, "reason": "x"}}})
     tracker.update(moved, desired_services("web=1"), 0.0, 1e9)
-    assert to_data(tracker.dump()) in ({}, {"web": {"w1": {"revision": "r1", "until": 1e9 + BACKOFF_DURATION, "why": "x"}}})
+    assert to_data(tracker.dump()) in (
+        {},
+        {"web": {"w1": {"revision": "r1", "until": 1e9 + BACKOFF_DURATION, "reason": "x"}}},
+    )
     tracker.update(moved, desired_services("web=1"), 0.0, 1e9 + BACKOFF_DURATION)
     assert tracker.dump() == {}
 
@@ -225,7 +228,7 @@ def test_backoff_is_cleared_when_the_instance_becomes_ready() -> None:
 
 @pytest.mark.parametrize(
     "stored",
-    [None, [], "x", {"web": 1}, {"web": {"w1": None}}, {"web": {"w1": {"revision": "r1", "until": "soon", "why": ""}}}],
+    [None, [], "x", {"web": 1}, {"web": {"w1": None}}, {"web": {"w1": {"revision": "r1", "until": "soon", "reason": ""}}}],
 )
 def test_corrupt_stored_backoffs_are_read_as_empty(stored: Any) -> None:
     tracker = BackoffTracker()

@@ -309,7 +309,7 @@ def test_corrupt_volume_placement_has_an_unknown_host(stored: Any) -> None:
 def test_hold_is_read_with_its_reason() -> None:
     """A malformed hold still counts as a hold."""
     holds = []
-    for hold in (None, {"why": "moving to w2", "since": 1}, {"since": 1}, "x"):
+    for hold in (None, {"reason": "moving to w2", "since": 1}, {"since": 1}, "x"):
         text = base64.b64encode(json.dumps({"host": "w1", "hold": hold}).encode()).decode()
         holds.append(read_volume_placements([{"Key": keys.volume_key("a.b"), "Value": text, "ModifyIndex": 1}])["a.b"].hold)
     assert holds == [None, "moving to w2", "", '"x"']

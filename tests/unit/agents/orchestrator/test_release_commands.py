@@ -230,7 +230,7 @@ def test_releases_run_concurrently_and_removed_ones_are_deleted() -> None:
 
 
 @pytest.mark.parametrize(
-    "value", [None, 1, [], {}, {"state": "running"}, {"state": "running", "run": 1, "host": 1, "spec": 0}]
+    "value", [None, 1, [], {}, {"state": "running"}, {"state": "running", "run_id": 1, "host": 1, "spec": 0}]
 )
 def test_corrupt_record_does_not_block_the_release(value: Any) -> None:
     """It is ignored, or replaced if its host is unknown."""
@@ -282,7 +282,7 @@ def test_running_release_with_unreadable_spec_stays_assigned() -> None:
     cluster.specs.append(spec("api"))
     cluster.step()
     assigned = cluster.values[keys.release_assignment_key("w1")][1]["releases"]
-    assert (assigned.keys(), assigned["web"]) == ({"api", "web"}, {"run": record["run"], "spec": record["spec"]})
+    assert (assigned.keys(), assigned["web"]) == ({"api", "web"}, {"run_id": record["run_id"], "spec": record["spec"]})
     cluster.report("done")
     cluster.step()
     assert cluster.record().state is ReleaseState.DONE

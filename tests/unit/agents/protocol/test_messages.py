@@ -18,30 +18,44 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec, content_has
 # What release 0.2.0 published for docs/examples/services.yml. Never regenerate it.
 EXAMPLE = json.loads(Path(__file__).with_name("example_0_2_0.json").read_text())
 SPEC = next(iter(EXAMPLE["desired"]["services"].values()))
-REQUEST = {"since": 5, "by": "ann@laptop", "why": "new disk"}
-INSTANCE = {"revision": "a", "state": "ended", "cpu": 1.5, "restarts": 0, "failures": 1, "note": "", "unkept": ["/d"]}
-RUN = {"id": "5", "began": 5.5, "ended": True, "lost": False, "seconds": 1.0, "code": 0, "why": ""}
-PAST_RUN = {"due": 5, "host": None, "result": "missed", "why": "x"}
-DRAINED = {"text": "t", "downtime": False, "left": {"db": {"why": "x", "stuck": True}}}
+REQUEST = {"since": 5, "requested_by": "ann@laptop", "reason": "new disk"}
+INSTANCE = {
+    "revision": "a",
+    "state": "ended",
+    "cpu": 1.5,
+    "restarts": 0,
+    "failures": 1,
+    "note": "",
+    "anonymous_volumes": ["/d"],
+}
+RUN = {"id": "5", "started_at": 5.5, "ended": True, "lost": False, "duration": 1.0, "exit_code": 0, "reason": ""}
+PAST_RUN = {"due": 5, "host": None, "result": "missed", "reason": "x"}
+DRAINED = {"text": "t", "allow_downtime": False, "remaining": {"db": {"reason": "x", "stuck": True}}}
 SCHEDULE = next(spec["schedule"] for spec in EXAMPLE["desired"]["services"].values() if "schedule" in spec)
 STORED: list[tuple[Any, dict[str, Any]]] = [
-    (ServiceSpec, {**SPEC, "instead_of": {"version": "v", "source": ""}, "unverified": True, "run": "5"}),
-    (Route, {**EXAMPLE["routes"]["routes"][0], "maintenance": True, "files": "", "alone": True}),
+    (ServiceSpec, {**SPEC, "rolled_back_from": {"version": "v", "source_sha256": ""}, "unverified": True, "run_id": "5"}),
+    (Route, {**EXAMPLE["routes"]["routes"][0], "maintenance": True, "static_sha256": "", "static_only": True}),
     (assignments.Assignment, {"epoch": 1, "services": {"web": SPEC}}),
-    (assignments.ReleaseAssignment, {"epoch": 1, "releases": {"web": {"run": "1-5.0", "spec": SPEC}}}),
+    (assignments.ReleaseAssignment, {"epoch": 1, "releases": {"web": {"run_id": "1-5.0", "spec": SPEC}}}),
     (
         assignments.ReleaseRecord,
-        {"revision": "a", "run": "1", "host": "w1", "state": "done", "why": "", "epoch": 1, "at": 5.0},
+        {"revision": "a", "run_id": "1", "host": "w1", "state": "done", "reason": "", "epoch": 1, "at": 5.0},
     ),
     (reports.InstanceReport, {**INSTANCE, "run": RUN}),
-    (reports.WorkerReport, {"epoch": 1, "at": 5.0, "jobs": True, "services": {"web": INSTANCE}}),
-    (jobs.JobState, {"schedule": SCHEDULE, "at": 5.0, "next": 60, "why": "", "run": None, "last": [PAST_RUN]}),
-    (volumes.VolumePlacement, {"host": "w1", "hold": {"why": "restore", "since": 5.0}, "restoring": "before-1"}),
-    (hosts.Drain, {**REQUEST, "downtime": False, "until": 9.0}),
-    (hosts.HostRequestStatus, {"hosts": {"w1/drained": DRAINED}, "short": {"web": 1}}),
+    (reports.WorkerReport, {"epoch": 1, "at": 5.0, "supports_jobs": True, "services": {"web": INSTANCE}}),
+    (
+        jobs.JobState,
+        {"schedule": SCHEDULE, "computed_at": 5.0, "next_due": 60, "schedule_error": "", "run": None, "history": [PAST_RUN]},
+    ),
+    (volumes.VolumePlacement, {"host": "w1", "hold": {"reason": "restore", "since": 5.0}, "restoring": "before-1"}),
+    (hosts.Drain, {**REQUEST, "allow_downtime": False, "silence_until": 9.0}),
+    (hosts.HostRequestStatus, {"requests": {"w1/drained": DRAINED}, "missing_replicas": {"web": 1}}),
     (leadership.Event, {"at": 5.0, "epoch": 1, "host": "m1", "session": "s", "kind": "wait", "text": "t", "service": "db"}),
     (alerts.Silence, {**REQUEST, "until": 9, "rule": "", "host": "w1"}),
-    (alerts.HostFacts, {"at": 5.0, "disks": {"/": 10}, "silent": None, "snapshot": None, "certificate": 9}),
+    (
+        alerts.HostFacts,
+        {"at": 5.0, "disks": {"/": 10}, "failing_units": None, "last_snapshot_at": None, "certificate_expires_at": 9},
+    ),
     (
         monitoring.BalancerStats,
         {"at": 5.0, "traffic": {"web": {"codes": {"200": 1}, "buckets": [[None, 1]], "seconds": 0.1}}},
@@ -89,7 +103,13 @@ def test_route_with_invalid_allow_from_is_rejected_individually(value: object) -
 
 
 def test_invalid_parts_of_a_report_get_defaults() -> None:
-    instance = {"state": "new", "cpu": float("nan"), "failures": True, "note": "\ud800" * 999, "unkept": [1, "/d"]}
+    instance = {
+        "state": "new",
+        "cpu": float("nan"),
+        "failures": True,
+        "note": "\ud800" * 999,
+        "anonymous_volumes": [1, "/d"],
+    }
     report = from_data(reports.WorkerReport, {"epoch": "1", "at": 1e300, "services": {"bad": 1, "web": instance}})
     assert report == reports.WorkerReport(
         services={"web": reports.InstanceReport(note="?" * 300, anonymous_volumes=("/d",))}
@@ -99,7 +119,7 @@ def test_invalid_parts_of_a_report_get_defaults() -> None:
 def test_damaged_values_fail_safe() -> None:
     placement = from_data(volumes.VolumePlacement, {"host": "../w1", "hold": True})
     assert (placement.host, placement.hold is not None) == ("", True)
-    assert not from_data(hosts.Drain, {"until": "soon"}).silences_alerts(5.0)
+    assert not from_data(hosts.Drain, {"silence_until": "soon"}).silences_alerts(5.0)
     assert valid_entries(int, {"web": 0, "db": True}) == {"web": 0}
     with pytest.raises(ProtocolError):
         decode(reports.WorkerReport, "[" * 100_000)

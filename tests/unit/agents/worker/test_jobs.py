@@ -202,7 +202,15 @@ def test_run_stopped_by_systemd_fails_even_with_exit_code_0(
 
 
 def test_run_recorded_by_release_0_2_0_is_not_repeated(job_host: Host) -> None:
-    record = {"id": "60", "began": 990.0, "ended": True, "lost": False, "seconds": 1.5, "code": 3, "why": "no room"}
+    record = {
+        "id": "60",
+        "started_at": 990.0,
+        "ended": True,
+        "lost": False,
+        "duration": 1.5,
+        "exit_code": 3,
+        "reason": "no room",
+    }
     (job_host.directory / "jobs.json").write_text(json.dumps({"job": record}))
     agent = job_host.agent()
     start_run(job_host, agent)

@@ -189,7 +189,7 @@ def test_release_waits_for_its_secrets(releasing: ReleasingHost, tmp_path: Path)
 
 
 @pytest.mark.parametrize(
-    "value", [1, [], *({"epoch": 3, "releases": bad} for bad in (1, {"web": 1}, {"web": {"run": "1"}}))]
+    "value", [1, [], *({"epoch": 3, "releases": bad} for bad in (1, {"web": 1}, {"web": {"run_id": "1"}}))]
 )
 def test_malformed_release_assignment_is_ignored(value: Any, releasing: ReleasingHost) -> None:
     agent = releasing.host.agent()
@@ -230,9 +230,9 @@ def test_unreadable_release_keeps_running_and_does_not_block_others(releasing: R
     releasing.runs["web"] = ReleaseRun("3-1", ReleaseState.RUNNING)
     agent = releasing.host.agent()
     releases = {
-        "web": {"run": "3-1", "spec": {"env": 1}},
+        "web": {"run_id": "3-1", "spec": {"env": 1}},
         "api": to_data(AssignedRelease(run_id="3-2", spec=releasing.spec("api"))),
-        "new": {"run": "3-3", "spec": {"env": 1}},
+        "new": {"run_id": "3-3", "spec": {"env": 1}},
     }
     agent._releases.on_assignments([{**set_operation("k", {"epoch": 3, "releases": releases}), "ModifyIndex": 1}])
     releasing.host.run_for(agent, 2)

@@ -104,7 +104,7 @@ def test_job_is_published_with_zero_replicas() -> None:
         "days": [],
         "months": [],
         "weekdays": [],
-        "either": False,
+        "day_or_weekday": False,
         "time_zone": "Europe/Berlin",
         "catch_up": True,
     }
