@@ -80,7 +80,6 @@ class Refusal(Enum):
     # Deploys
     PLAN_OUTDATED = auto()
     PLAN_VERSION_MISMATCH = auto()
-    PARTIAL_SECURITY_UPGRADE = auto()
     OPERATOR_LOCKOUT = auto()
     MESH_PEER_UNKNOWN = auto()
     MESH_SUBNET_CHANGED = auto()
@@ -103,7 +102,7 @@ class Refusal(Enum):
     ROLLBACK_CHANGES_ROLES = auto()
     ROLLBACK_CHANGES_PEERS = auto()
     ROLLBACK_CHANGES_TIMING = auto()
-    ROLLBACK_LOWERS_SECURITY = auto()
+    ROLLBACK_INCOMPLETE = auto()
     ROLLBACK_RESTORES_OLD_SECRETS = auto()
     ROLLBACK_RESTORES_DELETED_TOKEN = auto()
 

@@ -18,7 +18,6 @@ from nexus_agents.protocol.rollouts import RolloutState
 
 from ..common.errors import MultipleErrors
 from ..config.model.cluster import Cluster, Host
-from ..config.model.image import ImagePlan
 from ..config.model.service import Published, Service, Services
 from ..console.output import confirm, print_message
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
@@ -341,15 +340,15 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
 
 def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
-    """Roll out pass by pass: the network if it has new links, then each security level."""
+    """Roll out pass by pass: the network if it has new links, then the hosts."""
     from .plan.planner import plan_deploy
     from .rollout.execute import TimingChangedError, roll_out
     from .rollout.network import connect_hosts
 
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
-    images, distances, is_first_pass = initial.images, initial.distances, True
+    distances, is_first_pass = initial.distances, True
 
-    def plan_pass(level: int) -> DeployPlan:
+    def plan_pass() -> DeployPlan:
         """Plan the next pass. The hosts are probed again if an earlier one has changed them."""
         nonlocal is_first_pass
         facts, errors, published = initial.facts, initial.unreachable, prepared.published
@@ -365,28 +364,23 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             errors,
             print_message,
             options.adopt,
-            level,
-            published,
-            drift,
+            warn=False,
+            published=published,
+            drift=drift,
             distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
         return replace(plan, data_risks=initial.data_risks)
 
-    levels = initial.levels
     if initial.new_links and initial.running_managers():
-        distances += connect_hosts(fleet, plan_pass(levels[0]), options.command, progress)
-    for level in levels:
-        if len(levels) > 1:
-            print_message(f"security level {level} of {levels[-1]}")
-        plan = replace(plan_pass(level), images=images)
-        try:
-            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
-        except TimingChangedError as change:
-            distances = change.distances
-            plan = replace(plan_pass(level), images=images, repeats_first_start=True)
-            roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
-        images = ImagePlan()  # already uploaded
+        distances += connect_hosts(fleet, plan_pass(), options.command, progress)
+    plan = replace(plan_pass(), images=initial.images)
+    try:
+        roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
+    except TimingChangedError as change:
+        distances = change.distances
+        plan = replace(plan_pass(), images=initial.images, repeats_first_start=True)
+        roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
     record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
 
 

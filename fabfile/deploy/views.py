@@ -32,7 +32,7 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
         *(f"+ packages {names} on {hosts}" for names, hosts in packages.items()),
         *engine_lines(plan),
     ]
-    if plan.acl_stale and (plan.deployed_levels or not hosts):  # implied for a new cluster
+    if plan.acl_stale and (plan.deployed_hosts or not hosts):  # implied for a new cluster
         hosts += ["~ Consul's ACL policies and tokens", *(f"  {line}" for line in plan.acl_drift)]
     sections = {
         f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
@@ -123,8 +123,6 @@ def _host_lines(plan: HostPlan, diffs: bool, verbose: bool) -> Iterator[str]:
 
 
 def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
-    if len(plan.levels) > 1:
-        yield f"security is enabled in {len(plan.levels)} passes over all hosts, so that no host is disconnected"
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
     yield from _timing_lines(plan)
@@ -137,10 +135,10 @@ def _timing_lines(plan: DeployPlan) -> Iterator[str]:
         return
     if plan.timing != (before := plan.deployed_timing or LAN):
         reason = describe_distances(plan.distances[:1]) or f"set in {plan.cluster.source.name}"
-        change = f"{before.name} → " if plan.deployed_levels else ""
+        change = f"{before.name} → " if plan.deployed_hosts else ""
         yield f"timing profile: {change}{describe_profile(plan.timing)}: {reason}"
     elif plan.new_links and not plan.cluster.timing and plan.timing != MOST_TOLERANT:
-        effect = "Consul restarts on each host with" if plan.deployed_levels else "the cluster gets"
+        effect = "Consul restarts on each host with" if plan.deployed_hosts else "the cluster gets"
         limit = f"{plan.timing.max_round_trip * 1000:.0f} ms"
         yield f"if a round trip exceeds {limit}, {effect} the {MOST_TOLERANT.name} timing profile"
     elif plan.timing != LAN:
@@ -245,7 +243,6 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "images": list(image_lines(plan)),
         "timing": plan.timing.name if plan.timing else None,
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
-        "passes": len(plan.levels),
         "hosts": [
             {
                 "name": name,

@@ -16,7 +16,6 @@ import uuid
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
@@ -45,7 +44,6 @@ class HostIdentity:
 
     cluster: str
     id: str
-    security_level: int = 0
     secrets_serial: int = 0
     roles: tuple[str, ...] | None = None
     host: str = ""
@@ -67,14 +65,12 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
     """Parse an identity file. Returns None if it is missing or unreadable."""
     try:
         fields = json.loads(content or b"")
-        security, serial = _security_and_serial(fields)
         roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
         name, network = str(fields.get("host", "")), str(fields.get("network", ""))
         return HostIdentity(
             str(fields["cluster"]),
             str(fields["id"]),
-            security,
-            serial,
+            int(fields.get("secrets", 0)),
             roles,
             name,
             network,
@@ -166,29 +162,26 @@ def check_rollback(host: str, previous: Manifest, current: HostIdentity | None) 
     """Check that a host can safely roll back to its previous generation.
 
     Raises:
-        RefusedError: That generation has secrets that were rotated since, a lower security level (which the other hosts
-            would reject), or different roles (only a deploy handles the quorum, services and tokens for a role change).
+        RefusedError: That generation is incomplete, or has secrets that were rotated since, or different roles (only a
+            deploy handles the quorum, services and tokens for a role change).
     """
-    content = next((f.content for f in previous.files if f.path == IDENTITY_FILE), None)
-    try:
-        fields = json.loads(content) if content else {}
-        level, serial = _security_and_serial(fields)
-        roles = sorted(map(str, fields.get("roles", ())))
-    except (ValueError, TypeError, AttributeError):  # treat a corrupt file like a missing one: unsecured
-        level, serial, roles = 0, 0, []
-    if current and level == current.security_level and serial < current.secrets_serial:
+    if current is None:
+        return
+    before = parse_identity(next((f.content for f in previous.files if f.path == IDENTITY_FILE), None))
+    if before is None:  # a joining host's first generation has only the network
+        raise RefusedError(
+            Refusal.ROLLBACK_INCOMPLETE,
+            f"{host}: the previous generation is not a complete deploy",
+            "change hosts.yml and deploy instead",
+        )
+    if before.secrets_serial < current.secrets_serial:
         raise RefusedError(
             Refusal.ROLLBACK_RESTORES_OLD_SECRETS,
             f"{host}: the previous generation uses secrets that have since been rotated",
             "change hosts.yml and deploy instead",
         )
-    if current and level < current.security_level:
-        raise RefusedError(
-            Refusal.ROLLBACK_LOWERS_SECURITY,
-            f"{host}: the previous generation is less secure (level {level}, now {current.security_level})",
-            "change hosts.yml and deploy instead",
-        )
-    if current and current.roles and roles and roles != sorted(current.roles):
+    roles = sorted(before.roles or ())
+    if current.roles and roles and roles != sorted(current.roles):
         raise RefusedError(
             Refusal.ROLLBACK_CHANGES_ROLES,
             f"{host}: the previous generation has different roles ({', '.join(roles)})",
@@ -197,12 +190,11 @@ def check_rollback(host: str, previous: Manifest, current: HostIdentity | None) 
 
 
 def check_secrets_current(cluster: Cluster, identities: Mapping[str, HostIdentity], serial: int | None) -> None:
-    """Raise RefusedError if a secured cluster would be deployed with missing or outdated secrets.
+    """Raise RefusedError if a running cluster would be deployed with missing or outdated secrets.
 
     Args:
         serial: The serial number of the secrets in the state directory, or None if it has none.
     """
-    secured = [name for name, identity in identities.items() if identity.security_level > 0]
     newer = [name for name, identity in identities.items() if serial is not None and identity.secrets_serial > serial]
     if newer:
         raise RefusedError(
@@ -210,17 +202,12 @@ def check_secrets_current(cluster: Cluster, identities: Mapping[str, HostIdentit
             f"{', '.join(newer)} have newer secrets than {cluster.state}: they were rotated from another machine",
             "with a shared repository, run inv secrets.sync on both machines; otherwise: inv secrets.import FILE --replace",
         )
-    if secured and serial is None:
+    if identities and serial is None:
         raise RefusedError(
             Refusal.SECRETS_MISSING,
-            f"{', '.join(secured)} run with secrets that {cluster.state} does not have",
+            f"{', '.join(identities)} run with secrets that {cluster.state} does not have",
             "restore secrets.json from a backup, or run inv secrets.import FILE",
         )
-
-
-def _security_and_serial(fields: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the security level and the secrets serial. Each defaults to 0."""
-    return int(fields.get("security", 0)), int(fields.get("secrets", 0))
 
 
 def derive_node_id(cluster_id: str, host: str) -> str:

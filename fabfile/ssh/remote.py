@@ -84,7 +84,7 @@ class Remote:
     def __init__(self, cluster: Cluster, host: Host) -> None:
         self.cluster = cluster
         self.host = host
-        self.token: str | None = None  # the token for Consul's API, if the cluster has ACLs
+        self.token: str | None = None  # the token for Consul's API, once the ACLs are bootstrapped
         self.tokens = HostTokens(host)
         self.http = HttpClient(self.open_consul_tunnel, lambda: self.is_disconnected, self._check_request)
         self._connection: Any = None

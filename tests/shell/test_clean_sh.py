@@ -318,7 +318,7 @@ def test_without_state_directory_caddy_is_removed_only_from_balancer(shell: str,
     """The roles in host.json decide whether Caddy is managed."""
     shutil.rmtree(state_dir(root))
     (root / "var/lib/caddy").mkdir(exist_ok=True)
-    (root / "etc/nexus/host.json").write_text(f'{{"id": "{ID}", "host": "w1", "roles": ["{roles}"], "security": 2}}\n')
+    (root / "etc/nexus/host.json").write_text(f'{{"id": "{ID}", "host": "w1", "roles": ["{roles}"], "secrets": 2}}\n')
     assert run(shell, root, "clean", "keep").code == 0
     remaining = [path for path in ("etc/caddy/Caddyfile", "var/lib/caddy", CADDY[1:]) if (root / path).exists()]
     assert len(remaining) == (3 if roles == "worker" else 0)

@@ -1,27 +1,13 @@
-"""Consul's binary, configuration, certificates and unit at each security level.
-
-A running cluster is secured one level at a time:
-
-    0  no ACLs and no encryption, as deployed by hand or by an early version of Nexus Ops
-    1  agents have keys, certificates and tokens, but do not require them
-    2  agents encrypt outgoing traffic
-    3  agents reject unencrypted, unauthenticated and unauthorized traffic; new clusters start here
-
-Agents can only communicate if their levels differ by at most one, so all hosts reach a level before any host moves to
-the next.
-"""
+"""Consul's binary, configuration, certificates and unit. ACLs, TLS and gossip encryption are always enforced."""
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import Artifact
-from ...common.errors import RefusedError
-from ...common.refusals import Refusal
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -30,8 +16,6 @@ from ...facts.paths import CONSUL_BINARY, CONSUL_CONFIG_DIRECTORY, CONSUL_TLS_DI
 
 # Its group grants access to the API socket. No process runs as this user.
 API_ACCOUNT = Account("consul-api", "/nonexistent")
-SECURITY_LEVELS = (1, 2, 3)
-FULL_SECURITY_LEVEL = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +26,6 @@ class ConsulView:
         address: The host's address in the cluster network.
         managers: The addresses of all managers in the cluster network.
         ui_config, grpc_tls, tls_block: Whether this version supports the key. Consul fails to start on an unknown key.
-        level: The security level.
     """
 
     version: str
@@ -56,7 +39,6 @@ class ConsulView:
     ui_config: bool
     grpc_tls: bool
     tls_block: bool
-    level: int
     timing: TimingProfile
 
 
@@ -75,7 +57,6 @@ def consul_view(
     address: str,
     managers: tuple[str, ...],
     version: tuple[int, int, int],
-    level: int,
     timing: TimingProfile = LAN,
 ) -> ConsulView:
     """Return the template context for one host and Consul version."""
@@ -91,7 +72,6 @@ def consul_view(
         ui_config=version >= (1, 9, 0),
         grpc_tls=version >= (1, 14, 0),
         tls_block=version >= (1, 12, 0),
-        level=level,
         timing=timing,
     )
 
@@ -102,7 +82,7 @@ def consul_manifest(view: ConsulView, artifact: Artifact, secrets: Secrets) -> M
     Changes affect the running unit as follows:
 
     - Tokens and certificates: reload (supported since Consul 1.5).
-    - Binary, unit and configuration, including each new security level: restart.
+    - Binary, unit and configuration: restart.
     - Removal of the oldest CA at the end of a rotation: restart, to close the connections made under that CA.
     - Gossip key: nothing. Agents persist their keyring, and a rotation changes it at run time.
     """
@@ -134,33 +114,3 @@ def consul_manifest(view: ConsulView, artifact: Artifact, secrets: Secrets) -> M
 def _consul_file(name: str, text: str) -> File:
     """Return a file in the configuration directory that only root and Consul can read."""
     return text_file(f"{CONSUL_CONFIG_DIRECTORY}/{name}", text, "0640", "root", "consul")
-
-
-def levels_to_apply(deployed: Mapping[str, int], selected: Collection[str]) -> tuple[int, ...]:
-    """Return the security levels that a deploy applies, in order. A new or secured cluster gets only the full level.
-
-    Args:
-        deployed: Host name -> current level, for the hosts that were deployed before.
-        selected: Names of the hosts in this deploy.
-
-    Raises:
-        RefusedError: A host below the full level is not selected.
-    """
-    lowest = min(deployed.values(), default=FULL_SECURITY_LEVEL)
-    if lowest >= FULL_SECURITY_LEVEL:
-        return (FULL_SECURITY_LEVEL,)
-    unselected = sorted(name for name, level in deployed.items() if level < FULL_SECURITY_LEVEL and name not in selected)
-    if unselected:
-        raise RefusedError(
-            Refusal.PARTIAL_SECURITY_UPGRADE,
-            f"the cluster is not secured yet ({', '.join(unselected)}), and all hosts must be secured together",
-            "inv deploy --hosts all",
-        )
-    # Hosts report their own level. One that claims a low level must not make new hosts start below the rest of the cluster.
-    first = min(max(1, lowest + 1, *deployed.values()), FULL_SECURITY_LEVEL)
-    return tuple(range(first, FULL_SECURITY_LEVEL + 1))
-
-
-def level_after_step(host: str, deployed: Mapping[str, int], step: int) -> int:
-    """Return the host's level after this step. It never decreases: an interruption leaves some hosts one level ahead."""
-    return max(step, deployed.get(host, 0))

@@ -30,7 +30,7 @@ from ...facts.paths import (
 from ...network.peers import Vantage, list_peers, render_peers
 from . import agents
 from .agents import alerts_manifest, records_manifest
-from .consul import FULL_SECURITY_LEVEL, consul_manifest, consul_view
+from .consul import consul_manifest, consul_view
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
@@ -44,7 +44,6 @@ class ClusterContext:
     Attributes:
         addresses: The addresses of all hosts in the inventory.
         vantages: How each host reaches its peers.
-        levels: Security levels (see `consul`). A missing host gets the full level.
         ssh_ports: The ports on which each host's sshd listens.
         ufw: Names of the hosts whose firewall is managed by ufw.
         legacy_ufw: Those on which it uses iptables-legacy.
@@ -65,7 +64,6 @@ class ClusterContext:
     secrets: Secrets
     agents: AgentProgram
     vantages: Mapping[str, Vantage] = field(default_factory=dict)
-    levels: Mapping[str, int] = field(default_factory=dict)
     ssh_ports: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     ufw: frozenset[str] = frozenset()
     legacy_ufw: frozenset[str] = frozenset()
@@ -99,12 +97,11 @@ class ClusterContext:
 
 def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Program, Artifact]) -> Manifest:
     """Return the complete desired state of one host. `binaries` has the builds for the host's architecture."""
-    level = context.levels.get(host.name, FULL_SECURITY_LEVEL)
-    parts = [_base_manifest(context, host, level)]
+    parts = [_base_manifest(context, host)]
     if context.cluster.firewall or context.cluster.has_mesh:
         parts.append(_host_firewall_manifest(context, host))
     parts.append(_host_network_manifest(context, host))
-    parts.append(_host_consul_manifest(context, host, binaries["consul"], level))
+    parts.append(_host_consul_manifest(context, host, binaries["consul"]))
     if host.has_role("loadbalancer"):
         parts.append(_caddy_manifest(context, binaries["caddy"]))
         existing = context.existing_service_files.get(host.name, ())
@@ -148,13 +145,12 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     )
 
 
-def _base_manifest(context: ClusterContext, host: Host, level: int) -> Manifest:
+def _base_manifest(context: ClusterContext, host: Host) -> Manifest:
     identity = {
         "cluster": context.cluster.name,
         "id": context.cluster_id,
         "host": host.name,
         "roles": host.roles,
-        "security": level,
         "secrets": context.secrets.serial,
         "format": CLUSTER_FORMAT,
         "timing": context.timing.name,
@@ -203,10 +199,10 @@ def _host_network_manifest(context: ClusterContext, host: Host) -> Manifest:
     return network_manifest(view, context.secrets.mesh[host.name].private_key or "", peers)
 
 
-def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact, level: int) -> Manifest:
+def _host_consul_manifest(context: ClusterContext, host: Host, artifact: Artifact) -> Manifest:
     address = context.addresses[host.name].mesh
     node_id = context.node_ids.get(host.name) or derive_node_id(context.cluster_id, host.name)
-    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, level, context.timing)
+    view = consul_view(context.cluster, host, node_id, address, context.managers, artifact.version, context.timing)
     return consul_manifest(view, artifact, context.secrets)
 
 

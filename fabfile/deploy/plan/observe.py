@@ -91,7 +91,7 @@ def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) 
     from ...health.queries import fetch_services_health
 
     if published is None:
-        return None if plan.deployed_levels else Workload()
+        return None if plan.deployed_hosts else Workload()
     try:
         return fetch_services_health(fleet.select(plan.running_managers())).workload
     except HostError:

@@ -44,8 +44,6 @@ from ...volumes.risks import DataRisk
 from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
-from ..desired import consul
-from ..desired.consul import FULL_SECURITY_LEVEL
 from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest
 from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
@@ -68,8 +66,7 @@ class DeployPlan:
     Attributes:
         unreachable: The errors of the hosts that could not be probed.
         host_plans: The plans of the selected hosts.
-        deployed_levels: The current security level of each deployed host.
-        levels: The security levels that the deploy goes through. The last one is the target.
+        deployed_hosts: The reachable hosts that have been deployed before.
         acl_stale: Whether Consul's policies and tokens differ from the desired ones.
         service_changes: Lines that describe how the desired services differ from the published ones.
         docker_installs: The hosts on which Docker or a missing part of it is installed first.
@@ -98,8 +95,7 @@ class DeployPlan:
     host_plans: Mapping[str, HostPlan]
     binaries: Binaries
     secrets: Secrets
-    deployed_levels: Mapping[str, int]
-    levels: tuple[int, ...]
+    deployed_hosts: frozenset[str]
     acl_stale: bool
     services: Services = field(default_factory=Services)
     service_changes: tuple[str, ...] = ()
@@ -174,7 +170,7 @@ def plan_deploy(
     errors: tuple[HostError, ...],
     report: Reporter,
     adopt: bool = False,
-    level: int | None = None,
+    warn: bool = True,
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
     read_stored: StoreReader = lambda *_: b"",
@@ -189,7 +185,7 @@ def plan_deploy(
         errors: The errors of the unreachable hosts.
         report: Receives warnings and download progress.
         adopt: Take over the ID of a running cluster whose state directory was lost.
-        level: The security level to plan for. None plans for the final level and also reports warnings.
+        warn: Report warnings. A deploy that plans again has already shown them.
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
         read_stored: Reads the large secrets and files that must be retained.
@@ -223,7 +219,7 @@ def plan_deploy(
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
     changes = diff_services(published, services)
     source_uploads = plan_source_uploads(services, selected, facts, published, report)
-    if level is None:
+    if warn:
         for line in (
             *vulnerability_warnings(builds),
             *rollback_warnings(services),
@@ -243,10 +239,6 @@ def plan_deploy(
                 f"warning: no {services_file.SERVICES_FILE} next to {cluster.source.name}: "
                 "the cluster's services are left unchanged"
             )
-    deployed = {name: known.security_level for name, known in identities.items()}
-    levels = consul.levels_to_apply(deployed, [h.name for h in selected])
-    if len(levels) > 1 or min(deployed.values(), default=FULL_SECURITY_LEVEL) < FULL_SECURITY_LEVEL:
-        checks.require_reachable([_with_security_hint(f) for f in errors])
     copies = HostCopies(facts, secrets.services, read_stored)
     listed = published.hosts if published else None
     hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, {h.name for h in selected})
@@ -258,7 +250,6 @@ def plan_deploy(
         secrets,
         agents.build_agents(binaries.cache_dir(os.environ)),
         vantages={h.name: vantage_of(facts[h.name]) for h in selected},
-        levels={h.name: consul.level_after_step(h.name, deployed, level or levels[-1]) for h in selected},
         ssh_ports={name: (fact.ssh_port,) for name, fact in facts.items() if fact.ssh_port},
         ufw=frozenset(name for name, fact in facts.items() if fact.ufw),
         legacy_ufw=frozenset(name for name, fact in facts.items() if fact.legacy_ufw),
@@ -272,7 +263,7 @@ def plan_deploy(
         retained_files={h.name: plan_retained_files(h, services, published, copies, prune=bool(changes)) for h in selected},
     )
     plans = _plan_hosts(context, selected, builds, facts)
-    if level is None:
+    if warn:
         coexist = [h.name for h in selected if h.firewall_coexist]
         for warning in firewalls.firewall_warnings(
             facts, [name for name, plan in plans.items() if not plan.is_empty], coexist
@@ -293,8 +284,7 @@ def plan_deploy(
         plans,
         builds,
         secrets,
-        deployed,
-        levels,
+        frozenset(identities),
         acl_stale,
         services,
         changes,
@@ -370,14 +360,6 @@ def _plan_hosts(
     return plans
 
 
-def _with_security_hint(error: HostError) -> HostError:
-    return HostError(
-        error.host,
-        error.reason,
-        "all hosts must be secured together: make this host reachable, or remove it from hosts.yml",
-    )
-
-
 def plan_rollback(
     cluster: Cluster,
     selected: Collection[Host],
@@ -408,4 +390,4 @@ def plan_rollback(
             )
     host_addresses = resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses())
     secrets = Vault(cluster.state).ensure(cluster)
-    return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, {}, (), False, publishes=False)
+    return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, frozenset(), False, publishes=False)

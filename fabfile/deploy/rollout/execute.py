@@ -147,7 +147,7 @@ def roll_out(
         if not (has_autopilot or _sync_autopilot(fleet.select(plan.reachable_managers()), plan)):
             progress.notice("managers", "cannot configure Consul's autopilot; the next change to a manager retries")
         verified = _verify_hosts(fleet, plan)
-        if plan.levels and len(plan.host_plans) == len(plan.cluster.hosts):  # a rollback has no levels
+        if plan.publishes and len(plan.host_plans) == len(plan.cluster.hosts):  # not in a rollback
             Vault(plan.cluster.state).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
@@ -281,7 +281,7 @@ def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener
     progress.step("mesh", f"testing {pluralize(count, 'link')}")
     addresses = {name: address.mesh for name, address in plan.addresses.items()}
     distances = distances_of(require_links(fleet, plan.new_links, addresses, plan.facts))
-    check_distances(plan.cluster, distances, members=plan.deployed_levels if plan.secrets.management else ())
+    check_distances(plan.cluster, distances, members=plan.deployed_hosts if plan.secrets.management else ())
     profile = choose_profile(plan.cluster, plan.timing, distances)
     if too_far := beyond(profile, distances):
         progress.notice("mesh", describe_excess(profile, too_far))
@@ -354,12 +354,12 @@ class AclSync:
         self.has_synced = False
 
     def before_waves(self) -> None:
-        """Sync before the first wave if the servers already have ACLs, because a new host needs its token to exist.
+        """Sync before the first wave if the servers are already running, because a new host needs its token to exist.
 
         Skip this if the servers need the managers of this deploy to elect their first leader.
         """
         running = self._plan.running_managers()
-        if not (self._needs_sync and running and all(self._plan.deployed_levels.get(h.name, 0) > 0 for h in running)):
+        if not (self._needs_sync and running and all(h.name in self._plan.deployed_hosts for h in running)):
             return
         servers = self._fleet.select(running)
         if not self._pending or has_leader(servers):

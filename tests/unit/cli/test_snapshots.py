@@ -155,7 +155,7 @@ def record_plan(session: Session) -> None:
     facts = {name: facts_for(desired_manifest(name)) for name in ("m1", "w1")}
     context = replace(CONTEXT, cluster=cluster)
     plans = {name: diff_host(name, desired_manifest(name, context=context), facts[name]) for name in facts}
-    show_plan(DeployPlan(cluster, facts, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, docker_installs=("w1",)))
+    show_plan(DeployPlan(cluster, facts, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False, docker_installs=("w1",)))
     session.record_view("plan  # w1 has a new SSH port and needs Docker")
 
     Path("hosts.yml").write_text("cluster: prod\nhosts:\n  m1: {ssh: 198.18.0.1, roles: [managr]}\n")

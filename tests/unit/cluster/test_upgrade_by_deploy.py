@@ -41,7 +41,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     plans = {"m1": diff_host("m1", desired_manifest("m1", "1.21.0"), fake.facts["m1"])}
     builds: Any = {"consul": {"amd64": artifact("consul", "1.21.0")}}
     cluster = replace(make_cluster(m1="manager", m2="manager"), state=tmp_path)
-    deploy_plan = planner.DeployPlan(cluster, fake.facts, (), CONTEXT.addresses, plans, builds, SECRETS, {}, (3,), False)
+    deploy_plan = planner.DeployPlan(cluster, fake.facts, (), CONTEXT.addresses, plans, builds, SECRETS, frozenset(), False)
     fake.plan = deploy_plan
     fakes = {
         "Fleet": MagicMock(),

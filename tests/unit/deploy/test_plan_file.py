@@ -47,7 +47,7 @@ def make_plan(tmp_path: Path) -> Callable[..., DeployPlan]:
         all_facts = {"w1": bare_facts(), "m1": facts_for(desired_manifest("m1", "1.17.0")), **(facts or {})}
         plans = {name: diff_host(name, desired_manifest(name), all_facts[name]) for name in ("w1", "m1")}
         fields = {"service_changes": ("+ web",), **changes}
-        return DeployPlan(cluster, all_facts, (), ADDRESSES, plans, {}, plan_secrets, {}, (), False, **fields)  # type: ignore[arg-type]
+        return DeployPlan(cluster, all_facts, (), ADDRESSES, plans, {}, plan_secrets, frozenset(), False, **fields)  # type: ignore[arg-type]
 
     return make
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.deploy.desired.consul import FULL_SECURITY_LEVEL, SECURITY_LEVELS
 from fabfile.facts.identity import (
     HostIdentity,
     check_host_names,
@@ -22,7 +20,7 @@ from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.paths import IDENTITY_FILE
 from tests.support.hosts.script_host import sha256_hex
 from tests.support.refusals import refused
-from tests.support.samples.cluster import CLUSTER, CONTEXT, bare_facts, desired_manifest, facts_for
+from tests.support.samples.cluster import CLUSTER, bare_facts, desired_manifest, facts_for
 
 THIS_CLUSTER, OTHER_CLUSTER = HostIdentity("prod", "aaaa"), HostIdentity("prod", "bbbb")
 
@@ -34,7 +32,7 @@ def with_identity(content: bytes | None) -> Facts:
 
 def test_identity_written_by_deploy_is_read_back() -> None:
     assert read_identities({"m1": facts_for(desired_manifest("m1")), "new": bare_facts()}) == {
-        "m1": HostIdentity("prod", "0123456789abcdef", 3, 1, ("manager",), "m1", "10.77.0.0/16", "lan")
+        "m1": HostIdentity("prod", "0123456789abcdef", 1, ("manager",), "m1", "10.77.0.0/16", "lan")
     }
 
 
@@ -101,68 +99,37 @@ def test_adopt_refuses_mixed_or_differently_named_clusters() -> None:
         resolve_cluster_id(CLUSTER, None, {"m1": HostIdentity("stage", "cccc")}, adopt=True)
 
 
-def test_new_and_unsecured_clusters_need_no_secrets() -> None:
+def test_new_cluster_needs_no_secrets() -> None:
     check_secrets_current(CLUSTER, {}, serial=None)
-    check_secrets_current(CLUSTER, {"m1": HostIdentity("prod", "a", 0)}, serial=None)
 
 
-def test_secured_cluster_with_current_secrets_is_accepted() -> None:
-    check_secrets_current(CLUSTER, {"m1": HostIdentity("prod", "a", FULL_SECURITY_LEVEL)}, serial=1)
-
-
-@pytest.mark.parametrize("level", SECURITY_LEVELS)
-def test_missing_secrets_of_secured_cluster_are_refused(level: int) -> None:
-    """One secured host is enough, at any security level. Lost secrets must never be regenerated."""
-    identities = {"m1": HostIdentity("prod", "a", level), "w1": HostIdentity("prod", "a", 0)}
-    with refused(Refusal.SECRETS_MISSING, naming=str(CLUSTER.state)) as caught:
-        check_secrets_current(CLUSTER, identities, serial=None)
-    assert caught.value.message.startswith("m1 ")
+def test_missing_secrets_of_running_cluster_are_refused() -> None:
+    """One deployed host is enough. Lost secrets must never be regenerated."""
+    with refused(Refusal.SECRETS_MISSING, naming=("m1", str(CLUSTER.state))) as caught:
+        check_secrets_current(CLUSTER, {"m1": THIS_CLUSTER}, serial=None)
     assert "secrets.import" in caught.value.hint
 
 
-def generation(level: int | None) -> Manifest:
-    fields = {"cluster": "prod", "id": "a"} | ({} if level is None else {"security": level})
-    return Manifest(files=(text_file(IDENTITY_FILE, json.dumps(fields)),))
+def test_rollback_to_rotated_secrets_is_refused() -> None:
+    before = desired_manifest("m1")
+    check_rollback("m1", before, None)
+    check_rollback("m1", before, replace(THIS_CLUSTER, secrets_serial=1))
+    with refused(Refusal.ROLLBACK_RESTORES_OLD_SECRETS):
+        check_rollback("m1", before, replace(THIS_CLUSTER, secrets_serial=2))
 
 
-@pytest.mark.parametrize(("before", "now"), [(3, 3), (3, 2), (2, 2), (None, 0), (0, 0)])
-def test_rollback_to_same_or_higher_security_level_is_allowed(before: int | None, now: int) -> None:
-    check_rollback("m1", generation(before), HostIdentity("prod", "a", now))
-    check_rollback("m1", generation(before), None)
-
-
-@pytest.mark.parametrize(("before", "now"), [(2, 3), (1, 2), (0, 3), (None, 1)])
-def test_rollback_to_lower_security_level_is_refused(before: int | None, now: int) -> None:
-    with refused(Refusal.ROLLBACK_LOWERS_SECURITY, naming=("m1", f"level {before or 0}", f"now {now}")):
-        check_rollback("m1", generation(before), HostIdentity("prod", "a", now))
-
-
-def test_generation_without_identity_counts_as_unsecured() -> None:
-    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
-        check_rollback("m1", Manifest(), HostIdentity("prod", "a", 1))
-    check_rollback("m1", Manifest(), HostIdentity("prod", "a", 0))
-
-
-@pytest.mark.parametrize("level", SECURITY_LEVELS)
-def test_rollback_check_reads_level_written_by_deploy(level: int) -> None:
-    before = desired_manifest("m1", context=replace(CONTEXT, levels={"m1": level}))
-    check_rollback("m1", before, HostIdentity("prod", "a", level))
-    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
-        check_rollback("m1", before, HostIdentity("prod", "a", level + 1))
-
-
-@pytest.mark.parametrize("text", ["{", "[]"])
-def test_corrupt_identity_in_previous_generation_blocks_rollback(text: str) -> None:
-    """It counts as unsecured, like a missing identity."""
-    with refused(Refusal.ROLLBACK_LOWERS_SECURITY):
-        check_rollback("m1", Manifest(files=(text_file(IDENTITY_FILE, text),)), HostIdentity("prod", "a", 3))
+@pytest.mark.parametrize("text", [None, "{", "[]"])
+def test_missing_or_corrupt_identity_in_previous_generation_blocks_rollback(text: str | None) -> None:
+    files = (text_file(IDENTITY_FILE, text),) if text else ()
+    with refused(Refusal.ROLLBACK_INCOMPLETE):
+        check_rollback("m1", Manifest(files=files), THIS_CLUSTER)
 
 
 def test_outdated_secrets_are_refused() -> None:
     """Local secrets must be at least as new as those on every host."""
     identities = {
-        "m1": HostIdentity("prod", "a", FULL_SECURITY_LEVEL, 3),
-        "w1": HostIdentity("prod", "a", FULL_SECURITY_LEVEL, 2),
+        "m1": HostIdentity("prod", "a", 3),
+        "w1": HostIdentity("prod", "a", 2),
     }
     with refused(Refusal.SECRETS_ROTATED, naming="m1") as caught:
         check_secrets_current(CLUSTER, identities, serial=2)

@@ -29,7 +29,7 @@ CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager", m4="manager", w
 
 
 def host_facts(*deployed_roles: Role, running: bool = True) -> Facts:
-    content = json.dumps({"cluster": "c", "id": "i", "security": 3, "secrets": 1, "roles": deployed_roles}).encode()
+    content = json.dumps({"cluster": "c", "id": "i", "secrets": 1, "roles": deployed_roles}).encode()
     files = {IDENTITY_FILE: FileFact("0", "0644", "root", "root", len(content), content)} if deployed_roles else {}
     unit = active() if running else replace(active(), active="inactive", sub="dead")
     return bare_facts(units={"consul.service": unit}, files=files)

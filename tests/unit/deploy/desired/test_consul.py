@@ -1,4 +1,4 @@
-"""Tests for Consul's configuration by security level and version, and for the files that hold its secrets."""
+"""Tests for Consul's configuration by version, and for the files that hold its secrets."""
 
 from __future__ import annotations
 
@@ -8,15 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.deploy.desired.consul import SECURITY_LEVELS
 from tests.support.samples.cluster import CLUSTER, CONTEXT, SECRETS, VERSIONS, desired_manifest
 
 each_host = pytest.mark.parametrize("name", [h.name for h in CLUSTER.hosts])
 
 
-def consul_config(name: str, version: str = "1.22.7", level: int = 3) -> str:
-    context = replace(CONTEXT, levels={h.name: level for h in CLUSTER.hosts})
-    files = desired_manifest(name, version, context=context).files
+def consul_config(name: str, version: str = "1.22.7") -> str:
+    files = desired_manifest(name, version).files
     (content,) = (f.content for f in files if f.path == "/etc/consul.d/consul.hcl")
     return (content or b"").decode()
 
@@ -28,28 +26,23 @@ def settings(config: str) -> Mapping[str, str]:
 
 @each_host
 @pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("level", SECURITY_LEVELS)
-def test_security_level_sets_verification_and_acl_policy(name: str, version: str, level: int) -> None:
-    """Level 2 encrypts outgoing traffic. Level 3 also rejects unencrypted incoming traffic."""
-    values = settings(consul_config(name, version, level))
-    outgoing, incoming = ("true" if level >= 2 else "false"), ("true" if level >= 3 else "false")
+def test_encryption_and_acls_are_enforced(name: str, version: str) -> None:
+    values = settings(consul_config(name, version))
     assert {k: values[k] for k in values if "verify" in k} == {
-        "encrypt_verify_outgoing": outgoing,
-        "verify_outgoing": outgoing,
-        "verify_server_hostname": outgoing,
-        "encrypt_verify_incoming": incoming,
-        "verify_incoming": incoming,
+        "encrypt_verify_outgoing": "true",
+        "verify_outgoing": "true",
+        "verify_server_hostname": "true",
+        "encrypt_verify_incoming": "true",
+        "verify_incoming": "true",
     }
-    assert values["default_policy"] == ('"deny"' if level >= 3 else '"allow"')
+    assert values["default_policy"] == '"deny"'
     assert values["enabled"] == "false"  # the last `enabled` is in the connect block
-    assert "acl {\n  enabled        = true\n" in consul_config(name, version, level)
+    assert "acl {\n  enabled        = true\n" in consul_config(name, version)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("level", SECURITY_LEVELS)
-def test_certificates_are_configured_at_every_level(version: str, level: int) -> None:
-    """They must be in place before the next level requires them."""
-    values = settings(consul_config("m1", version, level))
+def test_certificates_are_configured(version: str) -> None:
+    values = settings(consul_config("m1", version))
     assert [values[k] for k in ("ca_file", "cert_file", "key_file")] == [
         f'"/etc/consul.d/tls/{name}"' for name in ("ca.pem", "cert.pem", "secret-key.pem")
     ]
@@ -62,21 +55,6 @@ def test_tls_syntax_matches_consul_version(version: str, has_tls_block: bool) ->
     assert bool(re.search(r"^tls \{", config, re.MULTILINE)) == has_tls_block
     assert bool(re.search(r"^(verify_|ca_file|cert_file|key_file)", config, re.MULTILINE)) != has_tls_block
     assert ("grpc_tls" in config) == has_tls_block
-
-
-def test_levels_differ_only_in_security_settings() -> None:
-    for before in SECURITY_LEVELS[:-1]:
-        one, two = consul_config("m1", level=before).splitlines(), consul_config("m1", level=before + 1).splitlines()
-        changed = {b.split("=")[0].strip() for a, b in zip(one, two, strict=True) if a != b}
-        assert changed <= {
-            "encrypt_verify_outgoing",
-            "encrypt_verify_incoming",
-            "verify_outgoing",
-            "verify_incoming",
-            "verify_server_hostname",
-            "default_policy",
-        }
-        assert changed
 
 
 @each_host

@@ -293,13 +293,6 @@ def test_secret_change_restarts_consul_only_if_oldest_ca_is_removed(overrides: d
     assert [r[2] for r in actions if r[:2] == ["unit", "consul.service"]] == ([action] if action else [])
 
 
-@pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 3)])
-def test_security_level_change_restarts_consul(before: int, after: int) -> None:
-    """Consul reads its ACL, TLS and encryption settings only at startup. A reload silently ignores them."""
-    old, new = (desired_manifest("lb1", context=replace(CONTEXT, levels={"lb1": level})) for level in (before, after))
-    assert ["unit", "consul.service", "restart"] in rows(diff_host("lb1", new, facts_for(old)))
-
-
 @pytest.mark.parametrize(
     ("name", "units"),
     [("w1", ["router", "worker", "metrics"]), ("all1", ["router", "orchestrator", "worker", "balancer", "metrics"])],

@@ -31,7 +31,7 @@ def make_plan(*keys: str, version: int = 1, w1_kb: int = 24 * GIB) -> DeployPlan
     facts["w1"] = bare_facts(memory_kb=w1_kb, machine="aarch64")
     plans = {name: diff_host(name, Manifest(), fact) for name, fact in facts.items()}
     services = parse_services(text, Path("services.yml"))
-    return DeployPlan(CLUSTER, facts, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, services)
+    return DeployPlan(CLUSTER, facts, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False, services)
 
 
 def deployed(plan: DeployPlan) -> tuple[Published, Workload]:

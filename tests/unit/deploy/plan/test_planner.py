@@ -11,7 +11,7 @@ from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, bare_fact
 
 def test_plan_distinguishes_missing_engine_from_missing_client() -> None:
     facts = {"w1": bare_facts(docker="clientless"), "mw1": bare_facts()}
-    plan = DeployPlan(CLUSTER, facts, (), ADDRESSES, {}, {}, SECRETS, {}, (), False, docker_installs=("w1", "mw1"))
+    plan = DeployPlan(CLUSTER, facts, (), ADDRESSES, {}, {}, SECRETS, frozenset(), False, docker_installs=("w1", "mw1"))
     text = "\n".join(plan_lines(plan, diffs=False))
     assert "  + package docker.io on mw1\n" in text
     assert "  + the client /usr/bin/docker on w1: Docker is installed" in text
@@ -20,7 +20,7 @@ def test_plan_distinguishes_missing_engine_from_missing_client() -> None:
 
 def test_plan_lists_missing_apparmor_parser() -> None:
     facts = {"w1": bare_facts(docker="no-apparmor-parser")}
-    plan = DeployPlan(CLUSTER, facts, (), ADDRESSES, {}, {}, SECRETS, {}, (), False, docker_installs=("w1",))
+    plan = DeployPlan(CLUSTER, facts, (), ADDRESSES, {}, {}, SECRETS, frozenset(), False, docker_installs=("w1",))
     text = "\n".join(plan_lines(plan, diffs=False))
     assert "  + package apparmor on w1:" in text
     assert "docker.io" not in text
@@ -33,6 +33,6 @@ def test_plan_lists_source_uploads() -> None:
         name: diff_host(name, desired_manifest(name), facts_for(desired_manifest(name))) for name in ("w1", "mw1", "m1")
     }
     uploads = {"w1": (upload,), "mw1": (upload,)}
-    plan = DeployPlan(CLUSTER, {}, (), ADDRESSES, plans, {}, SECRETS, {}, (), False, source_uploads=uploads)
+    plan = DeployPlan(CLUSTER, {}, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False, source_uploads=uploads)
     assert "  + web abababababab, 12 MB of new files, to w1, mw1" in list(plan_lines(plan, diffs=False))
     assert (plan.changed_hosts, plan.has_changes) == (["w1", "mw1"], True)

@@ -23,7 +23,7 @@ def manifest(**settings: Any) -> Manifest:
 
 def plan_for(facts: Facts, desired: Manifest | None = None) -> DeployPlan:
     plans = {"w1": diff_host("w1", desired or manifest(), facts)}
-    return DeployPlan(CLUSTER, {"w1": facts}, (), ADDRESSES, plans, {}, SECRETS, {}, (), False)
+    return DeployPlan(CLUSTER, {"w1": facts}, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False)
 
 
 def test_new_host_takes_one_line_and_announces_the_firewall() -> None:

@@ -99,7 +99,7 @@ def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     )
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts}
     plans: dict[str, HostPlan] = {"w1": diff_host("w1", desired_manifest("w1"), bare_facts())}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False)
+    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
     WaveGates(fleet, plan, lambda _: None, progress).after(Wave("workers", ("w1",)))
@@ -121,7 +121,7 @@ def test_new_manager_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> Non
     fleet: Any = FakeFleet({n: server(n, responses) for n in ("m1", "m2", "m3")})
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts} | {"m2": bare_facts()}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m2", "m3")}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False)
+    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda _: None, progress)
     wave_gates.after(Wave("manager", ("m2",)))
@@ -139,7 +139,7 @@ def test_acl_sync_includes_managers_deployed_before_election() -> None:
     fleet: Any = FakeFleet({n: FakeServer(n, {LEADER: (200, '""')}, five) for n in names})
     facts = {n: bare_facts(units={"consul.service": active()} if n == "m1" else {}) for n in names}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in names if n != "m1"}
-    plan = DeployPlan(five, facts, (), {}, plans, {}, SECRETS, {}, (), False)
+    plan = DeployPlan(five, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
     synced: list[list[str]] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda hosts: synced.append(list(hosts)), progress)
@@ -169,7 +169,7 @@ def test_acl_sync_is_deferred_until_first_leader_can_be_elected(
     fleet: Any = FakeFleet({n: server(n, {LEADER: (200, f'"{leader}"')}) for n in ("m1", "m2", "m3", "w1")})
     facts = {n: bare_facts(units={"consul.service": active()}) for n in ("m1", "m2")}
     plans = {new: diff_host(new, desired_manifest("m1"), bare_facts())}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {"m1": 3, "m2": 3}, (), True)
+    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(("m1", "m2")), True)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     with suppress(InterruptedError):
         execute.AclSync(fleet, plan, progress).before_waves()
@@ -185,7 +185,7 @@ def test_gate_passes_before_first_election_with_missing_manager(running: tuple[s
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
     wave_gates = WaveGates(
-        fleet, DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, {}, (), False), lambda _: None, progress
+        fleet, DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False), lambda _: None, progress
     )
     wave_gates.after(Wave("manager", tuple(plans)))
     assert messages == ["m2: 2 of 3 managers: the cluster starts for the first time when all are deployed"]
@@ -212,7 +212,7 @@ def test_restart_that_loses_quorum_is_reported(voters: str, expected: list[str])
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda _, text: messages.append(text))
     fleet: Any = FakeFleet({"m1": server("m1", responses)})
-    plan = DeployPlan(CLUSTER, {"m1": running}, (), {}, changed, {}, SECRETS, {}, (), False)
+    plan = DeployPlan(CLUSTER, {"m1": running}, (), {}, changed, {}, SECRETS, frozenset(), False)
     WaveGates(fleet, plan, lambda _: None, progress).before(Wave("manager", ("m1",)))
     assert messages == expected
 
