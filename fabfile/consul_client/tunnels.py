@@ -15,7 +15,6 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from ..common.errors import HostError, InputError, MultipleErrors
-from ..common.scripts import load_shell_script
 from ..config.model.cluster import Cluster
 from ..facts.paths import CONSUL_BINARY
 from ..ssh.execute import INTERACTIVE_LIMITS, CommandResult
@@ -31,7 +30,7 @@ _MAX_CONNECTIONS = 8
 _CHUNK_SIZE = 1 << 16
 # The token is the first line of stdin. Consul reads it from a separate pipe, or `kv put KEY -` would store it as the value.
 _RUN_WITH_TOKEN = f"""IFS= read -r token; exec 4<&0
-CONSUL_HTTP_ADDR=$(consul_address ""); export CONSUL_HTTP_ADDR
+export CONSUL_HTTP_ADDR=unix:///run/consul/http.sock
 printf %s "$token" | CONSUL_HTTP_TOKEN_FILE=/dev/fd/3 {CONSUL_BINARY} "$@" 3<&0 <&4 4<&-
 """
 
@@ -118,5 +117,6 @@ def run_consul(
     token = remote.tokens.select("worker") if args[0] == "services" else remote.token
     remote.tokens.check(token)
     token_and_stdin = chain([f"{token or ''}\n".encode()], stdin)
-    program = load_shell_script("lib/consul_address") + _RUN_WITH_TOKEN
-    return remote.run(["sh", "-c", program, "consul", *args], token_and_stdin, on_line=on_line, limit=INTERACTIVE_LIMITS)
+    return remote.run(
+        ["sh", "-c", _RUN_WITH_TOKEN, "consul", *args], token_and_stdin, on_line=on_line, limit=INTERACTIVE_LIMITS
+    )

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ..common.errors import HostError
-from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
 from .errors import command_error
 from .execute import CommandResult, skip_preamble, with_start_marker
@@ -33,30 +32,14 @@ RESPONSE_TIMEOUT = 60.0  # seconds per response
 MAX_RESPONSE_BYTES = 1 << 26
 HOST_ROOT = ""  # prefix of the paths on the host, as in the shell scripts
 _CONNECTED, _NOT_FOUND_EXIT_CODE = b"+", 127
-# The owner of the TCP port is checked before and after connecting, because Consul may stop in between.
 # The program exits when its stdin closes. It uses _socket because importing socket would double its start time.
 _RELAY_PROGRAM = """import _socket, os, select, sys
-root, lookup = sys.argv[1:]
-def uses_tcp():
-    import subprocess
-    found = subprocess.run(["sh", "-c", lookup, "sh", root], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
-    return found.stdout.strip() == b"127.0.0.1:8500"
-def connect():
-    path = root + "/run/consul/http.sock"
-    if not os.path.exists(path) and uses_tcp():
-        import socket
-        s = socket.create_connection(("127.0.0.1", 8500), 10)
-        if uses_tcp():
-            return s
-    s = _socket.socket(_socket.AF_UNIX)
-    s.connect(path)
-    return s
+s = _socket.socket(_socket.AF_UNIX)
 try:
-    s = connect()
+    s.connect(sys.argv[1])
 except OSError as e:
     os.write(1, ("-" + (e.strerror or str(e))).encode())
     raise SystemExit(1)
-s.settimeout(None)
 os.write(1, b"+")
 while True:
     for f in select.select([0, s], [], [])[0]:
@@ -72,15 +55,7 @@ while True:
 
 def relay_argv() -> list[str]:
     """Return the relay's command line. -I prevents root from importing modules from the login user's home directory."""
-    return [
-        "python3",
-        "-I",
-        "-S",
-        "-c",
-        _RELAY_PROGRAM,
-        HOST_ROOT,
-        load_shell_script("lib/consul_address") + 'consul_address "$1"',
-    ]
+    return ["python3", "-I", "-S", "-c", _RELAY_PROGRAM, f"{HOST_ROOT}/run/consul/http.sock"]
 
 
 def open_relay(channel: Channel, host: Host, command: str, stdin: Iterable[bytes], timeout: float) -> Channel:

@@ -32,10 +32,8 @@ begin() {
   trap 'exit 129' HUP INT TERM PIPE
 }
 
-@consul_address.sh@
-
 save() {
-  CONSUL_HTTP_ADDR=$(consul_address "$root") \
+  CONSUL_HTTP_ADDR="unix://$root/run/consul/http.sock" \
     "$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1
 }
 

@@ -1,4 +1,4 @@
-"""Test that Consul's API is reached through its Unix socket, and never through another process on port 8500."""
+"""Test that Consul's API is reached through its Unix socket."""
 
 from __future__ import annotations
 
@@ -8,11 +8,8 @@ import os
 import socket
 import subprocess
 import sys
-import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -24,10 +21,7 @@ from fabfile.ssh import remote as ssh_remote
 from fabfile.ssh.consul_http import MAX_CONNECTIONS
 from fabfile.ssh.remote import Remote
 from tests.support.consul.api_socket import api_socket, host_root
-from tests.support.hosts.inprocess_sshd import PathEcho
 from tests.support.hosts.loopback_sshd import Sshd
-
-linux_only = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 
 def path_echoed(remote: Remote, path: str) -> str:
@@ -42,20 +36,6 @@ def install(server: Sshd, tmp_path: Path, **programs: str) -> None:
         (directory / name).write_text(f"#!/bin/sh\n{body}\n")
         (directory / name).chmod(0o755)
     server.shell = ("env", f"PATH={directory}:{os.environ['PATH']}", "sh", "-c")
-
-
-@pytest.fixture
-def tcp_listener(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A host without the socket, on which this process listens on Consul's former port. A free port replaces 8500."""
-    with host_root() as root, ThreadingHTTPServer(("127.0.0.1", 0), PathEcho) as web:
-        (root / "proc").symlink_to("/proc")
-        port = web.server_port
-        argv = [arg.replace("8500", str(port)).replace(":2134", f":{port:04X}") for arg in consul_http.relay_argv()]
-        argv[-2] = str(root)
-        monkeypatch.setattr(ssh_remote, "relay_argv", lambda: argv)
-        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
-        yield
-        web.shutdown()
 
 
 def test_concurrent_requests_share_a_few_sessions(server: Sshd, remote: Remote) -> None:
@@ -76,32 +56,9 @@ def test_the_relay_imports_no_slow_module() -> None:
     assert imported & {"_socket", "socket", "enum", "collections", "subprocess"} == {"_socket"}
 
 
-@pytest.mark.linux
-@linux_only
-@pytest.mark.usefixtures("tcp_listener")
-def test_an_impostor_on_the_tcp_port_is_not_used(server: Sshd, remote: Remote, tmp_path: Path) -> None:
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as consul:
-        install(server, tmp_path, systemctl=f"echo {consul.pid}")
-        with pytest.raises(HostError, match=r"Consul's API socket is unreachable \(no such file"):
-            path_echoed(remote, "/v1/x")
-
-
-@pytest.mark.linux
-@linux_only
-@pytest.mark.usefixtures("tcp_listener")
-def test_the_tcp_port_is_used_while_consul_itself_listens_on_it(server: Sshd, remote: Remote, tmp_path: Path) -> None:
-    """This is the state of a host before its upgrade."""
-    install(server, tmp_path, systemctl=f"echo {os.getpid()}")
-    assert path_echoed(remote, "/v1/x") == "/v1/x"
-
-
-@pytest.mark.linux
-@linux_only
-@pytest.mark.usefixtures("tcp_listener")
-def test_the_tcp_port_is_not_used_if_consul_stops_during_the_connect(server: Sshd, remote: Remote, tmp_path: Path) -> None:
-    install(server, tmp_path, systemctl=f"if mkdir {tmp_path}/asked; then echo {os.getpid()}; else echo 0; fi")
-    with pytest.raises(HostError, match="Consul's API socket is unreachable"):
-        path_echoed(remote, "/v1/x")
+def test_a_missing_socket_is_reported(remote: Remote) -> None:
+    with host_root(), pytest.raises(HostError, match=r"Consul's API socket is unreachable \(no such file"):
+        remote.open_consul_tunnel()
 
 
 def test_a_stale_socket_is_reported(remote: Remote) -> None:
