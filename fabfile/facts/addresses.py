@@ -42,7 +42,7 @@ class HostAddress:
 
     @classmethod
     def from_list(cls, items: Sequence[str]) -> HostAddress:
-        """Parse the output of `to_list`. Release 0.2.0 stored only the first two items."""
+        """Parse the output of `to_list`. An export from an older cluster may have only the first two items."""
         bind, advertise, *rest = items
         return cls(bind, advertise, rest[0] if rest and rest[0] != advertise else "", tuple(rest[1:]))
 

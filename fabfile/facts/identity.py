@@ -36,23 +36,23 @@ class HostIdentity:
         cluster: The cluster's name.
         id: The cluster's ID.
         secrets_serial: The serial number of the secrets that the host has.
-        roles: The deployed roles, or None if the file does not list them.
-        host: The name that the host was deployed under, or an empty string if the file does not record it.
-        network: The range of the cluster network, or an empty string if the host has not finished joining it.
-        timing: The name of its timing profile, or an empty string if an earlier release deployed it.
+        roles: The deployed roles.
+        host: The name that the host was deployed under.
+        network: The range of the cluster network.
+        timing: The name of its timing profile.
     """
 
     cluster: str
     id: str
     secrets_serial: int = 0
-    roles: tuple[str, ...] | None = None
+    roles: tuple[str, ...] = ()
     host: str = ""
     network: str = ""
     timing: str = ""
 
     def had_role(self, role: Role) -> bool:
-        """Return whether the role was deployed. Assume so if the file does not list roles."""
-        return self.roles is None or role in self.roles
+        """Return whether the role was deployed."""
+        return role in self.roles
 
 
 def read_identities(facts: Mapping[str, Facts]) -> dict[str, HostIdentity]:
@@ -65,16 +65,14 @@ def parse_identity(content: bytes | None) -> HostIdentity | None:
     """Parse an identity file. Returns None if it is missing or unreadable."""
     try:
         fields = json.loads(content or b"")
-        roles = tuple(map(str, fields["roles"])) if "roles" in fields else None
-        name, network = str(fields.get("host", "")), str(fields.get("network", ""))
         return HostIdentity(
-            str(fields["cluster"]),
-            str(fields["id"]),
-            int(fields.get("secrets", 0)),
-            roles,
-            name,
-            network,
-            str(fields.get("timing", "")),
+            cluster=str(fields["cluster"]),
+            id=str(fields["id"]),
+            secrets_serial=int(fields.get("secrets", 0)),
+            roles=tuple(map(str, fields.get("roles", ()))),
+            host=str(fields.get("host", "")),
+            network=str(fields.get("network", "")),
+            timing=str(fields.get("timing", "")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
         return None
@@ -89,11 +87,7 @@ def consul_address(facts: Facts) -> str | None:
 
 def hosts_losing_role(role: Role, cluster: Cluster, identities: Mapping[str, HostIdentity]) -> list[Host]:
     """Return the hosts that were deployed with the role but no longer have it in hosts.yml."""
-    return [
-        h
-        for h in cluster.hosts
-        if not h.has_role(role) and h.name in identities and role in (identities[h.name].roles or ())
-    ]
+    return [h for h in cluster.hosts if not h.has_role(role) and h.name in identities and identities[h.name].had_role(role)]
 
 
 def hosts_gaining_role(role: Role, cluster: Cluster, identities: Mapping[str, HostIdentity]) -> list[Host]:
@@ -180,7 +174,7 @@ def check_rollback(host: str, previous: Manifest, current: HostIdentity | None) 
             f"{host}: the previous generation uses secrets that have since been rotated",
             "change hosts.yml and deploy instead",
         )
-    roles = sorted(before.roles or ())
+    roles = sorted(before.roles)
     if current.roles and roles and roles != sorted(current.roles):
         raise RefusedError(
             Refusal.ROLLBACK_CHANGES_ROLES,

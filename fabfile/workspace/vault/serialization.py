@@ -20,7 +20,7 @@ from ...config.services.keys.secrets import validate_secret_value
 
 T = TypeVar("T")
 FieldPath = tuple[str | int, ...]
-_OPTIONAL_FIELDS: Mapping[type, tuple[str, ...]] = {  # absent in files of early versions
+_OPTIONAL_FIELDS: Mapping[type, tuple[str, ...]] = {  # an export of any version must still open its backups
     Secrets: ("serial", "spare", "services", "snapshots", "mesh"),
     KeyPair: ("issuer",),
 }

@@ -125,5 +125,5 @@ def test_stored_form_round_trips(mesh: str, others: tuple[str, ...]) -> None:
     assert HostAddress.from_list(address.to_list()) == address
 
 
-def test_pair_stored_by_release_0_2_0_has_no_mesh_address() -> None:
+def test_pair_from_an_older_export_has_no_mesh_address() -> None:
     assert HostAddress.from_list(["10.0.0.9", "203.0.113.7"]) == HostAddress("10.0.0.9", "203.0.113.7")

@@ -109,13 +109,6 @@ def test_demotion_requires_remaining_majority(allowed: bool, counts: dict[str, i
     check_quorum_preserved(cluster, facts, cluster.hosts_with_role("manager"))
 
 
-def test_identity_without_roles_is_not_a_demoted_manager() -> None:
-    """Early versions did not record roles."""
-    content = json.dumps({"cluster": "c", "id": "i"}).encode()
-    old = bare_facts(files={IDENTITY_FILE: FileFact("0", "0644", "root", "root", len(content), content)})
-    assert demoted_managers(CLUSTER, dict.fromkeys(("m1", "w1"), old)) == []
-
-
 def test_demoting_manager_warns_about_its_credentials() -> None:
     (warning,) = demotion_warnings(*fleet(managers=3, former=1))
     assert warning.startswith("w0 ")
