@@ -21,7 +21,7 @@ with the version that deployed the cluster:
   3. inv destroy, which retains the volumes
 then with this version:
   4. inv secrets.import FILE
-  5. inv deploy
+  5. inv deploy; if it finds backups: inv snapshot.restore none
   6. inv volume.restore NAME FILE, if a volume is missing"""
 
 
