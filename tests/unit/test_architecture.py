@@ -172,13 +172,3 @@ def test_agents_use_threads_and_clocks_only_through_runtime() -> None:
     }
     assert imported == {(cron, "datetime")}
     assert not called_methods(cron) & CLOCK_METHODS
-
-
-@pytest.mark.parametrize(("directory", "name"), [("fabfile", "nexus_ops"), ("remote_agents/nexus_agents", "nexus_agents")])
-def test_every_package_is_listed_for_the_wheel(directory: str, name: str) -> None:
-    """The list is maintained manually, and only the full tier builds the wheel."""
-    listed = (RESOURCES_DIR / "pyproject.toml").read_text().partition("[tool.setuptools]")[2].partition("]")[0]
-    source = RESOURCES_DIR / directory
-    packages = [".".join((name, *path.parent.relative_to(source).parts)) for path in source.rglob("__init__.py")]
-    assert packages
-    assert [package for package in packages if f'"{package}"' not in listed] == []

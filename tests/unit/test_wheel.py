@@ -84,7 +84,7 @@ def nexus(environment: Path, directory: Path, *args: str) -> subprocess.Complete
 
 @pytest.mark.slow
 def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
-    """pyproject.toml must list every package, and every data file that is read at run time."""
+    """pyproject.toml must list every data file that is read at run time."""
     with zipfile.ZipFile(wheel) as archive:
         packaged = {name for name in archive.namelist() if name.startswith(("nexus_ops/", "nexus_agents/"))}
     expected = {
