@@ -12,13 +12,16 @@ from __future__ import annotations
 
 import shutil
 import sys
+from contextlib import suppress
 from io import TextIOWrapper
 from typing import Any
 
 from invoke.config import Config
+from invoke.exceptions import Exit
 from invoke.parser.argument import Argument
 from invoke.program import Program
 
+from ..common.manual import find_page
 from ..common.version import VERSION
 from ..console import inputs, output
 from ..console.invoke_hooks import flush_at_exit
@@ -72,6 +75,15 @@ class _Program(Program):
         was_disabled = sys.dont_write_bytecode
         super().parse_core(argv)
         sys.dont_write_bytecode &= was_disabled
+
+    def parse_tasks(self) -> None:
+        """Print the documentation page that `help` names, if any, before the name is rejected as an unknown command."""
+        topic = self.args["help"].value
+        if isinstance(topic, str) and (page := find_page(topic)):
+            with suppress(BrokenPipeError):  # the pager has exited
+                print(page.read_text(encoding="utf-8"), end="")
+            raise Exit
+        super().parse_tasks()
 
     def parse_cleanup(self) -> None:
         """Load the remaining commands if Invoke is about to list or complete them."""

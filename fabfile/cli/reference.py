@@ -55,7 +55,7 @@ def _print_key_blocks(rows: Sequence[ReferenceRow]) -> None:
     for row in rows:
         terminal.print(Text(row.key.strip("`*"), style="bold"))
         for name, markdown in (("", row.doc), ("default", row.default), ("range", row.range)):
-            if text := substitute_program_name(markdown):
-                terminal.print(Padding(Text(f"{name}: {plain_text(text)}" if name else plain_text(text)), (0, 0, 0, 4)))
+            if text := substitute_program_name(plain_text(markdown)):
+                terminal.print(Padding(Text(f"{name}: {text}" if name else text), (0, 0, 0, 4)))
         if row.replaces == "yes":
             terminal.print(Padding(Text("changing it replaces the running instances one at a time"), (0, 0, 0, 4)))

@@ -10,6 +10,7 @@ from itertools import zip_longest
 
 from ..common.errors import ApplyError, MultipleErrors, NexusError, RefusedError
 from ..common.formatting import sanitize
+from ..common.manual import cite_by_command
 from ..common.refusals import Refusal
 from .activity import print_line
 from .audit_hooks import record_change_start
@@ -32,9 +33,12 @@ def print_message(text: str) -> None:
 
 
 def substitute_program_name(text: str, name: str = "") -> str:
-    """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name."""
+    """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name.
+
+    An installed program runs outside the checkout, so the path of a documentation page also becomes a command.
+    """
     name = name or program_name
-    return text if name == "inv" else _SUGGESTED_COMMAND.sub(f"{name} ", text)
+    return text if name == "inv" else cite_by_command(_SUGGESTED_COMMAND.sub(f"{name} ", text), name)
 
 
 def print_errors(*errors: NexusError) -> None:

@@ -96,6 +96,7 @@ def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
         expected |= {
             f"nexus_ops/{p.relative_to(RESOURCES_DIR)}" for p in (RESOURCES_DIR / subdirectory).rglob("*") if p.is_file()
         }
+    expected |= {f"nexus_ops/{p.relative_to(RESOURCES_DIR)}" for p in RESOURCES_DIR.glob("docs/**/*.md")}
     expected = {name.replace("nexus_ops/remote_agents/nexus_agents/", "nexus_agents/") for name in expected}
     assert {name for name in expected if "__pycache__" not in name} == packaged
 
@@ -119,6 +120,12 @@ def test_nexus_has_all_commands_except_developer_commands(environment: Path, tmp
     assert {"test", "docs", "bench.deploy"} <= set(for_developers)
     assert sorted(name for name in names[0] if name not in for_developers) == sorted(names[1])
     assert len(names[0]) > 40
+
+
+@pytest.mark.slow
+def test_cited_page_is_installed(environment: Path, tmp_path: Path) -> None:
+    page = (RESOURCES_DIR / "docs/runbook/host-down.md").read_text()
+    assert nexus(environment, tmp_path, "help", "runbook/host-down").stdout == page
 
 
 @pytest.mark.slow

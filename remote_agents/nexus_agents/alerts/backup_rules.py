@@ -12,7 +12,7 @@ from .cluster_state import ClusterState
 from .messages import single_line
 from .rules import Rules
 
-_NEXT_COMMAND = "nexus volume.list; docs/runbook/backup-errors.md"
+_NEXT_COMMAND = "nexus volume.list; nexus help docs/runbook/backup-errors.md"
 _MAX_TEXT = 400  # characters
 _TAKEOVER_GRACE = 3600.0  # seconds for a recovery or a rehearsal
 _CONSEQUENCES = {
@@ -41,7 +41,7 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
                 text=f"no backups run: {ownership.describe()}",
                 resolved_text="backups are no longer waiting for a takeover",
                 action="this is expected in a rehearsal, and does not affect the owner's backups",
-                next_command="nexus status; docs/concepts/takeover.md",
+                next_command="nexus status; nexus help docs/concepts/takeover.md",
                 min_duration=max(rules["backup"], 0 if is_superseded else _TAKEOVER_GRACE),
                 urgent=is_superseded,
             )
@@ -55,7 +55,7 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
                 text=single_line(repository.describe_finding(finding), _MAX_TEXT),
                 resolved_text=f"{repository.subject}: the finding `{finding.kind}` was repaired or accepted",
                 action=_CONSEQUENCES[finding.kind],
-                next_command="nexus volume.list; docs/runbook/backup-findings.md",
+                next_command="nexus volume.list; nexus help docs/runbook/backup-findings.md",
                 urgent=finding.kind is not FindingKind.PRUNE_HELD,
             )
         if repository.is_failing:

@@ -65,7 +65,7 @@ def no_leader_condition(
         text=text,
         resolved_text=f"{host} can reach the cluster's leader again",
         action="services keep running where they are; nothing is scheduled or moved to another host",
-        next_command="nexus status; docs/runbook/lost-quorum.md",
+        next_command="nexus status; nexus help docs/runbook/lost-quorum.md",
         min_duration=min_duration,
         started_at=started_at,
         urgent=True,

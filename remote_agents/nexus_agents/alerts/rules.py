@@ -62,7 +62,7 @@ def cluster_conditions(
             text="no orchestrator is primary",
             resolved_text="an orchestrator is primary again",
             action="services keep running; nothing is scheduled, moved or scaled until a manager takes over",
-            next_command="nexus status; docs/runbook/no-primary.md",
+            next_command="nexus status; nexus help docs/runbook/no-primary.md",
             min_duration=rules["no_primary"],
             started_at=no_primary_since,
             urgent=True,
@@ -155,7 +155,7 @@ def dns_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
             text=f"DNS records are not being updated: {single_line(reasons[0])}{more}",
             resolved_text="DNS records are being updated again",
             action="the records keep their addresses, even if a load balancer fails",
-            next_command="nexus status; docs/runbook/dns-records.md",
+            next_command="nexus status; nexus help docs/runbook/dns-records.md",
             min_duration=rules["dns"],
         )
 
@@ -416,7 +416,7 @@ def _snapshot_conditions(host: str, facts: HostFacts, rules: Rules, now: float) 
 def _served_certificate_conditions(endpoint: str, served: Certificate, warning: float, now: float) -> Iterator[Condition]:
     """Yield the condition for a missing or expiring certificate. `warning` is the threshold, in seconds before expiry."""
     host, _, domain = endpoint.partition(" ")
-    runbook, remaining = "docs/runbook/certificate-errors.md", served.not_after - now
+    runbook, remaining = "nexus help docs/runbook/certificate-errors.md", served.not_after - now
     if served.is_missing:
         yield Condition(
             id=f"{CERTIFICATE_ID_PREFIX}{host}:{domain}",

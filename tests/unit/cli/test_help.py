@@ -14,6 +14,8 @@ from fabfile.cli.help.describe import GLOBAL_OPTIONS, CommandHelp, describe_comm
 from fabfile.cli.help.topics import TOPICS
 from fabfile.cli.help.views import render_command
 from fabfile.cli.namespace import GROUPS, namespace
+from fabfile.common.manual import cite_by_command
+from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console import output
 from fabfile.console.options import convert_options
 
@@ -90,6 +92,23 @@ def test_overview_fits_one_screen_with_both_prompts(nexus: Nexus) -> None:
     assert len(overview.splitlines()) <= 22
     assert max(map(len, overview.splitlines())) < 80
     assert "nexus --list" in overview
+
+
+@pytest.mark.parametrize("name", ["runbook", "runbook/index", "docs/runbook/index.md"])
+def test_help_prints_a_documentation_page(nexus: Nexus, name: str) -> None:
+    assert nexus("help", name) == (RESOURCES_DIR / "docs/runbook/index.md").read_text()
+
+
+def test_installed_program_cites_pages_by_command(nexus: Nexus) -> None:
+    keys = " ".join(nexus("service.keys").split())
+    assert "(nexus help guides/secrets)" in keys
+    assert "docs/" not in keys
+
+
+def test_only_paths_of_shipped_pages_become_commands() -> None:
+    own_files = "docs/mine.md ./docs/install.md app/docs/install.md"
+    assert cite_by_command(own_files, "nexus") == own_files
+    assert cite_by_command("nexus help docs/install.md", "nexus") == "nexus help install"
 
 
 def test_list_has_one_line_for_each_command(nexus: Nexus) -> None:

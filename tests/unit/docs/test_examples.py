@@ -104,7 +104,7 @@ def test_commands_parse(page: Path) -> None:
 def test_commands_in_prose_exist(page: Path) -> None:
     """Prose often omits a command's arguments, so only the name is checked."""
     names = {match[1] for span in code_spans(page) if (match := re.match(r"(?:nexus|\./inv) ([a-z][a-z.-]+)( |$)", span))}
-    assert [name for name in names if name not in all_commands()] == []
+    assert [name for name in names if name != "help" and name not in all_commands()] == []
 
 
 @pytest.mark.parametrize(
