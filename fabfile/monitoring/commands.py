@@ -1,4 +1,4 @@
-"""The `alerts.*`, `logs`, `metrics` and `audit` commands."""
+"""The `alerts.*`, `metrics` and `audit` commands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import HostError, InputError, RefusedError
+from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_local_time, quote_value
 from ..common.refusals import Refusal
 from ..config.inventory.alerts import RULE_NAMES
@@ -18,16 +18,12 @@ from ..config.yaml.schema import did_you_mean
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
-from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
 from ..hosts.commands.maintenance import parse_duration_option
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ..console.logs import LogView
-    from ..ssh.fleet import Fleet
-    from ..ssh.journal import JournalQuery, JournalResult
     from .model import AlertState, Silence
 
 
@@ -170,109 +166,6 @@ def _require_alerts(cluster: Cluster) -> Cluster:
             "docs/guides/alerts.md",
         )
     return cluster
-
-
-@command(
-    json_lines=True,
-    help={
-        "service": "show only these services, such as web,api",
-        "unit": "show only these units, such as caddy,consul; quote glob patterns",
-        "since": "show lines since a duration ago (10m, 2h) or a local time ('2026-01-31 09:30')",
-        "until": "show lines up to this time, in the same format as --since",
-        "grep": "show only lines that match this regular expression; case-insensitive if all lower case",
-        "priority": "minimum priority: err, warning, notice, info, debug",
-        "lines": "number of lines (default: 100, or all with --since)",
-        "follow": "stream new lines until Ctrl-C",
-        "json": "print one JSON object per line: at, host, unit, message, priority",
-    },
-)
-def logs(
-    c: Context,
-    service: str = "",
-    unit: str = "",
-    hosts: str = "all",
-    since: str = "",
-    until: str = "",
-    grep: str = "",
-    priority: str = "",
-    lines: int = -1,
-    follow: bool = False,
-    json: bool = False,
-    inventory_: str = "",
-    debug: bool = False,
-) -> None:
-    """Show the logs of services, units and load balancers from all hosts, merged by time."""
-    from ..console.logs import LogView
-    from ..ssh.fleet import Fleet
-    from ..ssh.journal import read_journals
-
-    query = _build_log_query(_select_units(service, unit), lines, since, until, grep, priority)
-    if follow and until:
-        raise InputError(["--until: cannot be combined with --follow"], "omit --follow or --until")
-    cluster = load_inventory(inventory_)
-    selected = select_hosts(cluster, hosts)
-    view = LogView(max(len(host.name) for host in selected), json, follow)
-    with Fleet(cluster, selected) as fleet:
-        started = time.monotonic()
-        result = read_journals(fleet, query)
-        for line in result.lines:
-            view.show(line)
-        print_errors(*result.errors)
-        if follow:
-            _follow_logs(fleet, query, result, started, view)
-        if result.errors:  # some lines may be missing
-            raise Exit(code=1)
-        if not result.lines:
-            raise _no_logs_error(fleet, service, unit)
-
-
-def _select_units(service: str, unit: str) -> list[str]:
-    """Return the unit names or globs to read; all of the cluster's units by default. Raises InputError."""
-    from ..ssh.journal import service_units
-
-    services, units = parse_comma_list("--service", service), parse_comma_list("--unit", unit)
-    for name in services:
-        if not name.replace("-", "").isalnum():
-            raise InputError([f"--service {quote_value(name)}: is not a valid service name"], "inv service.list")
-    expanded = [unit_name for name in services for unit_name in service_units(name)]
-    return [*expanded, *units] or ["nexus-*", "consul.service", "caddy.service"]
-
-
-def _build_log_query(units: list[str], lines: int, since: str, until: str, grep: str, priority: str) -> JournalQuery:
-    """Build a journal query from the command's options. Raises InputError if one is invalid."""
-    from ..console.logs import PRIORITIES
-    from ..ssh.journal import JournalQuery, parse_time_option
-
-    if priority and priority not in PRIORITIES:
-        raise InputError(
-            [f"--priority {quote_value(priority)}: must be one of {', '.join(PRIORITIES)}"], "--priority warning"
-        )
-    limit = lines if lines >= 0 else None if since else 100
-    return JournalQuery(units, limit, parse_time_option(since), grep, True, parse_time_option(until, "--until"), priority)
-
-
-def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
-    """Print new lines until Ctrl-C. Exit with code 1 if every host rejects the query."""
-    from ..ssh.journal import HostReconnected, JournalLine, follow_journals_in_order
-
-    for event in follow_journals_in_order(fleet, query, result, started):
-        if isinstance(event, JournalLine):
-            view.show(event)
-        elif isinstance(event, HostReconnected):
-            print_message(f"{event.host}: reconnected, following its logs again")
-        else:
-            print_errors(event)
-    raise Exit(code=1)
-
-
-def _no_logs_error(fleet: Fleet, service: str, unit: str) -> Exception:
-    """Return the error for an empty result. For a misspelled unit, `find_unit` raises one that suggests similar names."""
-    from ..ssh.queries import find_unit
-
-    if unit and not service and not any(character in unit for character in "*?[,"):
-        find_unit(fleet, unit)
-    hint = "inv service.list shows the running services" if service else "widen the search: --since 2d, or fewer filters"
-    return HostError(service or unit or "all units", "no matching log lines on any host", hint)
 
 
 @command(help={"prometheus": "write a Prometheus scrape job, token and CA certificate to this directory instead"})

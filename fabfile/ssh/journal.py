@@ -1,7 +1,7 @@
 """Read and follow the systemd journals of many hosts in time order.
 
-`read_journals` merges the existing lines of all hosts. `follow_journals` then streams new lines as they arrive.
-`follow_journals_in_order` also sorts them by time, and resumes after a host reconnects.
+`read_journals` merges the existing lines of all hosts. `follow_journals_in_order` then streams new lines, sorted by
+time, and resumes after a host reconnects.
 """
 
 from __future__ import annotations
@@ -24,14 +24,13 @@ from typing import Any, Generic, TypeVar
 from nexus_agents.protocol import keys
 
 from ..common.errors import HostError, InputError, parsing_host_data
-from .execute import INTERACTIVE_LIMITS, CommandLimits, CommandResult
+from .execute import CommandLimits, CommandResult
 from .fleet import for_each_host
 from .remote import Remote
 
 T = TypeVar("T")
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_OVERLAP_SECONDS = 60  # following starts this far back, so that no line is missed after the initial read
 _MAX_QUEUED_LINES = 1000  # a full queue applies backpressure to the hosts
 _OUTPUT_FIELDS = "MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT"  # in addition to the fields that journalctl always prints
 INFO_PRIORITY = 6  # the syslog priority assumed for a line that has none
@@ -66,7 +65,7 @@ class JournalQuery:
 
     def argv(self, *options: str) -> list[str]:
         output_format = (
-            ["--output=json", f"--output-fields={_OUTPUT_FIELDS}"]
+            ["--output=json", "--all", f"--output-fields={_OUTPUT_FIELDS}"]  # without --all, a message over 4 KiB is null
             if self.as_json
             else ["--output=short-iso-precise", "--no-hostname"]
         )
@@ -172,43 +171,6 @@ def read_journals(fleet: Iterable[Remote], query: JournalQuery) -> JournalResult
     return JournalResult(merged, errors, newest, {host: lines[-1].cursor for host, lines in by_host.items() if lines})
 
 
-def follow_journals(
-    fleet: Iterable[Remote], query: JournalQuery, initial: JournalResult
-) -> Iterator[JournalLine | HostError]:
-    """Yield new lines as they arrive, and an error for each host that is lost. Ends when all hosts are lost.
-
-    Args:
-        initial: The result of `read_journals` to continue from.
-    """
-    start_options = ["--lines=0"] if query.lines == 0 else ["--no-tail", f"--since=-{_OVERLAP_SECONDS}s"]
-    argv, failed = query.argv("--follow", *start_options), {error.host for error in initial.errors}
-    remotes = [remote for remote in fleet if remote.host.name not in failed]
-    events: Queue[JournalLine | HostError | None] = Queue(_MAX_QUEUED_LINES)
-
-    def follow_host(remote: Remote) -> None:
-        parser, newest = JournalParser(remote.host.name, query), initial.newest.get(remote.host.name, 0.0)
-
-        def on_line(text: str) -> None:
-            line = parser.parse_line(text)
-            if line.at > newest:
-                events.put(line)
-
-        result = remote.run(argv, on_line=on_line, limit=INTERACTIVE_LIMITS)
-        if result.connection_lost:
-            raise HostError(remote.host.name, "the connection was lost", "inv status")
-        raise journalctl_error(remote, result.stderr)
-
-    def follow_all() -> None:
-        try:  # no concurrency limit, because these commands never finish
-            for_each_host(remotes, follow_host, lambda _, error: events.put(error), limit=len(remotes))
-        finally:
-            events.put(None)
-
-    Thread(target=follow_all, daemon=True).start()
-    while (item := events.get()) is not None:
-        yield item
-
-
 def is_no_data_error(stderr: str) -> bool:
     """Return whether journalctl failed because no unit that matches the pattern has logged anything yet."""
     return "No data available" in stderr
@@ -217,11 +179,7 @@ def is_no_data_error(stderr: str) -> bool:
 def journalctl_error(remote: Remote, stderr: str) -> HostError:
     """Build the error for a failed journalctl command from its stderr."""
     last_line = (stderr.strip() or "exited unexpectedly").splitlines()[-1]
-    hint = (
-        "--grep is a regular expression: use \\( to match ("
-        if last_line.startswith("Bad pattern")
-        else "inv --help host.logs"
-    )
+    hint = "--grep is a regular expression: use \\( to match (" if last_line.startswith("Bad pattern") else "inv logs --help"
     return HostError(remote.host.name, f"journalctl: {last_line}", hint)
 
 

@@ -1,11 +1,11 @@
-"""The host.exec, host.shell, host.logs and host.restart commands."""
+"""The host.exec, host.shell and host.restart commands."""
 
 from __future__ import annotations
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ...common.errors import HostError, InputError
+from ...common.errors import InputError
 from ...common.formatting import format_seconds, pluralize
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts, trailing_command
@@ -84,46 +84,6 @@ def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug
         [remote] = fleet
         argv = attached_argv(terminal.arguments, user, trailing_command())
         run_attached(terminal, remote, argv, f"inv host.shell {remote.host.name}", preamble=ATTACH_PROGRAM)
-
-
-@command(
-    positional=["hosts"],
-    help={
-        "hosts": _HOSTS_HELP,
-        "unit": "show only this unit or pattern, such as consul or 'nexus-*' (default: the units managed by Nexus Ops)",
-        "follow": "stream new lines until Ctrl-C",
-        "lines": "number of lines (default: 100, or all with --since)",
-        "since": "show lines since a duration ago (10m, 2h) or a local time ('2026-01-31 09:30')",
-        "grep": "show only lines that match this regular expression; case-insensitive if all lower case",
-        "json": "print one JSON object per line: at, host, unit, message",
-    },
-)
-def logs(
-    c: Context,
-    hosts: str,
-    unit: str = "",
-    follow: bool = False,
-    lines: int = -1,
-    since: str = "",
-    grep: str = "",
-    json: bool = False,
-    inventory_: str = "",
-    debug: bool = False,
-) -> None:
-    """Show the hosts' journals in time order, prefixing each line with the host name."""
-    from ...console.logs import build_journal_query, print_journal
-    from ...facts.paths import MANAGED_UNITS
-    from ...ssh.fleet import Fleet
-    from ...ssh.queries import find_unit
-
-    query = build_journal_query([unit] if unit else MANAGED_UNITS, lines, since, grep, json)
-    cluster = load_inventory(inventory_)
-    with Fleet(cluster, select_hosts(cluster, hosts)) as fleet:
-        if print_journal(fleet, query, follow):
-            return
-        if unit and not any(char in unit for char in "*?["):
-            find_unit(fleet, unit)  # raises with a suggestion if the name is misspelled
-    raise HostError(hosts, "no matching log lines", "widen the search: --since 2d, another --unit, or no --grep")
 
 
 @command(

@@ -79,8 +79,8 @@ def test_logs_of_several_hosts_are_merged_by_time(services_lab: Lab) -> None:
     lines = [json.loads(line) for line in lab.inv_ok("host.logs", "managers", "--json", "--lines", "60").splitlines()]
     assert [line["at"] for line in lines] == sorted(line["at"] for line in lines)
     assert [line["unit"] for line in lines if line["unit"] != "consul" and not line["unit"].startswith("nexus-")] == []
-    host, _time, process, *_ = lab.inv_ok("host.logs", "m1", "--unit", "consul", "--lines", "1").split()
-    assert (host, process.endswith("]:")) == ("m1", True)
+    _date, _time, host, unit, *_ = lab.inv_ok("host.logs", "m1", "--unit", "consul", "--lines", "1").split()
+    assert (host, unit) == ("m1", "consul")
     misspelled = lab.inv("host.logs", "all", "--unit", "cadddy")
     assert (misspelled.returncode, "did you mean caddy?" in misspelled.stderr) == (1, True), misspelled.stderr
 

@@ -15,7 +15,7 @@ def test_commands_tell_instances_apart(services_lab: Lab) -> None:
         assert "crowd.2" in lab.inv_ok(
             "service.exec", "crowd", "--host", f"{second['host']}/2", "--", "printenv", "NEXUS_INSTANCE"
         )
-        assert "crowd.2[" in lab.inv_ok("service.logs", "crowd")
+        assert "  crowd.2  " in lab.inv_ok("service.logs", "crowd")
         before = running_instances(lab, "crowd")
         lab.inv_ok("service.restart", "crowd", "--yes")
         eventually(lambda: len(running_instances(lab, "crowd")) == 4)

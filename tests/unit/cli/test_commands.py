@@ -27,6 +27,7 @@ from fabfile.console.output import print_errors
 from fabfile.deploy import commands as deploy_commands
 from fabfile.facts.model import Facts, LockFact
 from fabfile.hosts.commands import membership
+from fabfile.monitoring.logs import service_logs
 from fabfile.services import commands as services_commands
 from fabfile.ssh.fleet import Fleet
 from tests.support.samples.cluster import bare_facts
@@ -68,7 +69,6 @@ def run_failing(task: Any, *args: object, **options: object) -> int:
         (services_commands.scale, ("web", "2")),
         (services_commands.stop, ("web",)),
         (services_commands.restart, ("web",)),
-        (services_commands.logs, ("web",)),
         (membership.add_worker, ("192.0.2.2",)),
         (secrets.rotate, ("gossip",)),
     ],
@@ -358,7 +358,7 @@ def test_arguments_reach_the_command_with_their_declared_types() -> None:
 
 def test_service_logs_fails_without_workers(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (directory / "hosts.yml").write_text(HOSTS.replace(", worker", ""))
-    assert run_failing(services_commands.logs, "web") == 1
+    assert run_failing(service_logs, "web") == 1
     assert "error: hosts.yml: no host has the role worker, so no services are running" in capsys.readouterr().err
 
 

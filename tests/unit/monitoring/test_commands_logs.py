@@ -68,6 +68,17 @@ def test_logs_of_all_hosts_are_merged_by_time_and_escaped(workdir: Path) -> None
     ]
 
 
+@pytest.mark.parametrize(
+    ("alias", "full"),
+    [("service.logs web", "logs --service web --hosts workers"), ("host.logs w1 --json", "logs --hosts w1 --json")],
+)
+def test_alias_has_the_same_query_and_output_as_logs(workdir: Path, alias: str, full: str) -> None:
+    first, second = (inv(workdir, *line.split(), "--since", "5m", "--grep", "x", "--lines", "7") for line in (alias, full))
+    assert (first.returncode, first.stdout) == (0, second.stdout)
+    *_, first_call, second_call = (workdir / "w1/calls").read_text().splitlines()
+    assert first_call == second_call
+
+
 def test_filters_are_passed_to_journalctl(workdir: Path) -> None:
     result = inv(
         workdir, "logs", "--service", "web", "--hosts", "workers", "--priority", "warning", "--until", "5m", "--json"

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError, InputError
+from fabfile.common.errors import InputError
 from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.journal import JournalLine, JournalQuery, follow_journals, parse_time_option, read_journals, service_units
+from fabfile.ssh.journal import JournalLine, JournalQuery, parse_time_option, read_journals, service_units
 
 
 def fake_remote(name: str, *lines: str, code: int = 0, err: str = "") -> Any:
@@ -60,23 +59,6 @@ def test_lines_of_all_hosts_are_sorted_by_time(zone: str) -> None:
     assert ([line.text.split()[-1] for line in journals.lines], journals.errors) == (["b", "c", "c"], [])
     assert len(read_journals(hosts, JournalQuery(["web"], None)).lines) == 4
     assert read_journals(hosts, JournalQuery(["web"], 0)).lines == []
-
-
-def test_follow_resumes_where_reading_ended() -> None:
-    """No line is lost or repeated. A lost connection is reported."""
-    lines = [f"{timestamp(second)} {second}" for second in range(1, 5)]
-    journals = read_journals([fake_remote("w1", *lines[:2])], JournalQuery(["web"], 1))
-
-    def run(_argv: list[str], on_line: Callable[[str], None], **_: object) -> CommandResult:
-        for line in lines:
-            on_line(line)
-        return CommandResult(-1, b"", "", connection_lost=True)
-
-    host: Any = SimpleNamespace(host=SimpleNamespace(name="w1"), run=run)
-    *events, error = follow_journals([host], JournalQuery(["web"], 1), journals)
-    assert [line.text[-1] for line in events if isinstance(line, JournalLine)] == ["3", "4"]
-    assert isinstance(error, HostError)
-    assert error.message == "w1: the connection was lost"
 
 
 def test_json_mode_returns_fields_and_decodes_binary_messages() -> None:

@@ -1,0 +1,229 @@
+"""The `logs` command, and its aliases `service.logs` and `host.logs`."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+
+from invoke.context import Context
+from invoke.exceptions import Exit
+from rich.text import Text
+
+from ..common.errors import HostError, InputError
+from ..common.formatting import format_local_time, quote_value
+from ..console.command import command
+from ..console.inputs import load_inventory, select_hosts
+from ..console.options import parse_comma_list
+from ..console.output import print_errors, print_message
+from ..console.terminal import create_console
+from ..ssh.fleet import Fleet
+from ..ssh.journal import (
+    HostReconnected,
+    JournalLine,
+    JournalQuery,
+    JournalResult,
+    follow_journals_in_order,
+    parse_time_option,
+    read_journals,
+    service_units,
+)
+from ..ssh.queries import find_unit
+
+# Syslog severity names, indexed by number: https://www.rfc-editor.org/rfc/rfc5424#section-6.2.1
+PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
+_ERROR_PRIORITY, _WARNING_PRIORITY = 3, 4
+_SERVICE_UNIT_PREFIX = "nexus-svc-"  # stripped, so that a service's unit is shown as the service name
+_HELP = {
+    "service": "show only these services, such as web,api",
+    "unit": "show only these units, such as caddy,consul; quote glob patterns",
+    "since": "show lines since a duration ago (10m, 2h) or a local time ('2026-01-31 09:30')",
+    "until": "show lines up to this time, in the same format as --since",
+    "grep": "show only lines that match this regular expression; case-insensitive if all lower case",
+    "priority": "minimum priority: err, warning, notice, info, debug",
+    "lines": "number of lines (default: 100, or all with --since)",
+    "follow": "stream new lines until Ctrl-C",
+    "json": "print one JSON object per line: at, host, unit, message, priority",
+}
+
+
+@command(json_lines=True, help=_HELP)
+def logs(
+    c: Context,
+    service: str = "",
+    unit: str = "",
+    hosts: str = "all",
+    since: str = "",
+    until: str = "",
+    grep: str = "",
+    priority: str = "",
+    lines: int = -1,
+    follow: bool = False,
+    json: bool = False,
+    inventory_: str = "",
+    debug: bool = False,
+) -> None:
+    """Show the logs of services, units and load balancers from all hosts, merged by time."""
+    _show_logs(
+        inventory_,
+        hosts,
+        service=service,
+        unit=unit,
+        until=until,
+        priority=priority,
+        since=since,
+        grep=grep,
+        lines=lines,
+        follow=follow,
+        as_json=json,
+    )
+
+
+@command(name="logs", json_lines=True, positional=["name"], help={**_HELP, "name": "service name"})
+def service_logs(
+    c: Context,
+    name: str,
+    follow: bool = False,
+    lines: int = -1,
+    since: str = "",
+    grep: str = "",
+    json: bool = False,
+    inventory_: str = "",
+    debug: bool = False,
+) -> None:
+    """Show a service's logs from all instances. Short for `logs --service NAME --hosts workers`."""
+    _show_logs(inventory_, "workers", service=name, since=since, grep=grep, lines=lines, follow=follow, as_json=json)
+
+
+@command(
+    name="logs",
+    json_lines=True,
+    positional=["hosts"],
+    help={**_HELP, "hosts": "comma-separated: all, roles, names, globs, or !name to exclude"},
+)
+def host_logs(
+    c: Context,
+    hosts: str,
+    unit: str = "",
+    follow: bool = False,
+    lines: int = -1,
+    since: str = "",
+    grep: str = "",
+    json: bool = False,
+    inventory_: str = "",
+    debug: bool = False,
+) -> None:
+    """Show the hosts' journals, merged by time. Short for `logs --hosts HOSTS`."""
+    _show_logs(inventory_, hosts, unit=unit, since=since, grep=grep, lines=lines, follow=follow, as_json=json)
+
+
+def _show_logs(
+    inventory: str,
+    hosts: str,
+    *,
+    since: str,
+    grep: str,
+    lines: int,
+    follow: bool,
+    as_json: bool,
+    service: str = "",
+    unit: str = "",
+    until: str = "",
+    priority: str = "",
+) -> None:
+    """Print the lines that the options of `logs` select. Exit with code 1 if there are none, or a host is unreadable."""
+    query = _build_log_query(_select_units(service, unit), lines, since, until, grep, priority)
+    if follow and until:
+        raise InputError(["--until: cannot be combined with --follow"], "omit --follow or --until")
+    cluster = load_inventory(inventory)
+    if service and hosts == "workers" and not cluster.hosts_with_role("worker"):
+        raise InputError(
+            [f"{cluster.source.name}: no host has the role worker, so no services are running"],
+            "give a host that role, or run inv add-worker ADDRESS",
+        )
+    selected = select_hosts(cluster, hosts)
+    view = LogView(max(len(host.name) for host in selected), as_json, follow)
+    with Fleet(cluster, selected) as fleet:
+        started = time.monotonic()
+        result = read_journals(fleet, query)
+        for line in result.lines:
+            view.show(line)
+        print_errors(*result.errors)
+        if follow:
+            _follow_logs(fleet, query, result, started, view)
+        if result.errors:  # some lines may be missing
+            raise Exit(code=1)
+        if not result.lines:
+            raise _no_logs_error(fleet, service, unit)
+
+
+def _select_units(service: str, unit: str) -> list[str]:
+    """Return the unit names or globs to read; all of the cluster's units by default. Raises InputError."""
+    services, units = parse_comma_list("--service", service), parse_comma_list("--unit", unit)
+    for name in services:
+        if not name.replace("-", "").isalnum():
+            raise InputError([f"--service {quote_value(name)}: is not a valid service name"], "inv service.list")
+    expanded = [unit_name for name in services for unit_name in service_units(name)]
+    return [*expanded, *units] or ["nexus-*", "consul.service", "caddy.service"]
+
+
+def _build_log_query(units: list[str], lines: int, since: str, until: str, grep: str, priority: str) -> JournalQuery:
+    """Build a journal query from the command's options. Raises InputError if one is invalid."""
+    if priority and priority not in PRIORITIES:
+        raise InputError(
+            [f"--priority {quote_value(priority)}: must be one of {', '.join(PRIORITIES)}"], "--priority warning"
+        )
+    limit = lines if lines >= 0 else None if since else 100
+    return JournalQuery(units, limit, parse_time_option(since), grep, True, parse_time_option(until, "--until"), priority)
+
+
+def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
+    """Print new lines until Ctrl-C. Exit with code 1 if every host rejects the query."""
+    for event in follow_journals_in_order(fleet, query, result, started):
+        if isinstance(event, JournalLine):
+            view.show(event)
+        elif isinstance(event, HostReconnected):
+            print_message(f"{event.host}: reconnected, following its logs again")
+        else:
+            print_errors(event)
+    raise Exit(code=1)
+
+
+def _no_logs_error(fleet: Fleet, service: str, unit: str) -> Exception:
+    """Return the error for an empty result. For a misspelled unit, `find_unit` raises one that suggests similar names."""
+    if unit and not service and not any(character in unit for character in "*?[,"):
+        find_unit(fleet, unit)
+    hint = "inv service.list shows the running services" if service else "widen the search: --since 2d, or fewer filters"
+    return HostError(service or unit or "all units", "no matching log lines on any host", hint)
+
+
+class LogView:
+    """A printer of journal lines with their time, host and unit. On a terminal, errors are red and warnings yellow.
+
+    Args:
+        width: The length of the longest host name.
+        flush: Flush after each line, for following a log.
+    """
+
+    def __init__(self, width: int, as_json: bool, flush: bool) -> None:
+        self._width, self._as_json, self._flush = width, as_json, flush
+        self._unit_width = 0
+        self._terminal = create_console() if sys.stdout.isatty() and not as_json else None
+
+    def show(self, line: JournalLine) -> None:
+        if self._as_json:
+            print(json.dumps({**line.fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
+            return
+        unit = line.fields["unit"].removeprefix(_SERVICE_UNIT_PREFIX)
+        self._unit_width = max(self._unit_width, len(unit))
+        timestamp = format_local_time(line.at, "%Y-%m-%d %H:%M:%S.%f")[:23]
+        prefix = f"{timestamp}  {line.host:<{self._width}}  {unit:<{self._unit_width}}  "
+        for text in line.fields["message"].rstrip("\n").split("\n"):
+            self._print(prefix, text, line.priority)
+
+    def _print(self, prefix: str, text: str, priority: int) -> None:
+        if self._terminal is None:
+            print(prefix + text, flush=self._flush)
+            return
+        style = "red" if priority <= _ERROR_PRIORITY else "yellow" if priority == _WARNING_PRIORITY else ""
+        self._terminal.print(Text.assemble((prefix, "dim"), (text, style)), soft_wrap=True)
