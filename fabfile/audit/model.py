@@ -22,26 +22,26 @@ class AuditRecord:
     Attributes:
         id: The record's key in Consul. IDs sort chronologically.
         at: The start time in Unix seconds, by the operator's clock.
-        who: The operator, such as `ann@laptop`, or the user who triggered a CI job.
+        operator: The operator, such as `ann@laptop`, or the user who triggered a CI job.
         command: The command line, with secrets redacted.
-        what: The prompt that the operator confirmed.
+        prompt: The prompt that the operator confirmed.
         via: The URL of the CI job.
         commit: The Git commit of the directory that contains hosts.yml, with a `+` if it has uncommitted changes.
         ended: The end time in Unix seconds. None while the command runs, and permanently if it was killed.
         outcome: `done`, `failed` or `interrupted`.
-        why: The error message, if the command failed.
+        error: The error message, if the command failed.
     """
 
     id: str
     at: float
-    who: str
+    operator: str
     command: str
-    what: str = ""
+    prompt: str = ""
     via: str = ""
     commit: str = ""
     ended: float | None = None
     outcome: str = ""
-    why: str = ""
+    error: str = ""
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that are set, with long text truncated."""
@@ -54,7 +54,7 @@ class AuditRecord:
 
     def mentions_host(self, host: str) -> bool:
         """Return whether the host's name appears in the command line, the prompt or the error."""
-        return re.search(rf"(?<![\w.-]){re.escape(host)}(?![\w-])", f"{self.command} {self.what} {self.why}") is not None
+        return re.search(rf"(?<![\w.-]){re.escape(host)}(?![\w-])", f"{self.command} {self.prompt} {self.error}") is not None
 
 
 def parse_record(value: str | bytes | Mapping[str, Any]) -> AuditRecord | None:
@@ -84,8 +84,8 @@ def format_record(record: AuditRecord) -> tuple[str, ...]:
         status = "unfinished (still running, or killed)"
     else:
         status = f"{record.outcome} in {format_exact_seconds(round(max(0.0, record.ended - record.at), 1))}"
-    details = (f"    {text}" for text in (record.what, record.via, record.why) if text)
-    return (f"{format_local_time(record.at)}  {record.who}{commit}  {record.command}: {status}", *details)
+    details = (f"    {text}" for text in (record.prompt, record.via, record.error) if text)
+    return (f"{format_local_time(record.at)}  {record.operator}{commit}  {record.command}: {status}", *details)
 
 
 def keys_to_prune(keys: Collection[str]) -> list[str]:
@@ -94,7 +94,7 @@ def keys_to_prune(keys: Collection[str]) -> list[str]:
 
 
 def identify_operator(env: Mapping[str, str], user: str, machine: str) -> tuple[str, str]:
-    """Return a record's `who` and `via`: the operator or the CI job's user, and the CI job's URL if there is one."""
+    """Return a record's `operator` and `via`: the operator or the CI job's user, and the CI job's URL if there is one."""
     if env.get("GITHUB_ACTIONS") and env.get("GITHUB_ACTOR"):
         run_url = "{GITHUB_SERVER_URL}/{GITHUB_REPOSITORY}/actions/runs/{GITHUB_RUN_ID}"
         return f"{env['GITHUB_ACTOR']}@github", _substitute_env(run_url, env)

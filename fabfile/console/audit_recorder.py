@@ -59,7 +59,7 @@ class AuditRecorder:
     def end(self, outcome: str, reason: str) -> None:
         if self._record is None or self._cluster is None:
             return
-        self._save(replace(self._record, ended=time.time(), outcome=outcome, why=reason), self._cluster, _END_TIMEOUT)
+        self._save(replace(self._record, ended=time.time(), outcome=outcome, error=reason), self._cluster, _END_TIMEOUT)
         if self._pending_reason and self._adopted:
             print_message(f"note: not in the audit log yet ({self._pending_reason}); the next change will upload the record")
         for remote in self._adopted.values():
@@ -135,7 +135,10 @@ class AuditRecorder:
         redactor = Redactor(collect_secret_values(Vault(cluster.state).load(), {}))
         args = map(redactor.redact_text, sys.argv[1:])  # before quoting, which could change how a secret is spelled
         return replace(
-            record, commit=self._commit, command=redactor.redact_text(shlex.join(args)), why=redactor.redact_text(record.why)
+            record,
+            commit=self._commit,
+            command=redactor.redact_text(shlex.join(args)),
+            error=redactor.redact_text(record.error),
         )
 
     def _open_connections(self) -> list[Remote]:

@@ -89,9 +89,8 @@ def check_cluster(plan: saved.SavedPlan, cluster: Cluster) -> None:
 def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: DeployPlan) -> None:
     """Raise RefusedError, listing every difference, unless the current plan equals the saved plan or its remaining steps."""
     if lines := saved.changes_since(saved_plan, outline_plan(current_plan), current_plan.secrets):
-        headline = (
-            f"{file}, saved by {saved_plan.who} at {format_local_time(saved_plan.at)}, is out of date; nothing was changed"
-        )
+        saved_at = format_local_time(saved_plan.at)
+        headline = f"{file}, saved by {saved_plan.operator} at {saved_at}, is out of date; nothing was changed"
         built = _locally_built_services(current_plan)
         push_hint = (
             f". {built}: each machine builds a different image; to deploy from another machine, push it to a registry"

@@ -43,7 +43,7 @@ def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: 
     if json:
         print_json([item.json() for item in items])
     elif items:
-        rows = [[item.kind, ", ".join(item.hosts) or "all", item.text, item.way] for item in items]
+        rows = [[item.kind, ", ".join(item.hosts) or "all", item.text, item.hint] for item in items]
         print_table(["component", "hosts", "status", "how to update"], rows)
     else:
         print_message("Everything is up to date.")
@@ -90,9 +90,10 @@ def doctor(
             write_bundle(fleet, diagnostics, diagnosis, target)
         if json:
             findings = [
-                {**f.json(), "mend": [substitute_program_name(step) for step in f.fix_steps]} for f in diagnosis.findings
+                {**f.json(), "fix_steps": [substitute_program_name(step) for step in f.fix_steps]}
+                for f in diagnosis.findings
             ]
-            print_json({**diagnosis.json(), "findings": findings, **({"mended": fixed} if fix else {})})
+            print_json({**diagnosis.json(), "findings": findings, **({"fixed": fixed} if fix else {})})
         else:
             show_diagnosis(diagnosis)
             if fix and not fixed:

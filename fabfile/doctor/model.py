@@ -229,11 +229,11 @@ class Finding:
         """Return the stable `--json` representation."""
         return {
             "check": self.check,
-            "harm": self.severity.label,
+            "severity": self.severity.label,
             "hosts": list(self.hosts),
             "text": self.text,
             "since": self.since,
-            "mend": list(self.fix_steps),
+            "fix_steps": list(self.fix_steps),
             "fixable": self.auto_fix is not None,
         }
 
@@ -305,8 +305,8 @@ class Diagnosis:
         worst = self.findings[0].severity.label if self.findings else None
         return {
             "cluster": self.cluster,
-            "well": not self.problems,
-            "worst": worst,
+            "healthy": not self.problems,
+            "severity": worst,
             "headline": self.headline(),
             "findings": [finding.json() for finding in self.findings],
             "links": [_link_json(link) for link in self.links],

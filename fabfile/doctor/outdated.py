@@ -24,14 +24,14 @@ class OutdatedItem:
         kind: `consul`, `caddy`, `agents`, `packages`, `reboot` or `unknown`.
         hosts: The affected hosts, or empty for all.
         text: What is outdated.
-        way: The command or documentation section for updating it. May be empty.
+        hint: The command or documentation section for updating it. May be empty.
         security: Whether security updates are included.
     """
 
     kind: str
     hosts: tuple[str, ...]
     text: str
-    way: str = ""
+    hint: str = ""
     security: bool = False
 
     def json(self) -> dict[str, Any]:

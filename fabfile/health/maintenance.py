@@ -76,14 +76,14 @@ class DrainedHost:
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
-        remaining = [{"name": s.name, "why": s.reason, "stuck": s.stuck} for s in self.remaining]
+        remaining = [{"name": s.name, "reason": s.reason, "stuck": s.stuck} for s in self.remaining]
         return {
             "host": self.host,
-            "why": self.reason,
-            "by": self.requested_by,
+            "reason": self.reason,
+            "requested_by": self.requested_by,
             "since": self.since,
             "empty": self.is_empty,
-            "left": remaining,
+            "remaining": remaining,
         }
 
 

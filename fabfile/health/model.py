@@ -176,7 +176,7 @@ class ClusterHealth:
                     "reachable": h.reachable,
                     "consul": h.consul,
                     "units": dict(h.units),
-                    "deaf": dict(h.agent_errors),
+                    "agent_errors": dict(h.agent_errors),
                     **({"check": reports[h.host.name].json()} if h.host.name in reports else {}),
                     **({"error": f"{h.host.name}: {h.error}"} if h.error else {}),
                     **({"drift": list(h.drift)} if h.drift else {}),
@@ -189,7 +189,7 @@ class ClusterHealth:
             "paused": dict(consul.services_health.paused),
             "drills_held": consul.services_health.drill_hold or None,
             "services": [service.json() for service in consul.services_health.services],
-            "others": [
+            "unmanaged_services": [
                 {"name": name, "passing": passing, "instances": instances}
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
             ],

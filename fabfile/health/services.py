@@ -139,18 +139,18 @@ class JobHealth:
         return {
             "schedule": self.schedule,
             "time_zone": self.time_zone,
-            "next": self.next_due,
-            "why": self.error or None,
+            "next_due": self.next_due,
+            "schedule_error": self.error or None,
             "running": None if self.running_on is None else running,
-            "last": [
+            "history": [
                 {
                     "due": run.due,
                     "result": str(run.result),
                     "host": run.host,
-                    "began": run.started_at,
-                    "seconds": run.duration,
-                    "code": run.exit_code,
-                    "why": run.reason or None,
+                    "started_at": run.started_at,
+                    "duration": run.duration,
+                    "exit_code": run.exit_code,
+                    "reason": run.reason or None,
                 }
                 for run in self.recent_runs
             ],
@@ -193,13 +193,13 @@ class RecentRestarts:
     """An instance's restarts in the last 15 minutes.
 
     Attributes:
-        loop: Whether they amount to a crash loop, even if the health check passes now.
+        crash_loop: Whether they amount to a crash loop, even if the health check passes now.
         unplanned: How many were automatic restarts of a process that had been ready, excluding those caused by drills.
     """
 
     count: int
     causes: str
-    loop: bool
+    crash_loop: bool
     unplanned: int = 0
 
     @property
@@ -251,7 +251,7 @@ class InstanceHealth:
     @property
     def stuck(self) -> bool:
         """Whether it needs an operator. Waiting for its network or for a volume handover does not count."""
-        if self.restarts and self.restarts.loop and not self.current:
+        if self.restarts and self.restarts.crash_loop and not self.current:
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
         return blocked and self.wait_reason not in (
@@ -386,7 +386,7 @@ class ServiceHealth:
 
     def restart_notes(self) -> list[InstanceNote]:
         """Return the recent restarts of the instances whose note does not already include them."""
-        return _merge_by_host((i, i.restarts.text) for i in self.instances if i.restarts and not i.restarts.loop)
+        return _merge_by_host((i, i.restarts.text) for i in self.instances if i.restarts and not i.restarts.crash_loop)
 
     def restart_lines(self) -> list[str]:
         """Return `restart_notes` as lines of text."""
@@ -414,7 +414,7 @@ class ServiceHealth:
         return {
             "name": self.name,
             "address": self.address,
-            "wanted": "all" if self.desired is None else self.desired,
+            "desired": "all" if self.desired is None else self.desired,
             "passing": self.passing,
             "hosts": [i.host for i in self.instances if i.passing],
             "instances": [
@@ -425,8 +425,8 @@ class ServiceHealth:
                 | ({"host_down": True} if i.host_down else {})
                 for i in self.instances
             ],
-            "kept_off": [{"host": host, "why": reason} for host, reason in self.backoff_hosts],
-            "waits": self.waiting_reason or self.postponed_reason or None,
+            "placement_failures": [{"host": host, "reason": reason} for host, reason in self.backoff_hosts],
+            "waiting_reason": self.waiting_reason or self.postponed_reason or None,
             **({"shortage": to_data(self.shortage)} if self.shortage else {}),
             **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
@@ -664,7 +664,7 @@ def _with_report(
     if instance.host_down or is_stale:  # the last report stays in the KV store, but no longer describes the present
         return replace(instance, note="" if instance.host_down else _STALE_NOTE)
     wait_reason = legacy.wait_reason(report)
-    loop = restarts is not None and restarts.loop
+    loop = restarts is not None and restarts.crash_loop
     if restarts and loop:
         note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
         state = InstanceState.CRASH_LOOP if state in (InstanceState.RUNNING, InstanceState.STARTING) else state

@@ -91,7 +91,7 @@ def destroy_plan_json(host: Host, plan: DestroyPlan) -> dict[str, Any]:
         "data": dict(footprint.data),
         "volumes": dict(footprint.volumes),
         "backups": dict(footprint.backups),
-        "put_back": list(footprint.restored_files),
+        "restored_files": list(footprint.restored_files),
         "docker": footprint.installed_docker,
     }
 
@@ -104,7 +104,7 @@ def destroy_result_json(
     if host.name in errors:
         return {**record, "state": "failed", "error": errors[host.name].message}
     if host.name in cleaned:
-        return {**record, "state": "clean", "left": list(cleaned[host.name].leftovers)}
+        return {**record, "state": "clean", "leftovers": list(cleaned[host.name].leftovers)}
     return record
 
 

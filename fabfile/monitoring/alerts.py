@@ -84,7 +84,7 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
     """
     servers, cluster = manager_remotes(fleet), fleet.cluster
     before = read_alert_state(fleet)
-    first_sender = host or before.by or cluster.hosts_with_role("manager")[0].name
+    first_sender = host or before.evaluator or cluster.hosts_with_role("manager")[0].name
     channels = cluster.alerts.channels if cluster.alerts else ()
     message = build_test_notification(
         cluster.name, channels, first_sender, host, operator_name(), round(fetch_manager_time(servers), 1)
@@ -100,7 +100,7 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
                 failed[name] = reason
         waited = time.monotonic() - started
         senders = {host} if host else {h.name for h in cluster.hosts}
-        if sent and (not sent.left or senders <= sent.failed.keys() or waited > _DELIVERY_TIMEOUT):
+        if sent and (not sent.pending_channels or senders <= sent.failed.keys() or waited > _DELIVERY_TIMEOUT):
             return sent
         if waited > _PICKUP_TIMEOUT and not (sent and (sent.sent or sent.failed)):
             query_first_server(servers, lambda consul: [consul.request("DELETE", f"/v1/kv/{key}")])

@@ -42,7 +42,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         check_vault_present(fleet)
         state, suppressions = alerts.read_alert_state(fleet), alerts.read_suppressions(fleet)
     if json:
-        print_json({**state.json(), "resting": suppressions})
+        print_json({**state.json(), "suppressed": suppressions})
         return
     _show_alerts(state)
     for reason in suppressions.values():
@@ -52,7 +52,10 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 def _show_alerts(state: AlertState) -> None:
     if state.open:
         times = [
-            (format_local_time(incident.since), format_local_time(incident.told, "%H:%M:%S") if incident.told else "not yet")
+            (
+                format_local_time(incident.since),
+                format_local_time(incident.notified_at, "%H:%M:%S") if incident.notified_at else "not yet",
+            )
             for incident in state.open
         ]
         rows = [
@@ -60,27 +63,33 @@ def _show_alerts(state: AlertState) -> None:
             for incident, (since, notified) in zip(state.open, times, strict=True)
         ]
         print_table(["since", "rule", "problem", "notified"], rows)
-    elif not state.late:
+    elif not state.stale:
         print_message("no open alerts")
     if state.sent:
         rows = [
-            [format_local_time(notification.at), notification.title, _format_delivery(notification.sent, notification.left)]
+            [
+                format_local_time(notification.at),
+                notification.title,
+                _format_delivery(notification.sent, notification.pending_channels),
+            ]
             for notification in state.sent[:_MAX_NOTIFICATIONS_SHOWN]
         ]
         print_table(["sent", "message", "by"], rows)
     _show_silences(state.silences)
-    if not state.by:
+    if not state.evaluator:
         print_message("no alert agent has checked the cluster yet; inv deploy --hosts all installs the agents")
-    elif state.late:
+    elif state.stale:
         print_message(
-            f"alerts were last evaluated at {format_local_time(state.beat)}; new problems go unreported: inv status"
+            f"alerts were last evaluated at {format_local_time(state.updated_at)}; new problems go unreported: inv status"
         )
 
 
 def _show_silences(silences: Iterable[Silence]) -> None:
     for silence in silences:
-        reason = f": {silence.why}" if silence.why else ""
-        print_message(f"{silence.scope}: silenced until {format_local_time(silence.until)} by {silence.by}{reason}")
+        reason = f": {silence.reason}" if silence.reason else ""
+        print_message(
+            f"{silence.scope}: silenced until {format_local_time(silence.until)} by {silence.requested_by}{reason}"
+        )
 
 
 def _format_delivery(sent: object, pending: tuple[str, ...]) -> str:
@@ -102,13 +111,13 @@ def send_test(c: Context, host: str = "", inventory_: str = "", json: bool = Fal
         record_change_start("send a test notification on every alert channel")
         sent = alerts.send_test_notification(fleet, host, print_message)
     if json:
-        print_json({"sent": sent.sent, "left": sent.left, "failed": sent.failed})
+        print_json({"sent": sent.sent, "pending_channels": sent.pending_channels, "failed": sent.failed})
     else:
         for channel, name in sorted(sent.sent.items()):
             print(f"{channel}: sent by {name}")
-        for channel in sent.left:
+        for channel in sent.pending_channels:
             print(f"{channel}: not sent")
-    if sent.left:
+    if sent.pending_channels:
         raise Exit(code=1)
 
 

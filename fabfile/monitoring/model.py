@@ -23,14 +23,14 @@ class Incident:
 
     Attributes:
         since: When the problem started, in Unix seconds.
-        told: When the notification was sent, in Unix seconds, or None if it has not been sent yet.
+        notified_at: When the notification was sent, in Unix seconds, or None if it has not been sent yet.
     """
 
     rule: str
     host: str
     text: str
     since: float
-    told: float | None
+    notified_at: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Notification:
 
     Attributes:
         sent: The host that delivered it, by channel.
-        left: The channels on which delivery is still pending.
+        pending_channels: The channels on which delivery is still pending.
         failed: A one-line reason for each host that failed to send it.
     """
 
@@ -47,7 +47,7 @@ class Notification:
     at: float
     title: str
     sent: Mapping[str, str]
-    left: tuple[str, ...]
+    pending_channels: tuple[str, ...]
     failed: Mapping[str, str]
 
     def is_overdue(self, now: float, last_delivered_at: float) -> bool:
@@ -60,7 +60,7 @@ class Notification:
             last_delivered_at: `at` of the newest notification that was delivered.
         """
         is_relevant = now - self.at < ABANDONED_AFTER or self.at > last_delivered_at
-        return bool(self.left) and "-test-" not in self.id and now - self.at > OVERDUE_AFTER and is_relevant
+        return bool(self.pending_channels) and "-test-" not in self.id and now - self.at > OVERDUE_AFTER and is_relevant
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +69,8 @@ class Silence:
 
     name: str
     until: float
-    why: str
-    by: str
+    reason: str
+    requested_by: str
     rule: str
     host: str
 
@@ -87,17 +87,17 @@ class AlertState:
         open: The open incidents, oldest first.
         sent: The notifications, newest first.
         silences: The silences that have not expired.
-        by: The manager that evaluates the alert rules.
-        beat: The time of the last evaluation, in Unix seconds.
-        late: Whether that evaluation is stale by the managers' clock, in which case the incidents are stale too.
+        evaluator: The manager that evaluates the alert rules.
+        updated_at: The time of the last evaluation, in Unix seconds.
+        stale: Whether that evaluation is stale by the managers' clock, in which case the incidents are stale too.
     """
 
     open: tuple[Incident, ...]
     sent: tuple[Notification, ...]
     silences: tuple[Silence, ...]
-    by: str
-    beat: float
-    late: bool = False
+    evaluator: str
+    updated_at: float
+    stale: bool = False
 
     def json(self) -> dict[str, Any]:
         return asdict(self)

@@ -103,10 +103,10 @@ def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = Fa
                 {
                     "name": name,
                     "at": copies[0].modified_at,
-                    "why": copies[0].reason,
+                    "reason": copies[0].reason,
                     "bytes": copies[0].size,
                     "hosts": [copy.host for copy in copies if copy.host],
-                    "here": any(not (copy.host or copy.repository) for copy in copies),
+                    "local": any(not (copy.host or copy.repository) for copy in copies),
                     "repository": copies[0].repository,
                 }
                 for name, copies in rows.items()

@@ -113,7 +113,7 @@ def _audit_events(audit: Iterable[AuditRecord]) -> Iterator[HistoryEvent]:
         if record.command.startswith(_IGNORED_COMMANDS) or record.command.startswith(_DRILL_COMMAND_PREFIX):
             continue
         outcome = record.outcome or "unfinished"
-        text = f"{record.who}: {record.command}" + (f" ({outcome})" if outcome != "done" else "")
+        text = f"{record.operator}: {record.command}" + (f" ({outcome})" if outcome != "done" else "")
         yield HistoryEvent(record.at, "changes", text, outcome == "failed")
 
 

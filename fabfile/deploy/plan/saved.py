@@ -46,34 +46,34 @@ class SavedPlan:
     Attributes:
         product: The version of Nexus Ops that wrote it.
         hosts: The value of `--hosts`.
-        who: The author, as `user@machine`.
+        operator: The author, as `user@machine`.
         at: The creation time, in Unix seconds.
-        grounds: The digest of each input, by name.
+        inputs: The digest of each input, by name.
         steps: The digests of the steps and goals.
     """
 
     product: str
     cluster: str
     hosts: str
-    who: str
+    operator: str
     at: int
-    grounds: Mapping[str, str]
+    inputs: Mapping[str, str]
     steps: tuple[str, ...]
 
 
 def with_digests(header: SavedPlan, outline: PlanOutline, secrets: Secrets) -> SavedPlan:
     """Return `header` with the digests of the outline filled in."""
     steps = {_digest(secrets, *step) for step in (*outline.steps, *outline.goals)}
-    return replace(header, grounds=_input_digests(outline, secrets), steps=tuple(sorted(steps)))
+    return replace(header, inputs=_input_digests(outline, secrets), steps=tuple(sorted(steps)))
 
 
 def changes_since(saved: SavedPlan, current: PlanOutline, secrets: Secrets) -> tuple[str, ...]:
     """Describe each change since the plan was saved. Without changes, a deploy applies the plan or the rest of it."""
     inputs = _input_digests(current, secrets)
-    if saved.grounds.get(CLUSTER_SECRETS_INPUT) != inputs[CLUSTER_SECRETS_INPUT]:  # all digests depend on them
+    if saved.inputs.get(CLUSTER_SECRETS_INPUT) != inputs[CLUSTER_SECRETS_INPUT]:  # all digests depend on them
         return (f"{CLUSTER_SECRETS_INPUT} differ: they were rotated, or come from another state directory",)
-    names = (*inputs, *(name for name in saved.grounds if name not in inputs))
-    changed = [f"{name} has changed" for name in names if saved.grounds.get(name) != inputs.get(name)]
+    names = (*inputs, *(name for name in saved.inputs if name not in inputs))
+    changed = [f"{name} has changed" for name in names if saved.inputs.get(name) != inputs.get(name)]
     return (*changed, *(label for label, value in current.steps if _digest(secrets, label, value) not in saved.steps))
 
 
@@ -146,9 +146,9 @@ def parse_plan(content: bytes) -> SavedPlan:
     if data.get("nexus_plan") != PLAN_FORMAT:
         raise JsonError("is not a plan file" if "nexus_plan" not in data else "is a plan from another version of Nexus Ops")
     try:
-        texts = {name: _require_str(data[name]) for name in ("product", "cluster", "hosts", "who")}
-        inputs = {name: _require_str(value) for name, value in dict(data["grounds"]).items()}
-        return SavedPlan(**texts, at=int(data["at"]), grounds=inputs, steps=tuple(map(_require_str, data["steps"])))
+        texts = {name: _require_str(data[name]) for name in ("product", "cluster", "hosts", "operator")}
+        inputs = {name: _require_str(value) for name, value in dict(data["inputs"]).items()}
+        return SavedPlan(**texts, at=int(data["at"]), inputs=inputs, steps=tuple(map(_require_str, data["steps"])))
     except (KeyError, TypeError, ValueError):
         raise JsonError("is a corrupt plan file") from None
 

@@ -135,7 +135,7 @@ def _check_alert_delivery(diagnostics: Diagnostics) -> Iterator[Issue]:
     last_delivery = max((message.at for message in diagnostics.notifications if message.sent), default=0.0)
     for message in diagnostics.notifications:
         if message.is_overdue(diagnostics.now, last_delivery):
-            yield from (Issue((), {"channel": channel}, since=message.at) for channel in message.left)
+            yield from (Issue((), {"channel": channel}, since=message.at) for channel in message.pending_channels)
 
 
 CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (

@@ -92,7 +92,7 @@ def destroy(
     archive_path = _finish(inventory, whole=not remaining, missing=[*plan.unreachable, *failed])
     if json:
         states = [views.destroy_result_json(host, plan, cleaned, failed) for host in selected]
-        print_json({"cluster": inventory.name, "hosts": states, "state_kept": archive_path})
+        print_json({"cluster": inventory.name, "hosts": states, "state_archive": archive_path})
     if plan.unreachable or failed:
         raise Exit(code=1)
 

@@ -73,7 +73,7 @@ class RollingState:
             name: {"boot": b.boot_id, "failed": list(b.failed_units), "routes": b.had_routes, "drained": b.drained}
             for name, b in self.pending.items()
         }
-        return {"since": round(self.since), "by": self.started_by, "hosts": hosts, "done": list(self.done)}
+        return {"since": round(self.since), "started_by": self.started_by, "hosts": hosts, "done": list(self.done)}
 
 
 def parse_rolling_state(value: Mapping[str, Any]) -> RollingState:
@@ -86,7 +86,7 @@ def parse_rolling_state(value: Mapping[str, Any]) -> RollingState:
         str(name): HostBaseline(str(b["boot"]), tuple(map(str, b["failed"])), b["routes"] is True, b["drained"] is True)
         for name, b in value["hosts"].items()
     }
-    return RollingState(float(value["since"]), str(value["by"]), hosts, tuple(map(str, value["done"])))
+    return RollingState(float(value["since"]), str(value["started_by"]), hosts, tuple(map(str, value["done"])))
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,7 +76,7 @@ def test_static_files_are_served_and_other_paths_reach_the_program(static_lab: L
     assert static_lab.run("lb1", "stat -c '%a %U %G' /var/lib/nexus-static") == "750 root caddy\n"
     assert static_lab.inv("plan").returncode == 0
     listed = {s["name"]: s for s in json.loads(static_lab.inv("service.list", "--json").stdout)}
-    assert (listed["pages"]["static"], listed["pages"]["wanted"]) == (True, 0)
+    assert (listed["pages"]["static"], listed["pages"]["desired"]) == (True, 0)
 
 
 def test_updating_files_needs_no_reload_and_fails_no_request(static_lab: Lab) -> None:

@@ -37,9 +37,9 @@ def test_deploy_and_timer_snapshots_are_stored_and_downloadable(services_lab: La
     lab.deploy()
     lab.run("m2", "systemctl start nexus-snapshot")
     snapshots = json.loads(lab.inv_ok("snapshot.list", "--json").partition("\n]")[0] + "\n]")
-    deployed = next(s for s in snapshots if s["why"] == "deploy")
-    assert (sorted(deployed["hosts"]), deployed["here"]) == (list(MANAGERS), True)
-    scheduled = next(s for s in snapshots if s["why"] == "scheduled" and s["hosts"] == ["m2"])
+    deployed = next(s for s in snapshots if s["reason"] == "deploy")
+    assert (sorted(deployed["hosts"]), deployed["local"]) == (list(MANAGERS), True)
+    scheduled = next(s for s in snapshots if s["reason"] == "scheduled" and s["hosts"] == ["m2"])
     lab.inv_ok("snapshot.get", scheduled["name"], str(tmp_path / "m2.snap"))
     assert (tmp_path / "m2.snap").read_bytes().startswith(b"age-encryption.org/")
     assert set(lab.run("m2", STAT_PERMISSIONS).split()) == {"700root", "600root"}

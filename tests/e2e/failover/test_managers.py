@@ -46,7 +46,7 @@ def test_services_are_published_through_a_healthy_manager(services_lab: Lab) -> 
     lab.run("m1", "systemctl stop consul")
     try:
         lab.inv_ok("service.scale", "hello", "1", "--yes")
-        eventually(lambda: services(lab)["hello"]["wanted"] == 1)
+        eventually(lambda: services(lab)["hello"]["desired"] == 1)
     finally:
         lab.run("m1", "systemctl start consul")
     lab.inv_ok("service.scale", "hello", "2", "--yes")

@@ -43,9 +43,9 @@ def test_instance_moves_when_its_port_is_taken(services_lab: Lab) -> None:
             lambda: len(set(service_hosts(services_lab, "direct")) - {host}) == 2,
             describe=lambda: services(services_lab)["direct"],
         )
-        [backoff] = services(services_lab)["direct"]["kept_off"]
+        [backoff] = services(services_lab)["direct"]["placement_failures"]
         assert backoff["host"] == host
-        assert "in use" in backoff["why"]
+        assert "in use" in backoff["reason"]
         assert f"direct temporarily avoids {host}" in services_lab.inv("status").stdout
         services_lab.wait_healthy()
         assert f"remove direct on {host}: the worker cannot run it" in services_lab.inv_ok("events")

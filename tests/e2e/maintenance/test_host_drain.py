@@ -79,7 +79,7 @@ def test_drain_keeps_last_instance_unless_downtime_is_allowed(drain_lab: Lab) ->
         assert lab.status()["healthy"]
         result = lab.inv("host.drain", "w2", "--yes", "--json")
         assert result.returncode == 1, result.stderr
-        remaining = {service["name"]: service["why"] for service in json.loads(result.stdout)["left"]}
+        remaining = {service["name"]: service["reason"] for service in json.loads(result.stdout)["remaining"]}
         assert remaining == dict.fromkeys(("boxed", "hello"), "no other worker can run it")
     assert not load.failed(), load.failed()[:5]
     lab.inv_ok("host.drain", "w2", "--allow-downtime", "--yes")

@@ -42,7 +42,7 @@ def run_doctor(lab: Lab, *options: str) -> dict[str, Any]:
     """Return the report of `doctor --json`, after checking that the exit code matches it."""
     result = lab.inv("doctor", "--json", *options)
     report: dict[str, Any] = json.loads(result.stdout)
-    assert result.returncode == (0 if report["well"] else 1)
+    assert result.returncode == (0 if report["healthy"] else 1)
     return report
 
 
@@ -68,22 +68,22 @@ def test_simultaneous_problems_are_found_and_the_fixes_work(restored_lab: Lab) -
         lab.eventually("lb1", "systemctl is-failed doctor-test")
         create_stale_lock(lab, "m1")
         report = run_doctor(lab)
-        severities = {check: finding(report, check, host).get("harm") for check, host in EXPECTED_HOSTS.items()}
+        severities = {check: finding(report, check, host).get("severity") for check, host in EXPECTED_HOSTS.items()}
         assert list(severities.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, report["findings"]
         assert finding(report, "host's unit", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
         assert "/etc/consul.d/consul.hcl" in finding(report, "edited files", "m2")["text"]
 
         fixed = run_doctor(lab, "--fix", "--yes")
-        assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["mended"])
+        assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["fixed"])
         assert (finding(fixed, "unit", "w1"), finding(fixed, "lock left", "m1")) == ({}, {})
         for check in ("in force", "edited files"):
-            steps = finding(fixed, check, EXPECTED_HOSTS[check])["mend"]
+            steps = finding(fixed, check, EXPECTED_HOSTS[check])["fix_steps"]
             command = next(step for step in steps if step.startswith("inv deploy"))
             lab.inv_ok(*command.split()[1:], "--yes")
     finally:
         for host, command in CLEANUP_COMMANDS.items():
             lab.run(host, command, check=False)
-    eventually(lambda: run_doctor(lab)["well"], 180, lambda: run_doctor(lab)["findings"])
+    eventually(lambda: run_doctor(lab)["healthy"], 180, lambda: run_doctor(lab)["findings"])
     report = run_doctor(lab)
     remaining = {check for check, host in EXPECTED_HOSTS.items() if finding(report, check, host)}
     assert remaining <= {"name server"}  # this machine's own name server may also be unreachable
@@ -107,10 +107,12 @@ def test_blocked_udp_gossip_is_reported(lab: Lab) -> None:
     rules = "add table inet doctor-test; add chain inet doctor-test in { type filter hook input priority -50; }; "
     lab.run("w1", "nft -f -", stdin=f"{rules} add rule inet doctor-test in udp dport 8301 drop\n")
     try:
-        eventually(lambda: finding(run_doctor(lab), "no UDP", "w1").get("harm") == "soon", describe=lambda: run_doctor(lab))
+        eventually(
+            lambda: finding(run_doctor(lab), "no UDP", "w1").get("severity") == "soon", describe=lambda: run_doctor(lab)
+        )
     finally:
         lab.run("w1", "nft delete table inet doctor-test")
-    eventually(lambda: run_doctor(lab)["well"], 180, lambda: run_doctor(lab))
+    eventually(lambda: run_doctor(lab)["healthy"], 180, lambda: run_doctor(lab))
 
 
 def test_lost_quorum_is_reported_and_fixed(restored_lab: Lab) -> None:

@@ -65,7 +65,7 @@ class Shop:
         word, key, conf = ((self.directory / name).read_text() for name in ("shop/word", "key.txt", "shop.conf"))
         text = " ".join([word, self.keys["env"]["MOOD"], key, conf]).encode()
         context, state = make_tls_context(SHOP), services(self.lab)["shop"]
-        return state["passing"] == state["wanted"] and {fetch(SHOP, context) for _ in range(20)} == {(200, text)}
+        return state["passing"] == state["desired"] and {fetch(SHOP, context) for _ in range(20)} == {(200, text)}
 
 
 @pytest.fixture

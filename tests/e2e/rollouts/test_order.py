@@ -41,7 +41,7 @@ def test_version_waits_for_its_dependency_and_one_release_command(services_lab: 
                 file.write_text(before + text)
                 result = lab.inv("service.deploy", "--yes")
                 assert result.returncode == 1, result.stderr
-                assert reason in services(lab)["tasks"]["waits"]
+                assert reason in services(lab)["tasks"]["waiting_reason"]
                 assert running_versions(lab) == {"1"}
             file.write_text(before + application(4))
             lab.inv_ok("service.deploy", "--yes")

@@ -91,7 +91,7 @@ def test_failed_release_command_leaves_old_version_serving(services_lab: Lab, ba
             assert lab.run(ledger_host, f"cat {VOLUMES_DIR}/ledger/tries") == "once\n" * tries
         assert lab.run(ledger_host, "systemctl show -P MainPID nexus-svc-ledger") == pid
         assert lab.run(ledger_host, f"cat {LOG}") == before
-        assert "its release command failed" in services(lab)["ledger"]["waits"]
+        assert "its release command failed" in services(lab)["ledger"]["waiting_reason"]
     finally:
         result = deploy_version(lab, base_services, 4)
     assert result.returncode == 0, result.stderr

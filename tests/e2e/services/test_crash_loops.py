@@ -22,7 +22,7 @@ def test_crash_loop_is_unhealthy_and_reports_its_cause(services_lab: Lab) -> Non
     def both_are_crash_looping() -> bool:
         listed = services(services_lab)
         restarts = {name: listed[name]["instances"][0]["restarts"] for name in causes}
-        return all(restarts[name]["loop"] and restarts[name]["causes"] == cause for name, cause in causes.items())
+        return all(restarts[name]["crash_loop"] and restarts[name]["causes"] == cause for name, cause in causes.items())
 
     file = services_lab.inventory.parent / "services.yml"
     before = file.read_text()

@@ -28,7 +28,7 @@ def jobs_lab(services_lab: Lab) -> Iterator[Lab]:
 
 def recent_runs(lab: Lab, name: str) -> list[dict[str, Any]]:
     """Return the job's recent runs, newest first."""
-    runs: list[dict[str, Any]] = services(lab)[name]["job"]["last"]
+    runs: list[dict[str, Any]] = services(lab)[name]["job"]["history"]
     return runs
 
 
@@ -53,7 +53,7 @@ def test_manual_run_reports_exit_code_and_output(jobs_lab: Lab) -> None:
         assert result.returncode == 1
         assert "with exit code 3: disk full" in result.stderr
         [run] = recent_runs(jobs_lab, "failing")
-        assert (run["result"], run["code"]) == ("failed", 3)
+        assert (run["result"], run["exit_code"]) == ("failed", 3)
         assert "disk full" in jobs_lab.inv_ok("service.logs", "failing")
         eventually(lambda: "failing failed on" in jobs_lab.inv_ok("events"))
         assert "problem: job failing" in jobs_lab.inv("status").stdout
@@ -129,7 +129,7 @@ def test_job_runs_exactly_once_per_minute_despite_crashes(jobs_lab: Lab) -> None
         eventually(lambda due=due: has_run(jobs_lab, "minutely", due), 180)  # type: ignore[misc]
     runs = recent_runs(jobs_lab, "minutely")
     assert {run["result"] for run in runs} == {"ok"}
-    assert [run["code"] for run in runs] == [0] * len(runs)
+    assert [run["exit_code"] for run in runs] == [0] * len(runs)
     assert [a["due"] - b["due"] for a, b in pairwise(runs)] == [60] * (len(runs) - 1)
     minutes = [line.rpartition(" ")[2] for line in output_lines(jobs_lab, "minutely")]
     assert len(minutes) == len(set(minutes))

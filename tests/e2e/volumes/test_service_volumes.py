@@ -102,7 +102,7 @@ def test_service_waits_for_the_host_that_has_its_data(services_lab: Lab, base_se
     restore = power_off(lab, data_host)
     try:
         eventually(lambda: expected in lab.inv("service.list").stderr, describe=lambda: lab.inv("service.list").stderr)
-        assert services(lab)["diary"]["waits"] == f"is waiting for {data_host}, which has its data"
+        assert services(lab)["diary"]["waiting_reason"] == f"is waiting for {data_host}, which has its data"
         assert f"service {expected}" in lab.status()["problems"]
         time.sleep(10)
         others = [host for host in WORKERS if host != data_host]
@@ -115,7 +115,7 @@ def test_service_waits_for_the_host_that_has_its_data(services_lab: Lab, base_se
         lambda: service_host(lab, "diary") == data_host and lab.status()["healthy"], 90, lambda: lab.status()["problems"]
     )
     assert lab.run(data_host, f"cat {LOG}").startswith(before)
-    assert services(lab)["diary"]["waits"] is None
+    assert services(lab)["diary"]["waiting_reason"] is None
     assert hosts_with_volume(lab, "diary") == [data_host]
 
 

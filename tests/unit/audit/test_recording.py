@@ -100,7 +100,7 @@ def test_change_is_recorded_before_it_starts(m1: LocalManager, monkeypatch: pyte
         == 0
     )
     [started], [finished] = during, stored_records(m1)
-    assert (started.ended, started.what, started.id) == (None, "Change w1?", finished.id)
+    assert (started.ended, started.prompt, started.id) == (None, "Change w1?", finished.id)
     assert finished.outcome == "done"
     assert finished.command == "host.x '<tokens.agent/w1.secret>' '--password=<hidden>'"
     assert "unfinished (still running, or killed)" in format_record(started)[0]
@@ -123,7 +123,7 @@ def test_outcome_and_reason_are_recorded(
         raise error
 
     assert run(m1, body, monkeypatch, "x") == code
-    assert [(r.outcome, r.why) for r in stored_records(m1)] == [(outcome, reason)]
+    assert [(r.outcome, r.error) for r in stored_records(m1)] == [(outcome, reason)]
 
 
 def test_outcome_is_written_over_the_commands_own_connection(m1: LocalManager, monkeypatch: pytest.MonkeyPatch) -> None:

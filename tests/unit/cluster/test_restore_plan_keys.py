@@ -69,7 +69,7 @@ def test_desired_state_is_restored_and_runtime_state_is_kept() -> None:
 
 def test_new_managers_get_the_audit_log_from_the_snapshot() -> None:
     """The audit log is needed most after all managers were lost."""
-    record = {"id": "1-a", "at": 1.0, "who": "ann@pc", "command": "deploy"}
+    record = {"id": "1-a", "at": 1.0, "operator": "ann@pc", "command": "deploy"}
     assert merged({}, encoded({keys.AUDIT + "1": {**record}}))[keys.AUDIT + "1"] == record
 
 

@@ -139,11 +139,11 @@ def test_plan_file_contains_no_secret_or_unkeyed_digest(make_plan: Callable[...,
     text = (tmp_path / "plan.bin").read_text()
     assert PASSWORD not in text
     assert hashlib.sha256(PASSWORD.encode()).hexdigest()[:32] not in text
-    before = json.loads(text)["grounds"]["the secret DB"]
+    before = json.loads(text)["inputs"]["the secret DB"]
     save_plan(
         make_plan(plan_secrets=replace(make_plan().secrets, authority=replace(SECRETS.authority, key="OTHER"))), tmp_path
     )
-    assert json.loads((tmp_path / "plan.bin").read_text())["grounds"]["the secret DB"] != before
+    assert json.loads((tmp_path / "plan.bin").read_text())["inputs"]["the secret DB"] != before
 
 
 def test_invalid_plan_files_are_refused(run_cli: RunCli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

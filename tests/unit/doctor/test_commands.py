@@ -105,7 +105,7 @@ def test_fix_steps_use_name_of_running_program(
     run_doctor(STOPPED)
     assert "> nexus deploy --hosts w1" in capsys.readouterr().out
     run_doctor(STOPPED, json=True)
-    assert json.loads(capsys.readouterr().out)["findings"][0]["mend"] == ["nexus deploy --hosts w1"]
+    assert json.loads(capsys.readouterr().out)["findings"][0]["fix_steps"] == ["nexus deploy --hosts w1"]
 
 
 def test_fix_requires_confirmation_and_diagnoses_again(

@@ -653,7 +653,7 @@ def test_findings_are_sorted_by_severity_with_causes_first() -> None:
     assert severities[-1] is Severity.RISK
 
 
-@pytest.mark.parametrize("changes", [{"left": ()}, {"at": NOW - 60}, {"id": "1-test-a"}])
+@pytest.mark.parametrize("changes", [{"pending_channels": ()}, {"at": NOW - 60}, {"id": "1-test-a"}])
 def test_delivered_recent_or_test_notification_is_not_reported(changes: dict[str, Any]) -> None:
     assert findings_by_check(make_diagnostics(notifications=(replace(UNSENT, **changes),))) == {}
 
@@ -662,4 +662,7 @@ def test_abandoned_notification_is_reported_until_next_delivery() -> None:
     """The heartbeat is suspended until then, and doctor must explain why."""
     old = replace(UNSENT, at=NOW - 2 * DAY)
     assert "alerts" in findings_by_check(make_diagnostics(notifications=(old,)))
-    assert findings_by_check(make_diagnostics(notifications=(old, replace(UNSENT, sent={"slack": "m1"}, left=())))) == {}
+    assert (
+        findings_by_check(make_diagnostics(notifications=(old, replace(UNSENT, sent={"slack": "m1"}, pending_channels=()))))
+        == {}
+    )

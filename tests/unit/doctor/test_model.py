@@ -56,24 +56,24 @@ def test_headline_shows_worst_finding_and_fits_one_line() -> None:
 
 
 def test_json_has_documented_keys() -> None:
-    """`well` is true if there are no findings other than risks."""
+    """`healthy` is true if there are no findings other than risks."""
     result = diagnosis([Finding("disk", Severity.SOON, "full", ("inv x",), ("w1",), 5.0)])
     assert result.json() == {
         "links": [],
         "cluster": "prod",
-        "well": False,
-        "worst": "soon",
+        "healthy": False,
+        "severity": "soon",
         "headline": "SOON: w1: full",
         "findings": [
             {
                 "check": "disk",
-                "harm": "soon",
+                "severity": "soon",
                 "hosts": ["w1"],
                 "text": "full",
                 "since": 5.0,
-                "mend": ["inv x"],
+                "fix_steps": ["inv x"],
                 "fixable": False,
             }
         ],
     }
-    assert diagnosis([make_finding(Severity.RISK, "a")]).json()["well"] is True
+    assert diagnosis([make_finding(Severity.RISK, "a")]).json()["healthy"] is True

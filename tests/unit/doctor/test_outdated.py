@@ -24,7 +24,7 @@ def test_consul_upgrade_suggests_next_supported_version() -> None:
 
     def next_step(installed: str) -> str:
         [item] = find_outdated(make_diagnostics(versions={"consul": (installed, "1.22.7")}), {}, {}, RELEASED)
-        return item.way
+        return item.hint
 
     assert next_step("1.21.5") == "inv upgrade consul 1.22.7"
     assert next_step("1.17.3") == "inv upgrade consul 1.19.2"

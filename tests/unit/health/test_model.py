@@ -186,7 +186,7 @@ def test_json_has_documented_keys() -> None:
             "nexus-worker.service": "active",
             "nexus-metrics.service": "active",
         },
-        "deaf": {},
+        "agent_errors": {},
     }
     assert fields["hosts"][2]["error"] == "m3: closed"
     assert (fields["hosts"][2]["reachable"], fields["hosts"][2]["arch"]) == (False, None)
@@ -194,18 +194,21 @@ def test_json_has_documented_keys() -> None:
         {
             "name": "app",
             "address": None,
-            "wanted": 3,
+            "desired": 3,
             "passing": 1,
             "hosts": ["w1"],
             "instances": [
                 {"host": "w1", "state": "running", "passing": True, "note": "", "instance": "app", "address": None},
                 {"host": "w2", "state": "running", "passing": False, "note": "", "instance": "app", "address": None},
             ],
-            "kept_off": [],
-            "waits": None,
+            "placement_failures": [],
+            "waiting_reason": None,
         }
     ]
-    assert fields["others"] == [{"name": "api", "passing": 1, "instances": 1}, {"name": "web", "passing": 2, "instances": 2}]
+    assert fields["unmanaged_services"] == [
+        {"name": "api", "passing": 1, "instances": 1},
+        {"name": "web", "passing": 2, "instances": 2},
+    ]
 
 
 def test_json_healthy_is_true_only_without_problems() -> None:
@@ -232,7 +235,7 @@ def test_agent_with_rejected_token_is_a_problem() -> None:
     health = evaluate(facts=facts_with_status(text))
     assert health.problems == (f"m2: nexus-worker {text}; run inv deploy to fix its token",)
     [host] = [h for h in json.loads(json.dumps(health.json()))["hosts"] if h["name"] == "m2"]
-    assert host["deaf"] == {"nexus-worker.service": text}
+    assert host["agent_errors"] == {"nexus-worker.service": text}
 
 
 @pytest.mark.parametrize("text", ["reads and writes Consul", "has not reached Consul yet", ""])

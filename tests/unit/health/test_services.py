@@ -230,14 +230,14 @@ def test_json_has_documented_keys() -> None:
     assert json.loads(json.dumps(service.json())) == {
         "name": "web",
         "address": None,
-        "wanted": "all",
+        "desired": "all",
         "passing": 1,
         "hosts": ["w1"],
         "instances": [{"host": "w1", "state": "running", "passing": True, "note": "", "instance": "web", "address": None}],
-        "kept_off": [],
-        "waits": None,
+        "placement_failures": [],
+        "waiting_reason": None,
     }
-    assert parse_service({"web": spec(low=3)}, {}, {}, "").json()["wanted"] == 3
+    assert parse_service({"web": spec(low=3)}, {}, {}, "").json()["desired"] == 3
 
 
 # The primary
@@ -338,7 +338,11 @@ def test_converged_implies_all_instances_passing(desired: int | None, instances:
 def test_waiting_reason_is_read_and_escaped(stored: Any, reason: str) -> None:
     entries = [*kv(WEB, ON_W1, RUNNING_ON_W1), entry(keys.BLOCKED_SERVICES, stored)]
     [service] = parse_services_health(entries, checks("@w1!critical web@w1")).services
-    assert (service.waiting_reason, service.json()["waits"], service.is_converged) == (reason, reason or None, False)
+    assert (service.waiting_reason, service.json()["waiting_reason"], service.is_converged) == (
+        reason,
+        reason or None,
+        False,
+    )
 
 
 def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
@@ -348,7 +352,7 @@ def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
     [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, stored)], checks(ALL_PASSING)).services
     assert service.backoff_hosts == (("w2", reason),)
     assert service.is_converged
-    assert service.json()["kept_off"] == [{"host": "w2", "why": reason}]
+    assert service.json()["placement_failures"] == [{"host": "w2", "reason": reason}]
     for corrupt in (["?"], {"web": ["?"]}, {"web": "?"}):
         [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, corrupt)], checks(ALL_PASSING)).services
         assert service.backoff_hosts == ()

@@ -43,7 +43,7 @@ def test_job_run_is_not_counted_as_instance() -> None:
     )
     assert not service.job.ok
     assert service.job.recent_runs[0].text == "failed on w1 after 12 s with exit code 3: disk full"
-    assert service.json()["job"]["last"][0]["code"] == 3
+    assert service.json()["job"]["history"][0]["exit_code"] == 3
 
 
 @pytest.mark.parametrize(

@@ -106,7 +106,10 @@ def test_alerts_test_reports_sender_or_delivery_failure(
     assert "m1 failed to send: webhook: 404 Not Found: the words" in err
     stop()
     listed = json.loads(run_cli("alerts.list", "--json")[1])
-    assert sorted(m["left"] for m in listed["sent"]) == [[], ["webhook"]]  # same timestamp, so the order is undefined
+    assert sorted(m["pending_channels"] for m in listed["sent"]) == [
+        [],
+        ["webhook"],
+    ]  # same timestamp, so the order is undefined
 
 
 def test_unclaimed_test_notification_is_removed(consul_port: int, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,7 +163,7 @@ def test_list_shows_drained_and_paused_hosts(consul_port: int, run_cli: RunCli) 
     _, _, err = run_cli("alerts.list")
     for expected in ("w1 is drained since 2001", "a new disk (ann)", "a move (bob)", "alerts are suppressed"):
         assert expected in " ".join(err.split())
-    assert json.loads(run_cli("alerts.list", "--json")[1])["resting"].keys() == {"w1", "all"}
+    assert json.loads(run_cli("alerts.list", "--json")[1])["suppressed"].keys() == {"w1", "all"}
 
 
 def test_invalid_arguments_and_missing_config_are_rejected(consul_port: int, run_cli: RunCli) -> None:

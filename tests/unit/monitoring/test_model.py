@@ -32,8 +32,10 @@ def test_alert_state_lists_open_alerts_sent_and_active_silences() -> None:
         f"{keys.SILENCES}all.all": Silence(until=10),
     }
     state = parse_alert_state(to_data(values), now=20)
-    assert [(o.text, o.told) for o in state.open] == [("w1 is dead", 15.0)]
-    assert [(m.sent, m.left, m.failed) for m in state.sent] == [({"slack": "m1"}, ("email",), {"m1": "email: no answer"})]
+    assert [(o.text, o.notified_at) for o in state.open] == [("w1 is dead", 15.0)]
+    assert [(m.sent, m.pending_channels, m.failed) for m in state.sent] == [
+        ({"slack": "m1"}, ("email",), {"m1": "email: no answer"})
+    ]
     assert [s.scope for s in state.silences] == ["disk"]
 
 

@@ -85,7 +85,7 @@ def test_reverted_dependency_blocks_the_update(primary: Primary) -> None:
     primary.deploy(*updated(DB, API))
     report(primary, crashing="db:r2")
     assert versions(primary) == {"db:r1", "api:r1"}
-    assert "db was reverted" in health(primary, "api").json()["waits"]
+    assert "db was reverted" in health(primary, "api").json()["waiting_reason"]
 
 
 def test_services_behind_a_revert_are_ready_in_their_old_version(primary: Primary) -> None:

@@ -71,7 +71,7 @@ def test_snapshot_is_saved_listed_and_restored(hosts: VolumeHosts, run_cli: RunC
     assert consul.call("GET", "/v1/kv/mine?raw")[2] == 1
     code, out, _ = run_cli("snapshot.list", "--json")
     (saved,) = json.loads(out)
-    assert (code, saved["why"], saved["hosts"]) == (0, "restore", ["m1"])
+    assert (code, saved["reason"], saved["hosts"]) == (0, "restore", ["m1"])
     assert f"to undo: inv snapshot.restore {saved['name']}" in err
     assert saved["name"] in run_cli("snapshot.list")[1]
     assert run_cli("snapshot.get", saved["name"], "before.snap")[0] == 0

@@ -195,7 +195,7 @@ def test_json_counts_only_automatic_restarts_as_unplanned(service: Service) -> N
     service.run(1)
     [instance] = service.cluster().health.consul.services_health.services[0].json()["instances"]
     causes = "manual restart; exit code 0 or a stop signal"
-    assert instance["restarts"] == {"count": 2, "causes": causes, "loop": False, "unplanned": 1}
+    assert instance["restarts"] == {"count": 2, "causes": causes, "crash_loop": False, "unplanned": 1}
 
 
 def test_crash_loop_survives_agent_restart(service: Service) -> None:
