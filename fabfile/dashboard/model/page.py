@@ -18,7 +18,7 @@ from .timeline import Timeline, build_timeline
 _DAY = 86_400
 _DIAGNOSTICS_MAX_AGE = 180.0  # seconds after which the full check, which runs once a minute, is overdue
 _MAX_HEADLINE_NAMES = 3
-CERTIFICATE_CHECK_NAMES = ("certificates", "your certificates", "users' certificates")  # `inv doctor` checks
+CERTIFICATE_CHECK_NAMES = ("certificates", "custom certificates", "automatic certificates")  # `inv doctor` checks
 
 
 @dataclass(frozen=True, slots=True)

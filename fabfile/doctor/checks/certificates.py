@@ -86,7 +86,7 @@ CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_consul_certificates,
     ),
     Check(
-        "your certificates",
+        "custom certificates",
         "custom certificates are valid for at least 30 more days",
         Severity.SOON,
         "the custom certificate for {what} expires on {when}",
@@ -94,7 +94,7 @@ CERTIFICATE_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_custom_certificates,
     ),
     Check(
-        "users' certificates",
+        "automatic certificates",
         "Caddy renews its certificates on time",
         Severity.SOON,
         "the certificate for {what} expires on {when} and has not been renewed",

@@ -148,7 +148,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_consul_reachable,
     ),
     Check(
-        "strangers",
+        "unknown members",
         "every live Consul member is in hosts.yml",
         Severity.BROKEN,
         "{name} ({address}) is a cluster member but is not in hosts.yml",
@@ -156,7 +156,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_unknown_members,
     ),
     Check(
-        "members gone",
+        "removed members",
         "no removed host remains in Consul's member list",
         Severity.RISK,
         "{name} is down and not in hosts.yml, but is still a Consul member",
@@ -164,7 +164,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_dead_members,
     ),
     Check(
-        "foreign voters",
+        "unexpected voters",
         "only managers are Raft voters",
         Severity.BROKEN,
         "{name} is a Raft voter but is not a manager in hosts.yml",
@@ -172,7 +172,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_unknown_voters,
     ),
     Check(
-        "lock left",
+        "stale lock",
         "the cluster lock is not stale",
         Severity.SOON,
         "the cluster lock is stale: its command is no longer running ({what})",
@@ -181,7 +181,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         auto_fix=AutoFix("unlock"),
     ),
     Check(
-        "at work",
+        "running command",
         "no command is changing the cluster",
         Severity.RISK,
         "a command is in progress, which may explain other findings ({what})",
@@ -205,7 +205,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_alert_delivery,
     ),
     Check(
-        "changed by hand",
+        "manual changes",
         "no managed unit, user or package was changed manually",
         Severity.RISK,
         "{what}",
@@ -213,7 +213,7 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_manual_changes,
     ),
     Check(
-        "clear snapshots",
+        "snapshot encryption",
         "the managers' snapshots are encrypted",
         Severity.RISK,
         "snapshots are not encrypted; encryption requires age to be installed",

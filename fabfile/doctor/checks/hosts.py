@@ -213,7 +213,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_reachable,
     ),
     Check(
-        "unasked",
+        "diagnostics",
         "each host reports its diagnostics",
         Severity.UNKNOWN,
         "cannot check disk space, memory, clock and units: {why}",
@@ -229,7 +229,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_deployed,
     ),
     Check(
-        "cut off",
+        "interrupted deploy",
         "no deploy was interrupted while applying changes",
         Severity.SOON,
         "a deploy was interrupted",
@@ -285,7 +285,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_clock_skew,
     ),
     Check(
-        "host's unit",
+        "system units",
         "no system unit has failed",
         Severity.RISK,
         "{unit} has failed",
@@ -293,7 +293,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_failed_units,
     ),
     Check(
-        "no UDP",
+        "UDP gossip",
         "Consul agents reach each other over UDP",
         Severity.SOON,
         "Consul reaches {others} only over TCP and may mark healthy hosts as failed",
@@ -309,7 +309,7 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_name_servers,
     ),
     Check(
-        "old files",
+        "pending restarts",
         "no unit needs a restart after a package update",
         Severity.RISK,
         "units need a restart after a package update: {units}",

@@ -87,7 +87,7 @@ MESH_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_peer_lists,
     ),
     Check("mesh link", "the mesh links carry full-size packets", Severity.BROKEN, "{what}", "", _check_links),
-    Check("distance", "the round trips suit the timing profile", Severity.RISK, "{what}", "", _check_distances),
+    Check("latency", "the round trips suit the timing profile", Severity.RISK, "{what}", "", _check_distances),
     Check(
         "timing",
         "all hosts have the same timing profile",

@@ -165,7 +165,7 @@ def _check_config_warnings(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
     Check(
-        "secrets' copy",
+        "secrets export",
         "the cluster's secrets have been exported",
         Severity.RISK,
         "the cluster's secrets {how}; the cluster cannot be managed without them",
@@ -237,7 +237,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_shared_hosts,
     ),
     Check(
-        "one place",
+        "failure domains",
         "instances and managers are spread over racks or zones, according to host labels",
         Severity.RISK,
         "{what} are in {place}",
@@ -245,7 +245,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_failure_domains,
     ),
     Check(
-        "no check",
+        "health checks",
         "each service with a port has a health check",
         Severity.RISK,
         "services without a health check, where a hang goes undetected: {names}",
@@ -261,7 +261,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_unknown_credentials,
     ),
     Check(
-        "files",
+        "local files",
         "services.yml and the state directory are valid",
         Severity.SOON,
         "{what}",

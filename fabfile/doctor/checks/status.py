@@ -69,7 +69,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.MISSING_VOTERS,
     ),
     Check(
-        "service short",
+        "service degraded",
         "each service has all its instances",
         Severity.BROKEN,
         "service {name}: {count} instances passing",
@@ -85,7 +85,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.INSTANCE,
     ),
     Check(
-        "held volume",
+        "locked volume",
         "no volume is locked by a command",
         Severity.BROKEN,
         "service {name} is waiting: `inv {command}` has locked {volume}",
@@ -125,7 +125,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.JOB_FAILED,
     ),
     Check(
-        "half a restore",
+        "incomplete restore",
         "no volume is partially restored",
         Severity.BROKEN,
         "volume {name} is being restored, or its restore was interrupted",
@@ -189,7 +189,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.UNIT_INACTIVE,
     ),
     Check(
-        "in force",
+        "active configuration",
         "the active firewall rules and units match the last deploy",
         Severity.BROKEN,
         "{what}",
@@ -197,7 +197,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.DRIFT,
     ),
     Check(
-        "drill's fault",
+        "leftover fault",
         "no drill has left a fault behind",
         Severity.BROKEN,
         "leftover fault from a drill: {fault}",
@@ -206,7 +206,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         auto_fix=AutoFix("heal"),
     ),
     Check(
-        "deaf agent",
+        "agent access",
         "the agents can read from and write to Consul",
         Severity.BROKEN,
         "{agent} {why}",
@@ -270,7 +270,7 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.RULES_MISSING,
     ),
     Check(
-        "names",
+        "service DNS",
         "each DNS server returns the service addresses",
         Severity.BROKEN,
         "{what}",

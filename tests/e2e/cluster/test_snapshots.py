@@ -58,7 +58,7 @@ def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab
 
     def plaintext_hosts() -> list[list[str]]:
         findings = json.loads(lab.inv("doctor", "--json").stdout)["findings"]
-        return [finding["hosts"] for finding in findings if finding["check"] == "clear snapshots"]
+        return [finding["hosts"] for finding in findings if finding["check"] == "snapshot encryption"]
 
     lab.run("m2", "mv /usr/bin/age /usr/bin/age.away")
     try:

@@ -22,13 +22,13 @@ BREAK_COMMANDS = {
 }
 EXPECTED_HOSTS = {
     "unit": "w1",
-    "in force": "w2",
+    "active configuration": "w2",
     "edited files": "m2",
-    "lock left": "m1",
+    "stale lock": "m1",
     "name server": "w2",
     "reboot": "w1",
-    "old files": "m3",
-    "host's unit": "lb1",
+    "pending restarts": "m3",
+    "system units": "lb1",
 }
 CLEANUP_COMMANDS = {
     "w1": "rm -f /run/reboot-required",
@@ -70,13 +70,13 @@ def test_simultaneous_problems_are_found_and_the_fixes_work(restored_lab: Lab) -
         report = run_doctor(lab)
         severities = {check: finding(report, check, host).get("severity") for check, host in EXPECTED_HOSTS.items()}
         assert list(severities.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, report["findings"]
-        assert finding(report, "host's unit", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
+        assert finding(report, "system units", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
         assert "/etc/consul.d/consul.hcl" in finding(report, "edited files", "m2")["text"]
 
         fixed = run_doctor(lab, "--fix", "--yes")
         assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["fixed"])
-        assert (finding(fixed, "unit", "w1"), finding(fixed, "lock left", "m1")) == ({}, {})
-        for check in ("in force", "edited files"):
+        assert (finding(fixed, "unit", "w1"), finding(fixed, "stale lock", "m1")) == ({}, {})
+        for check in ("active configuration", "edited files"):
             steps = finding(fixed, check, EXPECTED_HOSTS[check])["fix_steps"]
             command = next(step for step in steps if step.startswith("inv deploy"))
             lab.inv_ok(*command.split()[1:], "--yes")
@@ -108,7 +108,7 @@ def test_blocked_udp_gossip_is_reported(lab: Lab) -> None:
     lab.run("w1", "nft -f -", stdin=f"{rules} add rule inet doctor-test in udp dport 8301 drop\n")
     try:
         eventually(
-            lambda: finding(run_doctor(lab), "no UDP", "w1").get("severity") == "soon", describe=lambda: run_doctor(lab)
+            lambda: finding(run_doctor(lab), "UDP gossip", "w1").get("severity") == "soon", describe=lambda: run_doctor(lab)
         )
     finally:
         lab.run("w1", "nft delete table inet doctor-test")

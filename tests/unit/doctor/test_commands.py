@@ -70,7 +70,7 @@ def test_unreachable_cluster_and_invalid_services_file_are_both_reported(
     assert run_doctor(json=True) == 1
     findings = {f["check"]: f for f in json.loads(capsys.readouterr().out)["findings"]}
     assert findings["host"]["text"].startswith("127.0.0.1:1 is closed")
-    assert "unknown key" in findings["files"]["text"]
+    assert "unknown key" in findings["local files"]["text"]
 
 
 def test_risks_alone_fail_only_with_strict(run_doctor: Callable[..., int], capsys: pytest.CaptureFixture[str]) -> None:

@@ -149,7 +149,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (services(ServiceHealth("web", 2, ())), "service down", "down", "service web: 0 of 2 instances passing"),
     (
         services(ServiceHealth("web", 2, (InstanceHealth("w1", InstanceState.RUNNING, True, True),))),
-        "service short",
+        "service degraded",
         "broken",
         "service web: 1 of 2 instances passing",
     ),
@@ -175,20 +175,20 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         services(ServiceHealth("db", 0, (), waiting_reason="waits", held_volume=HeldVolume("data", "volume.move data w1"))),
-        "held volume",
+        "locked volume",
         "broken",
         "service db is waiting: `inv volume.move data w1` has locked data",
     ),
     (
         services(restoring_volumes=("db",)),
-        "half a restore",
+        "incomplete restore",
         "broken",
         "volume db is being restored, or its restore was interrupted",
     ),
     ({"consul": status(voters=("m1", "m2"))}, "voters", "broken", "2 of 3 managers are Raft voters (missing: m3)"),
     (
         {"consul": status(voters=("m1", "m2", "m3", "old"))},
-        "foreign voters",
+        "unexpected voters",
         "broken",
         "old is a Raft voter but is not a manager in",
     ),
@@ -213,20 +213,20 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"vitals_errors": {"w1": "timed out"}},
-        "unasked",
+        "diagnostics",
         "unknown",
         "w1: cannot check disk space, memory, clock and units: timed out",
     ),
     (unit_failed("consul.service"), "unit", "broken", "w1: consul.service is failed"),
     (
         {"facts": {"w1": replace(facts_for(desired_manifest("w1"), rules=FirewallRulesFact("f", "a", None)), units=UNITS)}},
-        "in force",
+        "active configuration",
         "broken",
         "w1: firewall: its rules are not active",
     ),
     (
         {"facts": {"w1": replace(FACTS, faults=(LeftoverFault("a", "fill-disk", "lost", 5),))}},
-        "drill's fault",
+        "leftover fault",
         "broken",
         "w1: leftover fault from a drill: fill-disk (its automatic undo was lost",
     ),
@@ -238,7 +238,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"facts": {"w1": replace(FACTS, status_texts={"nexus-worker.service": "cannot read x since y: 403 ACL not found"})}},
-        "deaf agent",
+        "agent access",
         "broken",
         "w1: nexus-worker cannot read x since y: 403 ACL not found",
     ),
@@ -269,7 +269,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "unrecognized problem",
     ),
     ({"facts": {"w1": replace(FACTS, current=None)}}, "deployed", "broken", "w1: never deployed"),
-    ({"facts": {"w1": replace(FACTS, pending="g2")}}, "cut off", "soon", "w1: a deploy was interrupted"),
+    ({"facts": {"w1": replace(FACTS, pending="g2")}}, "interrupted deploy", "soon", "w1: a deploy was interrupted"),
     (
         {"facts": {"w1": replace(FACTS, manifest=Manifest(files=(File("/etc/a", "s", "0644"),)))}},
         "edited files",
@@ -289,13 +289,13 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, units={"cron.service": ("failed", 5.0)})}},
-        "host's unit",
+        "system units",
         "risk",
         "w1: cron.service has failed",
     ),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, units={"docker.service": ("failed", 5.0)})}},
-        "host's unit",
+        "system units",
         "broken",
         "w1: docker",
     ),
@@ -307,7 +307,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"consul": status_with_drift("/etc/x was edited", "a.service is masked")},
-        "changed by hand",
+        "manual changes",
         "risk",
         "w1: a.service is masked",
     ),
@@ -320,7 +320,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"vitals": {"m1": replace(HOST_DIAGNOSTICS, snapshot=(NOW, NOW), unencrypted_snapshots=2)}},
-        "clear snapshots",
+        "snapshot encryption",
         "risk",
         "m1: snap",
     ),
@@ -333,13 +333,13 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, stale_units=("cron.service", "nexus-svc-web.service"))}},
-        "old files",
+        "pending restarts",
         "risk",
         "w1: units need a restart after a package update: cron.service",
     ),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, tcp_only_peers=("w2",))}},
-        "no UDP",
+        "UDP gossip",
         "soon",
         "w1: Consul reaches w2 only over TCP",
     ),
@@ -349,7 +349,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "w1: name server 10.0.0.2 ",
     ),
-    (routing_failure(ProblemKind.DNS_FAILING), "names", "broken", "w1: failed"),
+    (routing_failure(ProblemKind.DNS_FAILING), "service DNS", "broken", "w1: failed"),
     (routing_failure(ProblemKind.RULES_MISSING), "router rules", "broken", "w1: failed"),
     (routing_failure(ProblemKind.TABLE_UNCONFIRMED), "network table", "broken", "w1: failed"),
     (routing_failure(ProblemKind.SERVICE_UNREACHABLE), "service address", "broken", "w1: failed"),
@@ -386,8 +386,18 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "this machine's clock is 9 s behind",
     ),
-    (members(ConsulMember("odd", "10.0.0.9", True, "1.22.7")), "strangers", "broken", "odd (10.0.0.9) is a cluster member"),
-    (members(ConsulMember("odd", "10.0.0.9", False, "1.22.7")), "members gone", "risk", "odd is down and not in hosts.yml"),
+    (
+        members(ConsulMember("odd", "10.0.0.9", True, "1.22.7")),
+        "unknown members",
+        "broken",
+        "odd (10.0.0.9) is a cluster member",
+    ),
+    (
+        members(ConsulMember("odd", "10.0.0.9", False, "1.22.7")),
+        "removed members",
+        "risk",
+        "odd is down and not in hosts.yml",
+    ),
     (
         members(ConsulMember("w1", "10.0.0.9", True, "1.21.0")),
         "mixed versions",
@@ -419,22 +429,22 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ),
     (
         {"facts": {"w1": replace(FACTS, lock=LOCK)}, "stale_locks": {"a1"}},
-        "lock left",
+        "stale lock",
         "soon",
         "w1: the cluster lock is stale: its command is no longer running (ann@laptop: deploy --hosts all)",
     ),
     (
         {"facts": {"w1": replace(FACTS, lock=LOCK)}},
-        "at work",
+        "running command",
         "risk",
         "a command is in progress, which may explain other findings",
     ),
     (certificate("agent", 59), "certificates", "soon", "lb1: the certificate of the Consul agent expires on"),
     (certificate("agent", -1), "certificates", "down", "lb1: the certificate of the Consul agent expires on"),
     (certificate("authority", 179), "certificates", "soon", "lb1: the certificate of the cluster's CA expires on"),
-    (certificate("own", 20), "your certificates", "risk", "lb1: the custom certificate for a.test expires on"),
-    (certificate("own", 5), "your certificates", "soon", "lb1: the custom certificate for a.test expires on"),
-    (certificate("users", 10), "users' certificates", "soon", "lb1: the certificate for a.test expires on"),
+    (certificate("own", 20), "custom certificates", "risk", "lb1: the custom certificate for a.test expires on"),
+    (certificate("own", 5), "custom certificates", "soon", "lb1: the custom certificate for a.test expires on"),
+    (certificate("users", 10), "automatic certificates", "soon", "lb1: the certificate for a.test expires on"),
     (
         {"maintenance": MaintenanceHistory(NOW, rotated_at={"gossip": NOW - 800 * DAY})},
         "old secrets",
@@ -447,10 +457,10 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "broken",
         "the rotation of certs is unfinished",
     ),
-    ({"maintenance": MaintenanceHistory()}, "secrets' copy", "risk", "the cluster's secrets have never been exported"),
+    ({"maintenance": MaintenanceHistory()}, "secrets export", "risk", "the cluster's secrets have never been exported"),
     (
         {"maintenance": MaintenanceHistory(NOW, export_outdated=True)},
-        "secrets' copy",
+        "secrets export",
         "risk",
         "the cluster's secrets have changed since",
     ),
@@ -484,14 +494,14 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "web stores data in /data, /logs",
     ),
-    (spec(check=HealthCheck(kind=CheckKind.TTL)), "no check", "risk", "services without a health check"),
+    (spec(check=HealthCheck(kind=CheckKind.TTL)), "health checks", "risk", "services without a health check"),
     (
         {"cluster": replace(labeled(w1="a", w2="a"), hosts=(*labeled(w1="a", w2="a").hosts, ZONE_B_HOST))},
-        "one place",
+        "failure domains",
         "risk",
         "all instances of web are in zone a",
     ),
-    ({"cluster": labeled(m1="a", m2="a", m3="a", w1="b")}, "one place", "risk", "all managers are in zone a"),
+    ({"cluster": labeled(m1="a", m2="a", m3="a", w1="b")}, "failure domains", "risk", "all managers are in zone a"),
     ({"cluster": make_cluster(m1="manager", w1="worker", w2="worker")}, "one manager", "risk", "m1: the only manager"),
     (
         {"cluster": make_cluster(m1="manager worker", m2="manager", m3="manager", lb1="loadbalancer")},
@@ -521,7 +531,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     ({"links": (Link("m1", "w1", LinkState.FILTERED),)}, "mesh link", "broken", "w1: a firewall blocks mesh traffic"),
     (
         {"links": (Link("m1", "w1", LinkState.UP, "", 0.08),)},
-        "distance",
+        "latency",
         "risk",
         "a round trip takes 80 ms between m1 and w1",
     ),
@@ -532,7 +542,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: lacks the wan timing profile",
     ),
     ({"link_errors": {"w1": "timed out"}}, "mesh test", "unknown", "w1: cannot test the mesh links"),
-    ({"config_errors": ("services.yml:1: odd",)}, "files", "soon", "services.yml:1: odd"),
+    ({"config_errors": ("services.yml:1: odd",)}, "local files", "soon", "services.yml:1: odd"),
     ({"config_warnings": ("hosts.yml:2: 4 managers",)}, "warnings", "risk", "hosts.yml:2: 4 managers"),
 ]
 
@@ -594,10 +604,10 @@ def test_dead_host_is_reported_once() -> None:
 def test_running_deploy_is_not_reported_as_drift_or_interrupted() -> None:
     modified = Manifest(files=(File("/etc/a", "s", "0644"),))
     deploying = replace(FACTS, lock=LOCK, manifest=modified, pending="g2")
-    assert findings_by_check(make_diagnostics(facts={"w1": deploying})).keys() == {"at work"}
+    assert findings_by_check(make_diagnostics(facts={"w1": deploying})).keys() == {"running command"}
     assert findings_by_check(
         make_diagnostics(facts={"w1": replace(deploying, lock=replace(LOCK, expires=int(NOW - 1)))})
-    ).keys() == {"cut off"}
+    ).keys() == {"interrupted deploy"}
 
 
 @pytest.mark.parametrize(
@@ -635,7 +645,7 @@ def test_only_safe_findings_have_auto_fix() -> None:
     assert auto_fix_for("consul.service", active="activating") is None
     assert auto_fix_for("nexus-firewall.service") is None
     fixable = {check.name: check.auto_fix for check in ALL_CHECKS if check.auto_fix}
-    assert fixable == {"drill's fault": AutoFix("heal"), "lock left": AutoFix("unlock")}
+    assert fixable == {"leftover fault": AutoFix("heal"), "stale lock": AutoFix("unlock")}
 
 
 def test_failed_unit_finding_has_failure_time() -> None:
@@ -647,7 +657,7 @@ def test_failed_unit_finding_has_failure_time() -> None:
 
 def test_findings_are_sorted_by_severity_with_causes_first() -> None:
     diagnostics = make_diagnostics(consul=status(voters=("m1", "m2")), facts={"m3": None}, maintenance=MaintenanceHistory())
-    assert [finding.check for finding in diagnose(diagnostics).findings] == ["host", "voters", "secrets' copy"]
+    assert [finding.check for finding in diagnose(diagnostics).findings] == ["host", "voters", "secrets export"]
     severities = [finding.severity for finding in diagnose(diagnostics).findings]
     assert severities == sorted(severities)
     assert severities[-1] is Severity.RISK

@@ -50,7 +50,7 @@ def test_summary_lists_hosts_without_report_as_pending() -> None:
 
 
 def test_doctor_omits_reported_drift_that_it_checks_directly() -> None:
-    assert "changed by hand" not in {f.check for f in diagnose(diagnostics_with_drift(w1=(EDITED,))).findings}
+    assert "manual changes" not in {f.check for f in diagnose(diagnostics_with_drift(w1=(EDITED,))).findings}
 
 
 @pytest.mark.parametrize("value", [None, [], {"at": "x", "differences": []}, {"at": 1}, {"at": 1e15, "differences": []}])

@@ -44,7 +44,7 @@ def test_failed_host_is_shown_before_the_next_full_check() -> None:
     cards = {card.name: card for card in page("one-dead").hosts}
     assert (cards["w2"].level, cards["w2"].state, cards["w2"].meters) == ("bad", HostState.UNREACHABLE, ())
     assert cards["w1"].level == "ok"
-    assert [f.check for f in page("one-dead").findings] == ["host", "service short", "service short"]
+    assert [f.check for f in page("one-dead").findings] == ["host", "service degraded", "service degraded"]
 
 
 def test_recovered_host_stays_unreachable_until_the_next_full_check() -> None:
