@@ -145,7 +145,7 @@ def _orchestrators_stopped(managers: Sequence[Remote], log: Log) -> Iterator[flo
             raise MultipleErrors(errors)
         yield deadline
     finally:
-        _, errors = for_each_host(managers, lambda remote: run_orchestrator_script(remote, "free"))
+        _, errors = for_each_host(managers, lambda remote: run_orchestrator_script(remote, "resume"))
         for error in errors:
             log(f"warning: {error.message}; its orchestrator will restart within {AUTO_RESTART_DELAY // 60} minutes")
 

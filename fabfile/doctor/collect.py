@@ -169,7 +169,7 @@ def fetch_host_diagnostics(
             time_readings.append((line[4:], time.time()))
 
     started_at = time.time()
-    argv = ["sh", "-s", "--", "", ",".join(PROBED_UNITS), *(["whole"] if whole else [])]
+    argv = ["sh", "-s", "--", "", ",".join(PROBED_UNITS), *(["full"] if whole else [])]
     result = remote.run(argv, [load_shell_script("doctor").encode()], timeout, on_line, repeat=True)
     if result.code != 0:
         raise HostError(remote.host.name, result.stderr.strip().rpartition("\n")[2] or f"exit code {result.code}")

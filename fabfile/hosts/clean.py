@@ -47,7 +47,7 @@ class Footprint:
 
 
 def parse_footprint(lines: Iterable[str]) -> Footprint:
-    """Parse the output of `clean.sh look`, ignoring unknown lines."""
+    """Parse the output of `clean.sh inspect`, ignoring unknown lines."""
     sizes: dict[str, list[tuple[str, int]]] = {"data": [], "volume": [], "backups": []}
     restored, flags = [], set()
     for line in lines:
@@ -60,7 +60,7 @@ def parse_footprint(lines: Iterable[str]) -> Footprint:
         else:
             flags.add(line)
     return Footprint(
-        is_present="here" in flags,
+        is_present="present" in flags,
         data=tuple(sizes["data"]),
         volumes=tuple(sizes["volume"]),
         restored_files=tuple(restored),
@@ -84,7 +84,7 @@ class CleanResult:
 
 def fetch_footprint(remote: Remote, cluster_id: str) -> Footprint:
     """Return what Nexus Ops has put on the host. Raises HostError on failure, or if the host is in another cluster."""
-    return parse_footprint(_run_clean_script(remote, "look", cluster_id))
+    return parse_footprint(_run_clean_script(remote, "inspect", cluster_id))
 
 
 def clean_host(
@@ -116,7 +116,7 @@ def clean_host(
             steps.append(rest)
             on_step(rest)
 
-    options = ("delete" if volumes else "keep", *(["whole"] if whole else []))
+    options = ("delete" if volumes else "keep", *(["destroy"] if whole else []))
     lines = _run_clean_script(remote, "clean", cluster_id, *options, on_line=on_line)
     return CleanResult(bool(steps), tuple(line[5:] for line in lines if line.startswith("left ")))
 
@@ -135,10 +135,10 @@ def undo_faults(remote: Remote, cluster_id: str) -> None:
 def _run_clean_script(remote: Remote, verb: str, *args: str, on_line: Callable[[str], None] | None = None) -> list[str]:
     argv = ["sh", "-s", "--", "", verb, args[0], fallback_manifest(), *args[1:]]
     result = remote.run(
-        argv, [load_shell_script("clean").encode()], on_line=on_line, limit=_CLEAN_LIMIT, repeat=verb == "look"
+        argv, [load_shell_script("clean").encode()], on_line=on_line, limit=_CLEAN_LIMIT, repeat=verb == "inspect"
     )
     lines = result.stdout.decode("utf-8", "replace").splitlines()
-    if result.code != 0 or (verb != "look" and lines[-1:] != ["done"]):
+    if result.code != 0 or (verb != "inspect" and lines[-1:] != ["done"]):
         raise _script_error(remote, result, lines)
     return lines
 

@@ -206,7 +206,7 @@ def _verify_copy(source: Remote, target: Remote, name: str, copy_id: str) -> Non
     """Raise HostError if the copy's checksum differs from the volume's."""
     args = {source.host.name: (name,), target.host.name: (name, copy_id)}
     checksums, errors = for_each_host(
-        [source, target], lambda r: run_volume_script(r, "sum", *args[r.host.name], repeat=True)
+        [source, target], lambda r: run_volume_script(r, "checksum", *args[r.host.name], repeat=True)
     )
     if errors:
         raise errors[0]
@@ -222,7 +222,7 @@ def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remot
     """Rename copies that are no longer active. If that fails, the next `volume.move` to the same host retries it."""
     for remote in remotes:
         try:
-            lines = run_volume_script(remote, "aside", name, old_copy_suffix("moved"))
+            lines = run_volume_script(remote, "retire", name, old_copy_suffix("moved"))
         except HostError as error:
             context.report(f"renaming the old copy failed ({error.message}); volume.list shows it")
             continue

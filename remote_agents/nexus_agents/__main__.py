@@ -11,7 +11,7 @@
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
-- `errand`: make an outbound network call for the alerts agent (`alerts.sender`).
+- `alert-sender`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def main(argv: list[str]) -> int:
         from .backups import staging
 
         return staging.main(argv[1:])
-    if argv == ["errand"]:
+    if argv == ["alert-sender"]:
         from .alerts import sender
 
         return sender.main()

@@ -8,14 +8,14 @@
 #        volume.sh ROOT users NAME       print possible writers: `assignments JSON`, `unit NAME STATE`, `process PID NAME`
 #        volume.sh ROOT pack NAME        write the content to stdout as tar.gz; exit code 1 if a file changed meanwhile
 #        volume.sh ROOT unpack NAME ID   extract a tar.gz from stdin into an incoming copy next to the volume
-#        volume.sh ROOT sum NAME [ID]    print a checksum of the names, types, modes, owners, times and contents of the
+#        volume.sh ROOT checksum NAME [ID]  print a checksum of the names, types, modes, owners, times and contents of the
 #                                        volume, or of the incoming copy ID
 #        volume.sh ROOT commit NAME ID OLD   replace the volume with the incoming copy; save the old content as NAME.OLD
-#        volume.sh ROOT aside NAME OLD   rename the volume to NAME.OLD; like commit, print `kept NAME.OLD` unless it was empty
+#        volume.sh ROOT retire NAME OLD  rename the volume to NAME.OLD; like commit, print `kept NAME.OLD` unless it was empty
 #        volume.sh ROOT rename NAME NEW  rename the volume, unless that has been done; never replaces NEW
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
-# Names that start with a dot are temporary. Only `commit`, `aside`, `rename` and `drop` change a volume, by renaming it
+# Names that start with a dot are temporary. Only `commit`, `retire`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #
 # A volume that is a mount point cannot be renamed, so its entries are exchanged instead (see `exchange`). Incoming copies, and old
@@ -254,7 +254,7 @@ unpack() {
   printf 'unpacked\n'
 }
 
-sum() {
+checksum() {
   [ -z "${2-}" ] || open_store "$1"
   cd "${2:+.incoming-}$1${2:+-$2}/"
   {
@@ -283,7 +283,7 @@ activate() {
     evict "$1" "$1.$2"
     printf 'kept %s\n' "$1.$2"
   else
-    aside "$1" "$2" >.said
+    retire "$1" "$2" >.said
     finish "$1"
     sync -f .
     cat .said
@@ -336,7 +336,7 @@ exchange() {
   cd "$volumes"
 }
 
-aside() {
+retire() {
   exists "$1" || return 0
   require_plain "$1"
   if ! rmdir "$1" 2>/dev/null; then # an empty directory is not worth saving
@@ -402,7 +402,7 @@ without_volumes() {
   shift
   case "$verb" in
     unpack) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
-    aside | drop | clean | layout) exit 0 ;;
+    retire | drop | clean | layout) exit 0 ;;
     list)
       free_space "$root/var/lib"
       exit 0
@@ -433,11 +433,11 @@ main() {
     [ "$verb" != list ] || for each in "$@"; do finish "$each"; done
   fi
   case "$verb" in
-    commit | aside | rename | drop | clean)
+    commit | retire | rename | drop | clean)
       "$verb" "$@"
       close_store "$name"
       ;;
-    list | layout | users | pack | unpack | sum)
+    list | layout | users | pack | unpack | checksum)
       exec 9>&-
       "$verb" "$@"
       ;;

@@ -174,13 +174,13 @@ def test_clean_restores_state_before_first_deploy(shell: str, root: Path, tmp_pa
 
 def test_clean_changes_nothing_on_undeployed_or_cleaned_host(shell: str, root: Path, tmp_path: Path) -> None:
     before = tree(root)
-    assert run(shell, root, "look").lines == ()
+    assert run(shell, root, "inspect").lines == ()
     assert run(shell, root, "clean", "delete") == ScriptResult(0, ("done",), "")
     assert tree(root) == before
     deploy(shell, root, generation(1), tmp_path / "in")
-    assert run(shell, root, "look").lines[0] == "here"
+    assert run(shell, root, "inspect").lines[0] == "present"
     assert run(shell, root, "clean", "keep").code == 0
-    assert run(shell, root, "look").lines == ()
+    assert run(shell, root, "inspect").lines == ()
     assert run(shell, root, "clean", "keep") == ScriptResult(0, ("done",), "")
     assert tree(root) == before
 
@@ -188,7 +188,7 @@ def test_clean_changes_nothing_on_undeployed_or_cleaned_host(shell: str, root: P
 @pytest.mark.usefixtures("deployed")
 def test_clean_refuses_host_of_another_cluster(shell: str, root: Path) -> None:
     before = tree(root, ["var/lib/nexus/.apply.lock"])
-    for verb in (("look",), ("clean", "delete")):
+    for verb in (("inspect",), ("clean", "delete")):
         result = run(shell, root, *verb, cluster_id="another")
         assert (result.code, result.failed) == (3, f"it belongs to another cluster (id {ID}); nothing was changed")
     assert tree(root, ["var/lib/nexus/.apply.lock"]) == before
@@ -204,7 +204,7 @@ def test_volumes_are_deleted_only_on_request(shell: str, verb: str, root: Path) 
         (root / VOLUMES / name / "file").write_text("x" * 10_000)
     with (root / "proc/self/mountinfo").open("a") as mounts:
         mounts.write(f"40 22 8:2 / {root}/{VOLUMES}/disk rw - ext4 /dev/sdb rw\n")
-    volumes = parse_footprint(run(shell, root, "look").lines).volumes
+    volumes = parse_footprint(run(shell, root, "inspect").lines).volumes
     assert [path for path, size in volumes if 10_000 <= size < 20_000] == [f"/{VOLUMES}/db", f"/{VOLUMES}/disk"]
     result = run(shell, root, "clean", verb)
     assert result.code == 0
@@ -224,7 +224,7 @@ def test_backups_are_reported_and_never_deleted(shell: str, root: Path) -> None:
     for directory in directories:
         Path(f"{root}{directory}/consul").mkdir(parents=True)
     (state_dir(root) / "backup-directories").write_text("/srv/backups\n/srv/deleted\n")
-    assert [path for path, _ in parse_footprint(run(shell, root, "look").lines).backups] == directories
+    assert [path for path, _ in parse_footprint(run(shell, root, "inspect").lines).backups] == directories
     left = run(shell, root, "clean", "delete").lines_with_prefix("left")
     assert [line.partition(":")[0] for line in left] == [f"the backups in {directory}" for directory in directories]
     assert all(Path(f"{root}{directory}/consul").is_dir() for directory in directories)
@@ -290,7 +290,7 @@ def test_files_replaced_by_former_role_are_restored(shell: str, root: Path, tmp_
     before = tree(root)
     deploy(shell, root, generation(1), tmp_path / "in1")
     deploy(shell, root, without_caddy(generation(2)), tmp_path / "in2")
-    assert CADDY in parse_footprint(run(shell, root, "look").lines).restored_files
+    assert CADDY in parse_footprint(run(shell, root, "inspect").lines).restored_files
     result = run(shell, root, "clean", "keep")
     assert result.lines_with_prefix("left") == ["/etc/caddy with mode 755: it was 711 before the first deploy"]
     (root / "etc/caddy").chmod(0o711)
@@ -604,7 +604,7 @@ def test_bad_release_fault_is_skipped_when_destroying_cluster(shell: str, root: 
     log = install_fakes(root, sh="echo failed Consul is unreachable on this host; exit 3")
     assert run(shell, root, "undo").failed.endswith("nothing was changed: Consul is unreachable on this host")
     assert run(shell, root, "clean", "keep").failed.endswith("nothing was changed: Consul is unreachable on this host")
-    assert run(shell, root, "clean", "keep", "whole").lines[-1] == "done"
+    assert run(shell, root, "clean", "keep", "destroy").lines[-1] == "done"
     assert "systemctl stop nexus-fault-a1.timer nexus-fault-a1.service" in log.read_text()
 
 
@@ -696,6 +696,6 @@ def test_clean_removes_a_network_only_generation(shell: str, root: Path, tmp_pat
         units=tuple(Unit(name) for name in units),
     )
     deploy(shell, root, network_only, tmp_path / "in")
-    assert parse_footprint(run(shell, root, "look").lines).is_present
+    assert parse_footprint(run(shell, root, "inspect").lines).is_present
     assert run(shell, root, "clean", "keep").code == 0
     assert tree(root) == before

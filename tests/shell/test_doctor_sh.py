@@ -36,7 +36,7 @@ def diagnose(shell: str, root: Path, units: str = "") -> HostDiagnostics:
     (programs / "systemctl").write_text(SYSTEMCTL if units else "#!/bin/sh\nexit 1\n")
     (programs / "systemctl").chmod(0o755)
     result = subprocess.run(
-        [shell, "-s", "--", str(root), units, "whole"],
+        [shell, "-s", "--", str(root), units, "full"],
         input=script_with_fakes("doctor", programs).encode(),
         capture_output=True,
         timeout=30,

@@ -163,9 +163,15 @@ def test_flush_or_preceding_drop_rule_is_detected_and_repaired(host: Host, chain
         chain.backend, f"{unmanaged.split()[0]} -I INPUT -j DROP"
     )
     host.run(
-        f"{unmanaged}\nload; probe one\n{flush}\nprobe flushed; again; probe again\n{drop_all}\nprobe late; load; probe good"
+        f"{unmanaged}\nload; probe one\n{flush}\nprobe flushed; reload; probe back\n{drop_all}\nprobe late; load; probe good"
     )
-    assert [host.is_active(name) for name in ("one", "flushed", "again", "late", "good")] == [True, False, True, False, True]
+    assert [host.is_active(name) for name in ("one", "flushed", "back", "late", "good")] == [
+        True,
+        False,
+        True,
+        False,
+        True,
+    ]
     assert [f.has_managed_rules for f in host.facts("flushed").unmanaged_firewalls or ()] == [False]
 
 

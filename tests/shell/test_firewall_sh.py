@@ -30,7 +30,7 @@ def rule_files(port: int, ufw: bool = False) -> dict[str, bytes]:
 
 
 class Firewall:
-    """A host root with the scripts. `run` executes shell code that can call `load`, `again`, `drop` and `probe NAME`."""
+    """A host root with the scripts. `run` executes shell code that can call `load`, `reload`, `drop` and `probe NAME`."""
 
     def __init__(self, shell: str, directory: Path, *wrapper: str) -> None:
         self.shell, self.wrapper, self.directory = shell, wrapper, directory
@@ -57,7 +57,7 @@ class Firewall:
 
     def run(self, text: str) -> str:
         loader = f"{self.shell} {self.loader}"
-        verbs = "".join(f"{verb}() {{ {loader} {verb} {self.root}; }}\n" for verb in ("load", "again", "drop"))
+        verbs = "".join(f"{verb}() {{ {loader} {verb} {self.root}; }}\n" for verb in ("load", "reload", "drop"))
         probe = f"probe() {{ {self.shell} {self.probe_script} {self.root} '' >{self.directory}/$1; }}\n"
         result = subprocess.run(
             [*self.wrapper, "sh", "-euc", f"PATH={self.programs}:{PATH}\n{verbs}{probe}{text}"],
@@ -143,7 +143,7 @@ def test_rules_from_outdated_file_are_detected(nft: Firewall) -> None:
 
 def test_again_reloads_only_previously_loaded_rules(nft: Firewall) -> None:
     checksum = nft.put(8080)
-    nft.run("again; probe never; load; nft flush ruleset; again; probe flushed; drop; probe dropped; again; probe after")
+    nft.run("reload; probe never; load; nft flush ruleset; reload; probe flushed; drop; probe dropped; reload; probe after")
     assert is_active(nft.probed("flushed"), checksum)
     for name in ("never", "dropped", "after"):
         assert nft.probed(name) == FirewallRulesFact(None, None, None)
@@ -155,7 +155,7 @@ def test_flush_during_load_is_repaired(nft: Firewall) -> None:
     nft.program(
         "nft",
         f'PATH={PATH}; nft "$@"; case "$1" in -f) [ ! -e {nft.directory}/once ] || {{ rm {nft.directory}/once; '
-        f"nft flush ruleset; {nft.shell} {nft.loader} again {nft.root}; }} ;; esac",
+        f"nft flush ruleset; {nft.shell} {nft.loader} reload {nft.root}; }} ;; esac",
     )
     nft.run(f": >{nft.directory}/once; load; probe now")
     assert not (nft.directory / "once").exists()
@@ -165,7 +165,7 @@ def test_flush_during_load_is_repaired(nft: Firewall) -> None:
 def test_rules_stay_active_during_shutdown(nft: Firewall) -> None:
     """Stopping the unit leaves the table in place, and the flush by nftables.service triggers a reload."""
     checksum = nft.put(8080)
-    nft.run("export STATE=stopping; load; drop; probe stopped; nft flush ruleset; again; probe flushed")
+    nft.run("export STATE=stopping; load; drop; probe stopped; nft flush ruleset; reload; probe flushed")
     assert is_active(nft.probed("stopped"), checksum)
     assert is_active(nft.probed("flushed"), checksum)
 
@@ -245,9 +245,9 @@ def test_table_is_removed_when_host_changes_to_ufw(ufw: Firewall) -> None:
 
 def test_flushed_ufw_is_detected_and_enabled_again(ufw: Firewall) -> None:
     checksum = ufw.put(8080, ufw=True)
-    ufw.run(f"load; rm {ufw.directory}/on; probe bad; again; probe again; rm {ufw.directory}/on; load; probe load")
+    ufw.run(f"load; rm {ufw.directory}/on; probe bad; reload; probe reload; rm {ufw.directory}/on; load; probe load")
     assert ufw.probed("bad").active is None
-    assert is_active(ufw.probed("again"), checksum)
+    assert is_active(ufw.probed("reload"), checksum)
     assert is_active(ufw.probed("load"), checksum)
 
 

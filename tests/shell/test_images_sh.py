@@ -47,9 +47,9 @@ def run(shell: str, host: Path, *args: str, store: str = "[]") -> ScriptResult:
 
 def test_missing_images_store_type_and_layers_are_reported(shell: str, host: Path) -> None:
     (host / "has/r.test+app:1").touch()
-    assert run(shell, host, "lacking", "r.test/app:1", "r.test/app:2").lines == ("lacks r.test/app:2",)
+    assert run(shell, host, "missing", "r.test/app:1", "r.test/app:2").lines == ("missing r.test/app:2",)
     driver_status = '[["driver-type","io.containerd.snapshotter.v1"]]'
-    assert run(shell, host, "lacking", store=driver_status).lines == ("containerd yes",)
+    assert run(shell, host, "missing", store=driver_status).lines == ("containerd yes",)
     assert run(shell, host, "layers").lines == ('["a","b"]',)
 
 
@@ -81,13 +81,13 @@ def test_old_managed_images_are_pruned(shell: str, host: Path) -> None:
     (managed / "db:7").touch()
     (host / "has/db:7@sha256:1").hardlink_to(host / "has/db@sha256:1")
     (host / "has/db:7").hardlink_to(host / "has/db@sha256:1")  # another name of a needed image
-    removed = run(shell, host, "tidy", "other:1", "app:3", "db:7@sha256:1").lines
+    removed = run(shell, host, "prune", "other:1", "app:3", "db:7@sha256:1").lines
     retained = {"app:1", "app:2", "app:3", "db:7", "db:7@sha256:1"}
     assert set(removed) == {f"removed {name.replace('+', '/')}" for name in set(names) - retained}
     assert {p.name for p in managed.iterdir()} == retained
     assert (host / "has/theirs:1").exists()
     (host / "has/app:2").unlink()
-    assert run(shell, host, "tidy", "app:3", "db:7@sha256:1").lines == ()
+    assert run(shell, host, "prune", "app:3", "db:7@sha256:1").lines == ()
     assert not (managed / "app:2").exists()
 
 
@@ -95,7 +95,7 @@ def test_images_stay_managed_while_docker_is_down(shell: str, host: Path) -> Non
     record = host / "var/lib/nexus-worker/images/app:1"
     record.touch()
     (host / "down").touch()
-    call(shell, script_file("images", host, host / "bin"), host, "tidy", env={"HAS": f"{host}/has", "LOG": f"{host}/log"})
+    call(shell, script_file("images", host, host / "bin"), host, "prune", env={"HAS": f"{host}/has", "LOG": f"{host}/log"})
     assert record.exists()
 
 
@@ -112,4 +112,4 @@ def test_build_stages_are_retained_for_a_day(shell: str, host: Path) -> None:
         (managed / name).touch()
         (host / "has" / name).touch()
     os.utime(managed / "sha256:1", (1, 1))
-    assert run(shell, host, "tidy").lines == ("removed sha256:1",)
+    assert run(shell, host, "prune").lines == ("removed sha256:1",)

@@ -123,7 +123,7 @@ def test_hold_arms_restart_timer_before_stopping_orchestrator(shell: str, root: 
     (root / "etc/systemd/system").mkdir(parents=True)
     (root / "etc/systemd/system/nexus-orchestrator.service").touch()
     assert orchestrator(shell, tmp_path, root, "hold", "600").returncode == 0
-    assert orchestrator(shell, tmp_path, root, "free").returncode == 0
+    assert orchestrator(shell, tmp_path, root, "resume").returncode == 0
     calls = [re.sub(r" --?\S+", "", line) for line in (tmp_path / "programs/calls").read_text().splitlines()]
     assert calls == [
         "systemctl stop nexus-orchestrator-undo.timer",
@@ -138,7 +138,7 @@ def test_hold_arms_restart_timer_before_stopping_orchestrator(shell: str, root: 
 
 def test_stored_epochs_are_printed_and_can_be_set(shell: str, root: Path, tmp_path: Path) -> None:
     """`memory` prints one line each for the orchestrator, the worker and the balancer."""
-    assert orchestrator(shell, tmp_path, root, "memory").stdout == "\n\n\n\n"
+    assert orchestrator(shell, tmp_path, root, "state").stdout == "\n\n\n\n"
     (root / "var/lib/nexus-worker").mkdir()
     (root / "var/lib/nexus-worker/assignments.json").write_text('{"epoch":\n7}')
     assert orchestrator(shell, tmp_path, root, "epoch", "107").returncode == 0
@@ -148,4 +148,4 @@ def test_stored_epochs_are_printed_and_can_be_set(shell: str, root: Path, tmp_pa
         os.chown(epoch.parent, 65534, 65534)
         assert orchestrator(shell, tmp_path, root, "epoch", "108").returncode == 0
         assert (epoch.stat().st_uid, epoch.stat().st_gid) == (65534, 65534)
-    assert orchestrator(shell, tmp_path, root, "memory").stdout == f'{epoch.read_text()}{{"epoch":7}}\n\n\n'
+    assert orchestrator(shell, tmp_path, root, "state").stdout == f'{epoch.read_text()}{{"epoch":7}}\n\n\n'

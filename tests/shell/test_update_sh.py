@@ -55,7 +55,7 @@ def test_look_lists_updates_and_changes_nothing(shell: str, tmp_path: Path) -> N
     """`fetched_at` is 0 if the package lists were never fetched."""
     make_root(tmp_path / "root")
     before = tree(tmp_path / "root")
-    status = parse_package_status("w1", run(shell, tmp_path, "look").stdout)
+    status = parse_package_status("w1", run(shell, tmp_path, "inspect").stdout)
     assert ([package.name for package in status.updates], status.fetched_at, status.stale_units) == (["bash"], 0.0, ())
     assert tree(tmp_path / "root") == before
 
@@ -67,7 +67,7 @@ def test_failed_fetch_does_not_update_fetch_time(shell: str, tmp_path: Path) -> 
     (lists / "x_Packages").touch()
     fetched_at = int((lists / "x_Packages").stat().st_ctime)
     os.utime(lists / "partial", (fetched_at + 200 * 86400,) * 2)
-    assert parse_package_status("w1", run(shell, tmp_path, "look").stdout).fetched_at == fetched_at
+    assert parse_package_status("w1", run(shell, tmp_path, "inspect").stdout).fetched_at == fetched_at
 
 
 def test_refresh_waits_for_apt_lock(shell: str, tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_units_running_replaced_files_are_listed_once(shell: str, tmp_path: Path
     process(root, 15, replaced, "0::/user.slice/user-0.slice/session-3.scope")
     process(root, 16, replaced, "0::/system.slice/docker-0a.scope")
     process(root, 17, replaced, "0::/nexus.slice/nexus-svc-web.service")
-    assert parse_package_status("w1", run(shell, tmp_path, "look").stdout).stale_units == (
+    assert parse_package_status("w1", run(shell, tmp_path, "inspect").stdout).stale_units == (
         "cron.service",
         "getty@tty1.service",
         "nexus-svc-web.service",

@@ -55,7 +55,7 @@ def run(tmp_path: Path, steps: str, script: Path = SCRIPTS / "volume.sh") -> lis
 def test_nested_mount_or_symlink_is_refused(tmp_path: Path, setup: str, feature: LayoutFeature) -> None:
     steps = f"""{setup}
     mkdir .incoming-data-x data.old
-    refused drop data; refused aside data k; refused commit data x k; refused unpack data y
+    refused drop data; refused retire data k; refused commit data x k; refused unpack data y
     [ "$(echo *)" = "data data.old" ]
     volume layout data"""
     findings = parse_layout(run(tmp_path, steps))

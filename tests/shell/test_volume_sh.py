@@ -53,10 +53,10 @@ def test_copy_preserves_content_metadata_and_checksum(shell: str, tmp_path: Path
     assert (result.returncode, result.stderr) == (0, b"")
     assert result.stdout.endswith(b"unpacked\n")
     assert tree(volumes(target) / ".incoming-data-x") == before
-    checksum = run(shell, source, "sum", "data").lines
-    assert run(shell, target, "sum", "data", "x").lines == checksum
+    checksum = run(shell, source, "checksum", "data").lines
+    assert run(shell, target, "checksum", "data", "x").lines == checksum
     (volumes(target) / ".incoming-data-x/program").chmod(0o700)
-    assert run(shell, target, "sum", "data", "x").lines != checksum
+    assert run(shell, target, "checksum", "data", "x").lines != checksum
 
 
 @needs_root
@@ -91,13 +91,13 @@ def test_commit_does_not_retain_empty_directory(shell: str, tmp_path: Path) -> N
     assert names(tmp_path) == ["data"]
 
 
-@pytest.mark.parametrize("verb", [("list",), ("clean",), ("users",), ("aside", "k"), ("sum",)])
+@pytest.mark.parametrize("verb", [("list",), ("clean",), ("users",), ("retire", "k"), ("checksum",)])
 def test_interrupted_commit_is_completed_by_any_verb(shell: str, verb: tuple[str, ...], tmp_path: Path) -> None:
     """Simulates a power failure between the two renames of a commit."""
     create_incoming_copy(tmp_path)
     (volumes(tmp_path) / ".incoming-data-x").rename(volumes(tmp_path) / ".ready-data")
     assert run(shell, tmp_path, verb[0], "data", *verb[1:]).code == 0
-    assert names(tmp_path) == ["data" if verb[0] != "aside" else "data.k"]
+    assert names(tmp_path) == ["data" if verb[0] != "retire" else "data.k"]
 
 
 def test_aside_refuses_to_overwrite_existing_copy(shell: str, tmp_path: Path) -> None:
@@ -105,7 +105,7 @@ def test_aside_refuses_to_overwrite_existing_copy(shell: str, tmp_path: Path) ->
     for name in ("data", "data.k"):
         (volumes(tmp_path) / name).mkdir()
         (volumes(tmp_path) / name / "file").write_text(name)
-    result = run(shell, tmp_path, "aside", "data", "k")
+    result = run(shell, tmp_path, "retire", "data", "k")
     assert (result.code, result.err) == (3, f"{volumes(tmp_path)}/data.k already exists\n")
     assert (volumes(tmp_path) / "data.k/file").read_text() == "data.k"
 
@@ -206,11 +206,11 @@ def test_volume_name_with_path_or_leading_dot_is_refused(shell: str, name: str, 
         (("list",), 0),
         (("list", "docker"), 0),
         (("drop", "docker"), 0),
-        (("aside", "docker", "k"), 0),
+        (("retire", "docker", "k"), 0),
         (("clean", "docker"), 0),
         (("commit", "docker", "x", "k"), 3),
         (("pack", "docker"), 3),
-        (("sum", "docker"), 3),
+        (("checksum", "docker"), 3),
     ],
 )
 def test_missing_volumes_directory_leaves_var_lib_untouched(
@@ -226,7 +226,7 @@ def test_missing_volumes_directory_leaves_var_lib_untouched(
     assert tree(tmp_path) == before
 
 
-@pytest.mark.parametrize("verb", ["pack", "sum", "drop", "clean", "aside"])
+@pytest.mark.parametrize("verb", ["pack", "checksum", "drop", "clean", "retire"])
 def test_empty_volume_name_is_refused(shell: str, verb: str, tmp_path: Path) -> None:
     """An empty name would refer to the parent directory."""
     volumes(tmp_path)

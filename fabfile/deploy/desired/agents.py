@@ -93,7 +93,7 @@ def agents_manifest(
         token_path = f"/etc/nexus/secret-{agent}-token"
         settings = {
             "token": token_path,
-            "told": f"{STATS_DIRECTORY}/{agent}",
+            "stats_dir": f"{STATS_DIRECTORY}/{agent}",
             "timing": timing.name,
             **_agent_settings(cluster, host, address, agent, caddy),
         }
@@ -168,7 +168,7 @@ def metrics_manifest(
     settings: dict[str, object] = {
         "token": METRICS_TOKEN_FILE,
         "host": host.name,
-        "told": STATS_DIRECTORY,
+        "stats_dir": STATS_DIRECTORY,
         "socket": METRICS_SOCKET,
         "agents": [AGENT_BY_ROLE[role] for role in host.roles],
     }

@@ -30,7 +30,7 @@ def read_disk_states(remotes: Iterable[Remote]) -> dict[str, HostDiskState]:
 
 def _read_disk_state(remote: Remote) -> HostDiskState:
     epoch, assignment_data, route_data, network_data = (
-        _parse_state_line(line) for line in f"{run_orchestrator_script(remote, 'memory')}\n\n\n".split("\n")[:4]
+        _parse_state_line(line) for line in f"{run_orchestrator_script(remote, 'state')}\n\n\n".split("\n")[:4]
     )
     assignment, table = try_from_data(Assignment, assignment_data), try_from_data(RouteTable, route_data)
     return HostDiskState(

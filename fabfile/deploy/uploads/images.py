@@ -52,8 +52,11 @@ def find_missing_images(
     """Return the images in `required` that each host lacks. A host that cannot be queried is assumed to lack all."""
     names = {host: tuple(dict.fromkeys(images)) for host, images in required.items()}
     remotes = [fleet[host] for host in names if facts[host].docker == "ready"]
-    outputs, _ = for_each_host(remotes, lambda r: _run_images_script(r, "lacking", *names[r.host.name]))
-    missing = {host: frozenset(line[6:] for line in lines if line.startswith("lacks ")) for host, lines in outputs.items()}
+    outputs, _ = for_each_host(remotes, lambda r: _run_images_script(r, "missing", *names[r.host.name]))
+    missing = {
+        host: frozenset(line.removeprefix("missing ") for line in lines if line.startswith("missing "))
+        for host, lines in outputs.items()
+    }
     return {host: missing.get(host, frozenset(images)) for host, images in names.items()}
 
 
@@ -163,7 +166,7 @@ def _upload_image(
 
 def _count_existing_layers(remote: Remote, image: LocalImage) -> int:
     """Return how many of the image's layers do not need to be uploaded."""
-    if "containerd yes" in _run_images_script(remote, "lacking"):
+    if "containerd yes" in _run_images_script(remote, "missing"):
         return 0
     with parsing_host_data(remote.host.name, "its list of images"):
         return count_shared_layers(image.layers, [json.loads(line) or () for line in _run_images_script(remote, "layers")])
@@ -197,7 +200,7 @@ class _RestartableStream:
 
 def prune_images(remote: Remote, needed: Iterable[str]) -> list[str]:
     """Remove all other managed images, and return `removed IMAGE` for each. Raises HostError."""
-    return _run_images_script(remote, "tidy", *sorted(needed))
+    return _run_images_script(remote, "prune", *sorted(needed))
 
 
 def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:

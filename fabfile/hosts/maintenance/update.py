@@ -81,7 +81,7 @@ def update_drained_host(
 
 def fetch_package_status(remote: Remote, refresh: bool) -> PackageStatus:
     """Return the host's pending updates. Without `refresh`, the package lists may be outdated."""
-    verb = "refresh" if refresh else "look"
+    verb = "refresh" if refresh else "inspect"
     return parse_package_status(
         remote.host.name,
         remote.run_script(load_shell_script("update"), "", verb, timeout=REFRESH_TIMEOUT, repeat=True).stdout,

@@ -18,7 +18,7 @@ from ..common.runtime import Thread
 
 # The first argument of the subprocess. Do not change it: between the installation of another release and its own
 # restart, an agent runs that release's program.
-SUBCOMMAND = "errand"
+SUBCOMMAND = "alert-sender"
 TIMEOUT = 15.0  # seconds
 TIMEOUT_MESSAGE = f"timed out after {TIMEOUT:.0f} s"
 ERROR_PREFIX = "failed: "  # marks a result as an error

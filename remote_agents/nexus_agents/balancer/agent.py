@@ -157,7 +157,7 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
 
     Args:
         settings: The settings of `Publisher`, plus "host", "state" (the state directory) and "admin" (Caddy's admin socket).
-            Optional: "caddy" (the binary), "consul" (its address) and "told" (the directory for exported statistics).
+            Optional: "caddy" (the binary), "consul" (its address) and "stats_dir" (the directory for exported statistics).
     """
     consul = Consul(token, settings.get("consul", SOCKET))
     caddy = CaddyAdmin(settings["admin"], **({"binary": settings["caddy"]} if "caddy" in settings else {}))
@@ -169,10 +169,10 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     publisher = Publisher(caddy, {**settings, **derived})
     balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])), settings["host"])
     balancer.restore()
-    if settings.get("told"):
+    if settings.get("stats_dir"):
         traffic = TrafficCounter(settings["access_log"], balancer.routes)
         StatsExporter(
-            settings["told"],
+            settings["stats_dir"],
             lambda: BalancerStats(traffic=valid_entries(TrafficStats, traffic.stats()), caddy=caddy_metrics(caddy)),
         ).start()
     notify("READY=1")

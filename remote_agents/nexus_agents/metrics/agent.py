@@ -35,7 +35,7 @@ class MetricsCollector:
     """The source of all of a host's metrics.
 
     Args:
-        settings: "host", "version", "agents" (the other agents on the host) and "told" (the
+        settings: "host", "version", "agents" (the other agents on the host) and "stats_dir" (the
             directory of their exported statistics). "backups" is true on the managers of a cluster with backups.
     """
 
@@ -65,7 +65,7 @@ class MetricsCollector:
         yield Sample("nexus_host", 1, {"host": self._settings["host"], "version": self._settings["version"]})
 
     def _read_agent_stats(self) -> dict[str, AgentStats | None]:
-        directory = Path(self._settings["told"])
+        directory = Path(self._settings["stats_dir"])
         return {agent: read_stats(directory / agent, _STATS.get(agent, AgentStats)) for agent in self._settings["agents"]}
 
 

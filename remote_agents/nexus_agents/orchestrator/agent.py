@@ -238,13 +238,13 @@ def main(settings: Mapping[str, Any], token: str) -> int:
 
     Args:
         settings: `host`, `preferred` (a host or null), the directories `state` and `runtime`, and optionally `timing`
-            and `told`, the directory for statistics.
+            and `stats_dir`, the directory for statistics.
         token: The agent's Consul token.
     """
     directories = Path(settings["state"]), Path(settings["runtime"])
     orchestrator = Orchestrator(
         Consul(token), settings["host"], settings["preferred"], *directories, configured_profile(settings)
     )
-    StatsExporter(settings.get("told"), lambda: to_data(orchestrator.stats())).start()
+    StatsExporter(settings.get("stats_dir"), lambda: to_data(orchestrator.stats())).start()
     orchestrator.run()
     return 0

@@ -79,7 +79,7 @@ class WorkerAgent:
 
     Args:
         settings: The content of worker.json. `host` is this host's name, `address` is its mesh address,
-            and `state` is the state directory. The optional `told` is the directory to
+            and `state` is the state directory. The optional `stats_dir` is the directory to
             which stats are exported for the metrics agent, and the optional `run` overrides the runtime directory.
     """
 
@@ -114,7 +114,7 @@ class WorkerAgent:
         self._assignments_confirmed = False  # whether Consul has sent assignments since the agent started
         self._stopping = False
         service_stats = ServiceStats(self._reporter.last_report, lambda: self._assignments, self._checks.duration)
-        self._stats_exporter = StatsExporter(settings.get("told"), service_stats.stats)
+        self._stats_exporter = StatsExporter(settings.get("stats_dir"), service_stats.stats)
 
     def run(self) -> None:
         """Reconcile until stopped. Instances keep running afterwards, and get traffic unless the host shuts down."""

@@ -1,14 +1,14 @@
 #!/bin/sh
 # Return a host to its state before the first deploy: remove everything that Nexus Ops installed and restore the originals.
 #
-# usage: clean.sh ROOT look ID MANIFEST           report only; change nothing
+# usage: clean.sh ROOT inspect ID MANIFEST        report only; change nothing
 #        clean.sh ROOT undo ID MANIFEST           only undo leftover faults from drills
-#        clean.sh ROOT clean ID MANIFEST keep|delete [whole]    keep: retain the named volumes of services
+#        clean.sh ROOT clean ID MANIFEST keep|delete [destroy]    keep: retain the named volumes of services
 # ID is the cluster ID; a host in another cluster is not changed. MANIFEST is the text of a fallback manifest for hosts that
 # have lost their records. It lists everything that a deploy can install; lines after `role ROLE` apply only to that role.
-# `whole` means that the entire cluster is being destroyed, so data published in Consul need not be restored.
+# `destroy` means that the entire cluster is being destroyed, so data published in Consul need not be restored.
 #
-# look prints `here` if anything managed exists, `data BYTES PATH` for data that clean would delete permanently,
+# inspect prints `present` if anything managed exists, `data BYTES PATH` for data that clean would delete permanently,
 # `volume BYTES PATH` for each named volume, `backups BYTES PATH` for each directory of repositories,
 # `back PATH` for each file to restore, and `engine` if a deploy installed Docker.
 # clean and undo print `step TEXT` for each change, `left TEXT` for each item that remains, and then `done`.

@@ -94,14 +94,14 @@ main() {
   origin=$state/origin
   tab=$(printf '\t')
   [ -r "$root/proc/self/mountinfo" ] || fail "/proc is not mounted; nothing was changed"
-  if [ "$verb" != look ]; then
+  if [ "$verb" != inspect ]; then
     trap '' HUP INT TERM PIPE
     take_lock
   fi
   check_cluster "$3"
   load_items "$4"
   case "$verb" in
-    look) look ;;
+    inspect) inspect ;;
     undo)
       undo_faults ''
       say "done"

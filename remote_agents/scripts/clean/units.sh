@@ -53,14 +53,14 @@ reload_units() {
   done
 }
 
-# Undo leftover faults, each with the script in its own directory. With `whole`, a fault that only changed Consul's data is
+# Undo leftover faults, each with the script in its own directory. With `destroy`, a fault that only changed Consul's data is
 # discarded instead: that data is destroyed with the cluster, and Consul may already be stopped.
 undo_faults() {
   for fault in "$state"/faults/*/fault.sh; do
     [ -f "$fault" ] || continue
     id=${fault%/fault.sh}
     id=${id##*/}
-    if [ "$1" = whole ] && grep -qsx 'fault bad-release' "$state/faults/$id/record"; then
+    if [ "$1" = destroy ] && grep -qsx 'fault bad-release' "$state/faults/$id/record"; then
       live systemctl stop "nexus-fault-$id.timer" "nexus-fault-$id.service" 2>/dev/null || :
       rm -rf "$state/faults/$id"
       say "step discard the fault $id"

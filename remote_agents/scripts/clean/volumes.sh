@@ -1,4 +1,4 @@
-# Keep or delete the named volumes of services, and report what cleaning would do (`look`).
+# Keep or delete the named volumes of services, and report what cleaning would do (`inspect`).
 
 # `volumes keep|delete`. Mount points are never deleted.
 volumes() {
@@ -41,8 +41,8 @@ retain_backups() {
   done
 }
 
-look() {
-  if [ -n "$active_items" ] || [ -d "$state" ] || [ -d "$state.removing" ]; then say here; fi
+inspect() {
+  if [ -n "$active_items" ] || [ -d "$state" ] || [ -d "$state.removing" ]; then say present; fi
   rows user | while IFS=$tab read -r _ home; do print_sizes data "$root$home"; done
   print_sizes data "$root"/var/lib/nexus-svc-* "$root"/var/lib/private/nexus-svc-*
   print_sizes volume "$root"/var/lib/nexus-volumes/*

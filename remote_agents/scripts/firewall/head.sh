@@ -5,7 +5,7 @@
 #
 # usage: firewall.sh load [ROOT]     load /etc/nexus/firewall.nft (or firewall.ufw) and
 #                                    firewall.others, and remove the rules that firewall.others no longer lists
-#        firewall.sh again [ROOT]    the same, but only if already loaded; used after another program has set its rules
+#        firewall.sh reload [ROOT]   the same, but only if already loaded; used after another program has set its rules
 #        firewall.sh drop [ROOT]     remove the managed table, and the managed rules in other tables
 #        firewall.sh others [ROOT]   print the active rules that correspond to firewall.others
 # ROOT is "" on a real host. Each line of firewall.ufw has the arguments of one `ufw allow`, or is blank or a # comment.

@@ -8,11 +8,11 @@ main() {
   coexist_record=$root/run/nexus-firewall.others
   case "$1" in
     load) load ;;
-    again) [ ! -e "$record" ] || load ;;
+    reload) [ ! -e "$record" ] || load ;;
     drop) drop ;;
     others) [ ! -f "$coexist_file" ] || active_coexist_rules ;;
     *)
-      echo "usage: firewall.sh load|again|drop|others [ROOT]" >&2
+      echo "usage: firewall.sh load|reload|drop|others [ROOT]" >&2
       exit 64
       ;;
   esac

@@ -1,9 +1,9 @@
 #!/bin/sh
 # Collect the diagnostics that `inv doctor` needs in addition to the probe. Read-only. The caller runs it as root.
 #
-# usage: doctor.sh ROOT UNITS [whole]
+# usage: doctor.sh ROOT UNITS [full]
 #        ROOT is "" on a real host. UNITS is a comma-separated list of the units whose last state change to report.
-#        `whole` adds the expensive checks, which need not run every few seconds.
+#        `full` adds the expensive checks, which need not run every few seconds.
 # Prints `key value` lines (the time first), the line `contents`, and a tar archive of Caddy's certificates without their keys.
 # fabfile/facts/diagnostics.py parses the output.
 set -eu
@@ -134,7 +134,7 @@ main() {
   reboot
   kernels
   snapshots
-  if [ "${3:-}" = whole ]; then
+  if [ "${3:-}" = full ]; then
     gossip
     stale_units
     name_servers

@@ -1,11 +1,11 @@
 #!/bin/sh
 # List and install the available package upgrades on a Debian or Ubuntu host.
 #
-# usage: update.sh ROOT look        report from the cached package lists; change nothing
+# usage: update.sh ROOT inspect     report from the cached package lists; change nothing
 #        update.sh ROOT refresh     update the package lists, then report
 #        update.sh ROOT start       start the upgrade in a unit that outlives the connection; the script must be at $RUN
 #        update.sh ROOT upgrade     internal: run by that unit
-# ROOT is "" on a real host. `look` and `refresh` print these lines, which fabfile/hosts/maintenance/model.py parses:
+# ROOT is "" on a real host. `inspect` and `refresh` print these lines, which fabfile/hosts/maintenance/model.py parses:
 #   other NAME          the system has no apt; nothing else is printed
 #   warning TEXT        some package lists could not be fetched
 #   lists SECONDS       the Unix time at which the lists were fetched, or 0 for never
@@ -36,7 +36,7 @@ last_fetch() {
   find "$root/var/lib/apt/lists" -maxdepth 1 \( -name '*_Packages*' -o -name '*Release' \) -printf '%Cs\n' | sort -n | tail -n 1
 }
 
-look() {
+inspect() {
   say "lists ${fetched:-$(last_fetch)}"
   simulation=$(apt-get --simulate --with-new-pkgs upgrade)
   say "$simulation" | sed -n '/^Inst /p'
@@ -88,8 +88,8 @@ main() {
     return
   fi
   case $2 in
-    look) look ;;
-    refresh) refresh; look ;;
+    inspect) inspect ;;
+    refresh) refresh; inspect ;;
     start) start ;;
     upgrade) upgrade ;;
   esac

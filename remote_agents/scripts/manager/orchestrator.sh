@@ -2,8 +2,8 @@
 # Support a cluster restore: pause this host's orchestrator, and read or set the state that its agents have saved.
 #
 # usage: orchestrator.sh ROOT hold SECONDS   stop it; a timer starts it after SECONDS in case the operator disconnects
-#        orchestrator.sh ROOT free           start it
-#        orchestrator.sh ROOT memory         print four lines: the last epoch, and the input of worker, balancer and router
+#        orchestrator.sh ROOT resume         start it
+#        orchestrator.sh ROOT state          print four lines: the last epoch, and the input of worker, balancer and router
 #        orchestrator.sh ROOT epoch NUMBER   set the epoch from which a new manager continues
 set -eu
 umask 077
@@ -21,12 +21,12 @@ hold() {
   systemctl stop "$unit"
 }
 
-free() {
+resume() {
   systemctl start "$unit"
   systemctl stop "$undo.timer" 2>/dev/null || :
 }
 
-memory() {
+state() {
   for file in nexus-orchestrator/epoch nexus-worker/assignments.json nexus-balancer/last.json nexus-router/network.json; do
     [ ! -f "$root/var/lib/$file" ] || tr -d '\n' <"$root/var/lib/$file"
     echo
@@ -45,8 +45,8 @@ set_epoch() {
 main() {
   root=$1
   case "$2" in
-    hold | free) [ ! -e "$root/etc/systemd/system/$unit" ] || "$2" ${3:+"$3"} ;;
-    memory) memory ;;
+    hold | resume) [ ! -e "$root/etc/systemd/system/$unit" ] || "$2" ${3:+"$3"} ;;
+    state) state ;;
     epoch) set_epoch "$3" ;;
     *) exit 64 ;;
   esac

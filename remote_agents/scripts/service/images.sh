@@ -1,14 +1,14 @@
 #!/bin/sh
 # Query, pull and prune the container images that deploys install on a host.
 #
-# usage: images.sh ROOT lacking IMAGE…   print `lacks IMAGE` for each missing image, and `containerd yes` if Docker uses
+# usage: images.sh ROOT missing IMAGE…   print `missing IMAGE` for each missing image, and `containerd yes` if Docker uses
 #                                        the containerd image store
 #        images.sh ROOT start            start Docker if it is installed but not running
 #        images.sh ROOT layers           print one JSON list of layers per image, base layer first
 #        images.sh ROOT inspect IMAGE    print the output of `docker image inspect`
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
-#        images.sh ROOT tidy IMAGE…      remove unneeded managed images and print `removed IMAGE` for each; the given images
+#        images.sh ROOT prune IMAGE…     remove unneeded managed images and print `removed IMAGE` for each; the given images
 #                                        are retained, because this or another host may need them
 #
 # An image is managed if it has a file in /var/lib/nexus-worker/images, named after it with `+` for each slash. Docker does
@@ -17,8 +17,8 @@ set -eu
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
 
-lacking() {
-  for image; do docker image inspect "$image" >/dev/null 2>&1 || printf 'lacks %s\n' "$image"; done
+missing() {
+  for image; do docker image inspect "$image" >/dev/null 2>&1 || printf 'missing %s\n' "$image"; done
   if docker info --format '{{json .DriverStatus}}' 2>/dev/null | grep -q io.containerd.snapshotter; then
     echo "containerd yes"
   fi
@@ -71,7 +71,7 @@ image_id() {
 }
 
 # Compare IDs as well as names: removing an image's last tag also removes the digest by which a service may refer to it.
-tidy() {
+prune() {
   [ -d "$records_dir" ] || return 0
   needed_ids=
   find "$records_dir" -type f ! \( -name 'sha256:*' -mtime -1 \) -printf '%f\n' | LC_ALL=C sort | tr + / | awk '{

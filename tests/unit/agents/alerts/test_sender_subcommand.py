@@ -12,4 +12,4 @@ from nexus_agents.alerts import sender
 
 def test_subcommand_is_the_one_of_release_0_2_0(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO('{"kind": "send", "jobs": {}}'))
-    assert (sender.SUBCOMMAND, main(["errand"])) == ("errand", 0)
+    assert (sender.SUBCOMMAND, main(["alert-sender"])) == ("alert-sender", 0)

@@ -14,7 +14,7 @@ from tests.support.samples.backup_health import failing_values
 
 
 def test_manager_exports_the_last_backup_and_restore(tmp_path: Path) -> None:
-    now, settings = int(time.time()), {"host": "m1", "version": "1", "agents": [], "told": tmp_path}
+    now, settings = int(time.time()), {"host": "m1", "version": "1", "agents": [], "stats_dir": tmp_path}
     with real_consul(tmp_path) as server:
         consul = Consul(None, f"127.0.0.1:{server.port}", TIMEOUT)
         manager = MetricsCollector({**settings, "backups": True}, consul)

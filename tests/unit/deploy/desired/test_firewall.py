@@ -210,7 +210,7 @@ def test_ufw_host_gets_ufw_rules_instead_of_nft_table() -> None:
 def test_nftables_service_reloads_managed_rules() -> None:
     """nftables.service flushes all tables on start, reload and stop. The firewall unit is not ordered after it."""
     drop_in = file_text(firewall("w1"), NFTABLES_DROP_IN).splitlines()
-    command = "-+/bin/sh /usr/local/lib/nexus/firewall.sh again"
+    command = "-+/bin/sh /usr/local/lib/nexus/firewall.sh reload"
     assert drop_in[-3:] == [f"ExecStartPost={command}", f"ExecReload={command}", f"ExecStopPost={command}"]
     assert "nftables" not in file_text(firewall("w1"), FIREWALL_UNIT_FILE)
 
@@ -394,7 +394,7 @@ def test_iptables_loaders_reapply_coexist_rules() -> None:
 
     assert paths(IPTABLES, NFT_CHAIN) == paths(LEGACY) == {FIREWALL_COEXIST_FILE, *XTABLES_DROP_INS}
     assert paths(NFT_CHAIN) == {FIREWALL_COEXIST_FILE}
-    assert "ExecStartPost=-+/bin/sh /usr/local/lib/nexus/firewall.sh again" in file_text(
+    assert "ExecStartPost=-+/bin/sh /usr/local/lib/nexus/firewall.sh reload" in file_text(
         firewall("w1", others=(LEGACY,)), XTABLES_DROP_INS[0]
     )
     (without,), (one,), (two,) = (
