@@ -7,7 +7,6 @@ worker that joins later can get a version that the project directory no longer c
     manifests/SHA256   a version
     indexes/KEY        what the last scan of one source found
     pins/CLUSTER       the versions that a cluster needs
-    SHA256.tar.gz      a version that release 0.2.0 packed
 """
 
 from __future__ import annotations
@@ -66,10 +65,6 @@ class SourceStore:
         manifest = path.read_bytes() if sha256.isalnum() and os.path.isfile(path) else b""
         return manifest if hashlib.sha256(manifest).hexdigest() == sha256 else b""
 
-    def legacy_archive(self, sha256: str) -> Path:
-        """Return the path at which release 0.2.0 stored a version."""
-        return self.directory / f"{sha256}.tar.gz"
-
     def read_object(self, sha256: str, offset: int = 0) -> Iterator[bytes]:
         """Yield a file's content from byte `offset`. Raises DamagedObjectError in place of the last chunk.
 
@@ -122,7 +117,7 @@ class SourceStore:
     def prune(self, now: float, released: Collection[str] = ()) -> None:
         """Remove the unpinned versions that are old or `released`. Does nothing while another command is writing."""
         with suppress(BlockingIOError), self.locked(fcntl.LOCK_EX | fcntl.LOCK_NB):
-            for path in (*self._pins.iterdir(), *self.indexes.iterdir(), *self.directory.glob("*.tar.gz")):
+            for path in (*self._pins.iterdir(), *self.indexes.iterdir()):
                 if now - path.stat().st_mtime > UNUSED_LIFETIME:
                     path.unlink()
             pinned = {version for path in self._pins.glob("[!.]*") for version in self.pinned(path.name)}

@@ -22,11 +22,10 @@ from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, Rel
 from nexus_agents.protocol.codec import encode, try_decode, try_from_data
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
-from nexus_agents.protocol.legacy import without_check_path
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
-from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
@@ -152,20 +151,15 @@ def _running_specs(values: KeyValues) -> Specs:
 def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostDiskStates) -> bool:
     """Return whether a worker runs a spec, or a load balancer serves routes, that differ from the snapshot's."""
     specs, table = _running_specs(snapshot), try_decode(RouteTable, snapshot.get(keys.ROUTES))
-    routes = _normalize_routes(table.routes if table else ())
+    routes = set(map(encode, table.routes if table else ()))
     services = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
     return any(not _is_published(spec, specs) for spec in services) or any(
-        _normalize_routes(host.routes) != routes for host in hosts.values() if host.routes
+        set(map(encode, host.routes)) != routes for host in hosts.values() if host.routes
     )
 
 
 def _is_published(assigned: ServiceSpec, published: Specs) -> bool:
     return assigned.unassigned() == published.get(assigned.name)
-
-
-def _normalize_routes(routes: Iterable[Route]) -> set[bytes]:
-    """Ignore `check_path`, which a load balancer of release 0.2.0 clears while the instances do not serve it."""
-    return {encode(without_check_path(route)) for route in routes}
 
 
 def _valid_specs(services: Specs) -> Specs:
@@ -244,7 +238,7 @@ def _is_volume_report_key(key: str) -> bool:
 def _clear_operation(key: str, value: bytes) -> bytes:
     """Clear a volume hold or job run that was in progress when the snapshot was taken, since it has long ended."""
     volume = try_decode(VolumePlacement, value) if key.startswith(keys.VOLUMES) else None
-    if volume and volume.hold and not volume.restoring:
+    if volume and volume.hold:
         return encode(replace(volume, hold=None))
     job = try_decode(JobState, value) if key.startswith(keys.JOBS) else None
     return encode(replace(job, run=None)) if job and job.run else value

@@ -87,7 +87,6 @@ class Refusal(Enum):
     NETWORK_RANGE_CHANGED = auto()
     NETWORK_RANGE_FULL = auto()
     FIREWALLD_UNSUPPORTED = auto()
-    AGENTS_OUTDATED = auto()
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
     DATA_AT_RISK = auto()

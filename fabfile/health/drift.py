@@ -18,7 +18,7 @@ from typing import Any
 
 from nexus_agents.protocol import drift, keys
 from nexus_agents.protocol.codec import try_from_data
-from nexus_agents.protocol.drift import FirewallDrift
+from nexus_agents.protocol.drift import DAILY_CHECK_ONLY, FirewallDrift
 
 from ..common.formatting import format_local_time, join_truncated, pluralize, sanitize_line
 from ..common.scripts import load_shell_script
@@ -212,7 +212,6 @@ class DriftReport:
 def parse_drift_reports(values: Mapping[str, Any]) -> dict[str, DriftReport]:
     """Return the drift reports by host name, given the decoded KV values by key. Invalid reports are skipped."""
     from nexus_agents.protocol import (
-        legacy,
         monitoring,  # lazy: the planner imports this module, but reads no reports
     )
 
@@ -222,7 +221,11 @@ def parse_drift_reports(values: Mapping[str, Any]) -> dict[str, DriftReport]:
             reports[sanitize_line(key.removeprefix(keys.DRIFT_REPORTS))] = DriftReport(
                 at=float(report.at),
                 differences=tuple(map(sanitize_line, report.differences)),
-                daily_check_only=tuple(map(sanitize_line, legacy.daily_check_only(report))),
+                daily_check_only=tuple(
+                    sanitize_line(text)
+                    for text, kind in zip(report.differences, report.kinds, strict=False)
+                    if kind in DAILY_CHECK_ONLY
+                ),
             )
     return reports
 

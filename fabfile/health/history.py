@@ -211,7 +211,7 @@ def parse_term_log(host: str, output: str) -> TermLog:
             term = _parse_term(host, line, clocks)
             terms += [term] if term else []
             invalid_lines += term is None
-    error = "no leadership log: its agent is outdated (inv deploy)" if is_missing else ""
+    error = "no leadership log: its orchestrator has not started (inv doctor)" if is_missing else ""
     if invalid_lines:
         error = f"{pluralize(invalid_lines, 'line')} of its leadership log cannot be read"
     return TermLog(clocks.get("now", 0.0), tuple(sorted(terms, key=lambda b: (b.epoch, b.since))), error)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from nexus_agents.protocol import hosts, keys, legacy
+from nexus_agents.protocol import hosts, keys
 from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus
 from nexus_agents.protocol.monitoring import DrillHold
@@ -116,8 +116,8 @@ def parse_drained_hosts(
                 drain.allow_downtime,
                 acknowledged is not None and acknowledged.allow_downtime is drain.allow_downtime,
                 tuple(_remaining_services(names, remaining)),
-                legacy.drain_purpose(drain),
-                legacy.replacement_address(drain),
+                drain.purpose,
+                drain.replacement_address,
             )
         )
     return tuple(drained)

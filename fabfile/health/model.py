@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING
 
-from nexus_agents.protocol import legacy
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.timing import TimingProfile
@@ -15,7 +14,7 @@ from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import DNS_UNIT, MESH_UNIT, METRICS_UNIT, NETWORK_UNIT, ROUTER_UNIT, backup_units, expected_units
+from ..facts.paths import backup_units, expected_units
 from ..network.timing import deployed_profile
 from .dns import dns_problems
 from .drift import detect_drift, drift_report_lines
@@ -111,14 +110,6 @@ class ClusterHealth:
             *ownership_problems(self.cluster, ownership),
             *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
             *(problem for service in consul.services_health.services for problem in _service_problems(service)),
-            *(
-                Problem(
-                    ProblemKind.RESTORE_INCOMPLETE,
-                    f"volume {name} is being restored, or its restore was interrupted: inv volume.list",
-                    {"name": name},
-                )
-                for name in consul.services_health.restoring_volumes
-            ),
             *(
                 _missing_instances(name, passing, instances)
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
@@ -230,14 +221,6 @@ def _host_health(
     membership = _membership(host, consul)
     if facts is None:
         return HostHealth(host, False, None, membership, dict.fromkeys(unit_names, "unknown"), error)
-    # A host last deployed by an earlier release has no metrics unit, or no cluster network.
-    known = {*facts.units, *(unit.name for unit in facts.manifest.units)}
-    if METRICS_UNIT not in known:
-        unit_names = tuple(name for name in unit_names if name != METRICS_UNIT)
-    if NETWORK_UNIT not in known:
-        unit_names = tuple(name for name in unit_names if name not in (NETWORK_UNIT, MESH_UNIT))
-    if ROUTER_UNIT not in known:
-        unit_names = tuple(name for name in unit_names if name not in (ROUTER_UNIT, DNS_UNIT))
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
     agent_errors = {name: facts.status_texts.get(name, "") for name in unit_names if name in failures}
@@ -330,11 +313,11 @@ def _firewall_notes(health: HostHealth) -> Iterator[Problem]:
 
 def agent_failures(facts: Facts) -> dict[str, ConsulAccess]:
     """Return the agents that report an error on a host, by unit name."""
-    access = {
-        unit: legacy.consul_access(facts.status_errnos.get(unit, 0), facts.status_texts.get(unit, ""))
-        for unit in (*facts.status_texts, *facts.status_errnos)
+    return {
+        unit: ConsulAccess.DENIED if code == ConsulAccess.DENIED else ConsulAccess.FAILING
+        for unit, code in facts.status_errnos.items()
+        if code
     }
-    return {unit: state for unit, state in access.items() if state is not ConsulAccess.OK}
 
 
 def _agent_problems(health: HostHealth) -> Iterator[Problem]:

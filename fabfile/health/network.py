@@ -41,7 +41,7 @@ class NetworkHealth:
     """The state of the cluster network.
 
     Attributes:
-        hosts: The hosts that the operator has published. None in a cluster of release 0.2.0.
+        hosts: The hosts that the operator has published. None until the first deploy has done so.
         table: None until the primary has written the first one.
         passing: The endpoints that pass their check on a live host, by service.
         confirmations: One for each router and balancer.

@@ -23,7 +23,6 @@ class ProblemKind(Enum):
     ROLLOUT_FAILED = auto()
     JOB_FAILED = auto()
     NOT_OWNER = auto()
-    RESTORE_INCOMPLETE = auto()
     BACKUP = auto()
     BACKUP_FINDING = auto()
     RESTORE_DRILL = auto()

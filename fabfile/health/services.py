@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypeVar
 
-from nexus_agents.protocol import keys, legacy
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
@@ -452,7 +452,6 @@ class ServicesHealth:
         services: The services, sorted by name.
         primary: The host that holds the primary lock, or None.
         epoch: The current epoch, or 0 before the first election.
-        restoring_volumes: The volumes whose restore has not finished.
         drained: The drained hosts.
         paused: The description of each placement pause, by host name or `all`.
         drill_hold: The description of the hold on drills, or empty if drills are allowed.
@@ -463,7 +462,6 @@ class ServicesHealth:
     services: tuple[ServiceHealth, ...] = ()
     primary: str | None = None
     epoch: int = 0
-    restoring_volumes: tuple[str, ...] = ()
     drained: tuple[DrainedHost, ...] = ()
     paused: Mapping[str, str] = field(default_factory=dict)
     drill_hold: str = ""
@@ -511,8 +509,6 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
     assignments = _by_host(Assignment, keys.assignment_key, values)
     reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
     network = parse_network_health(values, live)
-    if network.table is None:
-        reports = legacy.with_catalog_checks(reports, checks)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
@@ -575,7 +571,6 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 shortage=shortages.get(name),
             )
         )
-    restoring = sorted(sanitize_line(name) for name, placement in volumes.items() if placement.restoring)
     drained = parse_drained_hosts(
         values,
         requests,
@@ -589,7 +584,6 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         tuple(services),
         _parse_primary(entries),
         epoch,
-        tuple(restoring),
         drained,
         paused,
         drill_hold,
@@ -663,7 +657,7 @@ def _with_report(
     instance = replace(instance, current=current, restarts=restarts)
     if instance.host_down or is_stale:  # the last report stays in the KV store, but no longer describes the present
         return replace(instance, note="" if instance.host_down else _STALE_NOTE)
-    wait_reason = legacy.wait_reason(report)
+    wait_reason = report.wait_reason
     loop = restarts is not None and restarts.crash_loop
     if restarts and loop:
         note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
@@ -675,13 +669,13 @@ def _with_report(
         passing=bool(report.passing) and state in SERVING_STATES and not loop,
         note=note,
         wait_reason=wait_reason,
-        layers=legacy.pull_progress(report),
+        layers=(report.pulled_layers, report.total_layers) if report.total_layers > 0 else None,
         check_output="" if report.passing else sanitize_line(report.check_output),
     )
 
 
 def _recent_restarts(report: InstanceReport) -> RecentRestarts | None:
-    """Return None if there were no restarts, or if the worker is too old to report them."""
+    """Return None if there were no restarts."""
     recent = report.recent_restarts
     if recent is None or not _as_count(recent.count):
         return None
@@ -702,8 +696,7 @@ def _backoff_hosts(all_failures: object, service: str) -> tuple[tuple[str, str],
 def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement]) -> HeldVolume | None:
     for name in spec.pinned_volumes if spec else ():
         if name in volumes and (hold := volumes[name].hold):
-            command = legacy.hold_command(hold)
-            return HeldVolume(sanitize_line(name), sanitize_line(command)) if command else None
+            return HeldVolume(sanitize_line(name), sanitize_line(hold.command)) if hold.command else None
     return None
 
 

@@ -41,7 +41,6 @@ _NEXT_COMMANDS = {
     ProblemKind.SNAPSHOT_UPLOAD: "inv host.logs managers --unit nexus-backup-manager",
     ProblemKind.NOT_OWNER: "inv takeover, only if these hosts are to replace production",
     ProblemKind.VOLUME_LOCKED: "inv volume.list",
-    ProblemKind.RESTORE_INCOMPLETE: "inv volume.list",
 }
 
 

@@ -22,7 +22,7 @@ from ..facts.model import Facts
 from ..health.capacity import Shortages, Workload, describe_shortages
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
-REMOVAL_DRAIN_REASON = "it leaves the cluster"  # same text as in 0.2.0; see protocol/legacy.py
+REMOVAL_DRAIN_REASON = "it leaves the cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,7 +268,7 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
 
 
 def replacement_drain_reason(address: str) -> str:
-    """Return the drain reason for a host that is being replaced. The text is that of 0.2.0; see protocol/legacy.py."""
+    """Return the drain reason for a host that is being replaced."""
     return f"{address} takes its place"
 
 

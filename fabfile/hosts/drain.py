@@ -124,9 +124,9 @@ def wait_until_empty(fleet: Fleet, host: str, report: Callable[[str], None]) -> 
                 raise RefusedError(
                     Refusal.NO_PRIMARY, message, "inv status; the drain starts automatically once there is a primary"
                 )
-            undrain_host(fleet, host)  # otherwise the drain would start as soon as the agents are upgraded
-            message = f"the primary, {health.primary}, does not support drains: its agent is older than this command"
-            raise RefusedError(Refusal.AGENTS_OUTDATED, message, "inv deploy --hosts all; then run the command again")
+            undrain_host(fleet, host)  # otherwise the drain would start unattended once the primary recovers
+            message = f"the primary, {health.primary}, did not acknowledge the drain"
+            raise RefusedError(Refusal.NO_PRIMARY, message, "inv doctor; then run the command again")
         text = ", ".join(f"{service.name} ({service.reason})" for service in state.remaining) if state.acknowledged else ""
         if text != reported:
             reported, changed_at = text, time.monotonic()

@@ -28,9 +28,7 @@ _LIST_HINT = "inv volume.list"
 def move_errors(survey: VolumeSurvey, placement: Placement, target: Host) -> list[str]:
     """Return the reasons why the volume cannot move to the target host. Free space is checked separately."""
     errors, directory = target_host_errors(survey, placement.name, target), survey.directory(placement.name, placement.host)
-    if placement.incomplete_restore_hint:
-        errors.append(placement.incomplete_restore_hint)
-    elif not placement.host:
+    if not placement.host:
         errors.append(f"the host of {placement.name} is unknown: its entry in Consul is corrupt; specify a host that has it")
     elif placement.host in survey.unavailable:
         errors.append(f"{placement.host}, which has the data, {survey.unavailable[placement.host]}")
@@ -83,7 +81,6 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
     to_move = [p for p in (placement, *others) if p.host != host and p not in adopted]
     errors = [error for p in to_move for error in move_errors(survey, p, target)]
     errors += [error for p in adopted for error in target_host_errors(survey, p.name, target)]
-    errors += [p.incomplete_restore_hint for p in (placement, *others) if p.restoring]
     if to_move and not errors:
         on_own_disk = [p for p in to_move if (directory := survey.directory(p.name, host)) and directory.mounted]
         errors = [
@@ -109,8 +106,6 @@ def plan_backup(survey: VolumeSurvey, name: str) -> Placement:
             f"the host of {name} is unknown: its entry in Consul is corrupt",
             f"inv volume.move {name} HOST",
         )
-    if placement.incomplete_restore_hint:
-        raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{name} is incomplete", placement.incomplete_restore_hint)
     if placement.host in survey.unreachable:
         raise RefusedError(
             Refusal.HOST_UNREACHABLE,

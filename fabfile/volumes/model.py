@@ -35,8 +35,6 @@ class Placement:
         hold: Why the volume's services must not run now. None if they may.
         since: The Unix time at which the hold was set.
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
-        restoring: Set if an older release was interrupted while it loaded a dump into the volume itself. The previous data
-            is in the copy NAME.RESTORING.
         command: The command that set the hold.
         fenced: The hosts that may still run its services on a stale copy; see `fence`.
     """
@@ -46,22 +44,13 @@ class Placement:
     hold: str | None = None
     since: float = 0
     index: int = 0
-    restoring: str = ""
     command: str = ""
     fenced: tuple[str, ...] = ()
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
         hold = None if self.hold is None else VolumeHold(reason=self.hold, since=self.since, command=self.command)
-        return VolumePlacement(host=self.host, hold=hold, restoring=self.restoring, fenced=self.fenced)
-
-    @property
-    def incomplete_restore_hint(self) -> str:
-        """How to finish or undo an incomplete restore. Empty otherwise."""
-        return self.restoring and (
-            f"a restore was interrupted: run it again, or revert it: inv volume.backup {self.name}.{self.restoring} FILE, "
-            f"then inv volume.restore {self.name} FILE"
-        )
+        return VolumePlacement(host=self.host, hold=hold, fenced=self.fenced)
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,9 +205,7 @@ def parse_placement(key: str, value: bytes | str | None, index: int) -> Placemen
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
     name = key.removeprefix(keys.VOLUMES)
-    return Placement(
-        name, placement.host, reason, float(hold.since), index, placement.restoring, hold.command, fenced=placement.fenced
-    )
+    return Placement(name, placement.host, reason, float(hold.since), index, hold.command, fenced=placement.fenced)
 
 
 def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[VolumeDirectory]]:
@@ -263,8 +250,6 @@ def _placed_volume_state(survey: VolumeSurvey, placement: Placement) -> VolumeSt
         problem = f"{placement.host} {status}" + (f": {_waiting_note(services)} until it is back" if services else "")
     elif placement.hold is not None:
         problem = f"held since {format_local_time(placement.since, '%Y-%m-%d %H:%M')}: {placement.hold}"
-    elif placement.incomplete_restore_hint:
-        problem = placement.incomplete_restore_hint
     elif directory is None and services:
         problem = f"{placement.host} has no data for it"
     else:

@@ -207,7 +207,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             write_message(context.servers, keys.pending_restore_key(name), committed)
-        context.placements.write(replace(current, restoring=""), restore.host, None)
+        context.placements.write(current, restore.host, None)
 
 
 def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:

@@ -188,7 +188,7 @@ def is_in_place(pending: PendingRestore, survey: VolumeSurvey, name: str) -> boo
     if not (pending.committed and has_current_data(survey, name)):
         return False
     placement = survey.placements[name]
-    return placement.host == pending.host and placement.hold is None and not placement.restoring
+    return placement.host == pending.host and placement.hold is None
 
 
 def can_resume(pending: PendingRestore, options: tuple[str, ...], survey: VolumeSurvey, name: str, now: float) -> bool:

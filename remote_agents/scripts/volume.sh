@@ -315,8 +315,6 @@ exchange() {
   refuse_mounts "$volumes/$1"
   resume_error="cannot resume the restore of $1: check $volumes/$1/$STORE, then delete $volumes/.exchange-$1"
   enter_store "$1" || fail "$resume_error"
-  # Only older releases record the phase `from:OLD`.
-  case "$phase" in from:*) exists ".ready-$1" || mv -T "$1.${phase#from:}" ".ready-$1" ;; esac
   exists "$1.$suffix" || mkdir "$1.$suffix"
   { is_directory "$1.$suffix" && is_directory ".ready-$1"; } || fail "$resume_error"
   if [ "$phase" != "in" ]; then

@@ -31,7 +31,7 @@ def test_term_log_round_trips_with_one_line_per_epoch(shell: str, tmp_path: Path
     assert record.now == pytest.approx(time.time(), abs=600)
 
 
-def test_missing_term_log_is_reported_as_outdated_agent(shell: str, tmp_path: Path) -> None:
+def test_missing_term_log_is_reported(shell: str, tmp_path: Path) -> None:
     lines = call(shell, SCRIPT, tmp_path).lines
     assert lines[2:] == ("none",)
-    assert "outdated" in parse_term_log("m1", "\n".join(lines)).error
+    assert "no leadership log" in parse_term_log("m1", "\n".join(lines)).error

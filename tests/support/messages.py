@@ -7,12 +7,12 @@ from typing import Any
 
 from nexus_agents.protocol.reports import InstanceReport, InstanceState
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.spec import NetworkMode, ServiceSpec
 
 
 def make_spec(name: str = "web", **fields: Any) -> ServiceSpec:
-    """Return a plain command in revision `r1`, with one replica and a TTL check."""
-    return replace(ServiceSpec(name=name, revision="r1", command=("/bin/true",)), **fields)
+    """Return a plain command on the host's network, in revision `r1`, with one replica and a TTL check."""
+    return replace(ServiceSpec(name=name, revision="r1", command=("/bin/true",), network=NetworkMode.HOST), **fields)
 
 
 def make_route(service: str = "web", **fields: Any) -> Route:

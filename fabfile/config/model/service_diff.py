@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.legacy import without_check_path
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 
@@ -153,7 +152,7 @@ def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, 
 
 
 def _routes_by_url(routes: Iterable[Route]) -> dict[str, Route]:
-    return {route.domain + route.path: without_check_path(route) for route in routes}
+    return {route.domain + route.path: route for route in routes}
 
 
 def _change_verb(key: str, before: Json, after: Json) -> str:

@@ -97,8 +97,6 @@ def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:
 
 def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
     """Return why the hosts can no longer run the previous version, or an empty string if they can."""
-    if before.network is None and current.network is not None:
-        return "it was deployed before the upgrade to the cluster network"
     if (current.network, current.networks, current.internal) != (before.network, before.networks, before.internal):
         return "it used different networks"  # a rollback must not undo isolation
     if current.hostname != before.hostname:  # another service may have that name now

@@ -272,7 +272,7 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
         values["volume_writers"] = volumes.declared_writers(tree.value["services"][name]["volumes"])
     if "check" in values:
         values["check"] = health.restore_exec_spelling(values["check"], (*path, "check", "exec"), tree)
-    if "schedule" in values:  # zero replicas, so that older agents without support for jobs do not run it continuously
+    if "schedule" in values:  # a job has runs instead of replicas
         values["replicas"] = Replicas(min=0, max=0)
         if "timeout" in values:
             values["schedule"] = replace(values["schedule"], timeout=values.pop("timeout"))

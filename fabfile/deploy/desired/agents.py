@@ -57,8 +57,6 @@ ALERTS_USER, ALERTS_HOME = "nexus-alerts", "/var/lib/nexus-alerts"
 RECORDS_ACCOUNT = Account("nexus-records", "/nonexistent")
 _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
-# Until they are replaced, the worker checks containers of release 0.2.0 on Docker's default networks.
-_CONTAINER_NETWORKS = ("172.16.0.0/12", "192.168.0.0/16")
 _HOLD_SINCE = (2, 11, 2)  # retains the body of a request after a failed dial
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # first Caddy version that supports this setting
 _HANDOVER_SINCE = (2, 10, 0)  # Caddy may be built with Go 1.25 from here on, which the listener handover works around
@@ -100,7 +98,7 @@ def agents_manifest(
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
         subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
-        peers = {"worker": (subnet, *_CONTAINER_NETWORKS), "orchestrator": (cluster.network,)}
+        peers = {"worker": (subnet,), "orchestrator": (cluster.network,)}
         view = AgentUnitView(cluster.name, peers[agent]) if agent in peers else cluster
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),

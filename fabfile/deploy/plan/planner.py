@@ -126,10 +126,6 @@ class DeployPlan:
         """Return the list of hosts that replaces `published` once this plan is applied."""
         return desired_hosts(self.cluster, self.secrets, self.addresses, self.facts, published, self.host_plans)
 
-    def addresses_of(self, host: Host) -> tuple[str, ...]:
-        """Return the host's addresses. Raft can list a server from before the mesh under its own address."""
-        return (self.addresses[host.name].cluster, self.addresses[host.name].advertise)
-
     @property
     def changed_hosts(self) -> list[str]:
         """The names of the hosts that have changes."""

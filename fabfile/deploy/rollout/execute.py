@@ -109,7 +109,7 @@ def roll_out(
     running = plan.running_managers()
     leader = None
     if running and any(not p.is_empty for n, p in plan.host_plans.items() if plan.cluster.host(n).has_role("manager")):
-        leader = find_leader(plan.cluster, plan.addresses_of, fleet.select(running))
+        leader = find_leader(plan.cluster, lambda host: (plan.addresses[host.name].cluster,), fleet.select(running))
     locked = lock.renewing_cluster_lock if plan.images.from_workers else lock.cluster_lock  # a build can outlast the lock
     with locked(hosts_to_lock(fleet, plan), command) as holder:
         record_versions(

@@ -10,7 +10,6 @@ import os
 import time
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from queue import SimpleQueue
@@ -80,22 +79,12 @@ def plan_source_uploads(
 
 def _count_new_bytes(store: SourceStore, source: SourceUpload, existing: frozenset[str]) -> int | None:
     """Return the size of the files that differ from the `existing` versions, or None if the source is not stored."""
-    records = set(split_records(_load_manifest(store, source)))
+    records = set(split_records(store.manifest(source.checksum)))
     if not records:
         return None
     for checksum in existing:
         records.difference_update(split_records(store.manifest(checksum)))
     return sum({entry.sha256: entry.size for entry in map(parse_record, records)}.values())
-
-
-def _load_manifest(store: SourceStore, source: SourceUpload) -> bytes:
-    """Return the version's manifest, or b"". An archive of release 0.2.0 is converted, and keeps its name on hosts."""
-    if (archive := store.legacy_archive(source.sha256)).exists():
-        from ...artifacts.source_scan import scan_source  # lazy: most clusters have no sources
-
-        with suppress(ValueError, OSError):
-            return store.manifest(scan_source(archive.resolve(), store, served=source.kind == "static").sha256)
-    return store.manifest(source.checksum)
 
 
 def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], progress: ProgressListener) -> None:
@@ -123,7 +112,7 @@ def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, repo
     Raises:
         HostError: The host rejected the files, a new connection made no progress, or the local cache is damaged.
     """
-    host, manifest = remote.host.name, _load_manifest(store, source)
+    host, manifest = remote.host.name, store.manifest(source.checksum)
     damaged = HostError(host, f"the local copy of {source.service} in {store.directory} is damaged", "run inv deploy again")
     if not manifest:
         raise damaged

@@ -125,14 +125,6 @@ STATUS_CHECKS: tuple[Check[Diagnostics], ...] = (
         kind=ProblemKind.JOB_FAILED,
     ),
     Check(
-        "incomplete restore",
-        "no volume is partially restored",
-        Severity.BROKEN,
-        "volume {name} is being restored, or its restore was interrupted",
-        "inv volume.list",
-        kind=ProblemKind.RESTORE_INCOMPLETE,
-    ),
-    Check(
         "takeover",
         "the cluster owns its backup repositories and DNS records",
         Severity.BROKEN,

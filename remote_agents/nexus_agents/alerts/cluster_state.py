@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
 from ..common.consul import Consul, KvSnapshot
-from ..protocol import keys, legacy
+from ..protocol import keys
 from ..protocol.assignments import Assignment
 from ..protocol.leadership import PrimaryLock
 from ..protocol.reports import WaitReason, WorkerReport, stale_hosts
@@ -78,7 +77,7 @@ def read_cluster_state(consul: Consul, certificates: ServedCertificates, previou
     lock = values.primary()
     primary = PrimaryLock(host=lock.host, epoch=lock.epoch) if lock else None
     return ClusterState(
-        values=values, alive=alive, passing=_count_passing(values, checks, alive), primary=primary, certificates=certificates
+        values=values, alive=alive, passing=_count_passing(values, alive), primary=primary, certificates=certificates
     )
 
 
@@ -95,10 +94,8 @@ def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, 
     return {host: report for host, report in reports.items() if alive.get(host) and host not in stale}
 
 
-def _count_passing(values: KvSnapshot, checks: list[Mapping[str, Any]], alive: Mapping[str, bool]) -> dict[str, int]:
+def _count_passing(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, int]:
     reports = current_reports(values, alive)
-    if keys.DESIRED_HOSTS not in values:  # the upgrade from release 0.2.0 has not reached all workers
-        reports = legacy.with_catalog_checks(reports, checks)
     return Counter(
         keys.service_of(name)
         for host, report in reports.items()

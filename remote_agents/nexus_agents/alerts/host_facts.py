@@ -12,7 +12,6 @@ from typing import Any
 from ..common.mounts import PATH_ERROR_HANDLER, decode_mount_point
 from ..common.runtime import wall_time
 from ..common.x509 import parse_validity
-from ..protocol import legacy
 from ..protocol.alerts import HostFacts
 from ..protocol.monitoring import ConsulAccess
 
@@ -115,7 +114,7 @@ def parse_unit_problems(output: str) -> dict[str, str] | None:
             problems[name] = "keeps restarting"
         elif unit.get("ActiveState") in ("failed", "inactive"):
             problems[name] = f"is {unit['ActiveState']}"
-        elif legacy.consul_access(int(code) if code.isdecimal() else 0, status_text) is not ConsulAccess.OK:
+        elif code.isdecimal() and int(code) != ConsulAccess.OK:
             problems[name] = status_text[:300]
     return problems
 

@@ -13,7 +13,7 @@ MIN_STOP_RETRY_DELAY = 900.0  # after a failed attempt that stopped services
 
 def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
     """Return whether the host has the volume's complete data, and no command is working on it."""
-    return placement is not None and placement.host == host and not placement.hold and not placement.restoring
+    return placement is not None and placement.host == host and not placement.hold
 
 
 def due_destinations(policy: BackupPolicy, report: BackupReport, now: float) -> tuple[str, ...]:

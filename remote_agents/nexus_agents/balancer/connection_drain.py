@@ -5,7 +5,7 @@ the connection closes without a response. So shortly before each reload, Caddy a
 response. Clients then close the connection themselves (HTTP/1) or open a new one first (HTTP/2).
 
 Changing the configuration would itself need a reload, so the signal is a marker file that the first route checks for.
-This is for configurations without `listener_handover`: those for Caddy before 2.10, and that of release 0.2.0.
+This is for configurations without `listener_handover`: those for Caddy before 2.10.
 """
 
 from __future__ import annotations

@@ -126,10 +126,6 @@ class BalancerInput:
             for service, pairs in value["upstreams"].items()
         }
         table = from_data(RouteTable, value)
-        for route in table.routes:
-            if route.port:  # release 0.2.0 saved only the main port
-                at_port = {(host, route.port): True for host, _ in instances.get(route.service, ())}
-                instances.setdefault(upstream_group(route.service, route.port), at_port)
         version = from_data(TableVersion, value["version"]) if value.get("version") else None
         return cls(table.routes, instances, table.rejected, version, held=frozenset(map(str, value.get("held", ()))))
 

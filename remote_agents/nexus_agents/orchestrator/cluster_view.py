@@ -201,9 +201,9 @@ class ClusterView:
         """Return job name -> due time of the run that an operator asked to stop."""
         return self._decode(read_stop_requests, self._values.get("jobs"))
 
-    def job_capable_hosts(self) -> frozenset[str]:
-        """Return the hosts whose worker agent supports jobs. An older agent would restart each run indefinitely."""
-        return frozenset(host for host, report in self._raw_reports().items() if report.supports_jobs)
+    def reporting_hosts(self) -> frozenset[str]:
+        """Return the hosts whose worker agent has written a report."""
+        return frozenset(self._raw_reports())
 
     def desired_hosts(self) -> DesiredHosts | None:
         """Return the operator's list of hosts, or None if it is unpublished or invalid."""
@@ -322,7 +322,7 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
     instances = {}
     for host, worker in workers.items():
         for name, report in reports.get(host, {}).items():
-            # A worker of release 0.2.0 reports no check result.
+            # A job run has no check result.
             passing = report.state is InstanceState.RUNNING and report.passing is not False and worker.reachable
             instances[name, host] = Instance(
                 report.revision or "", passing, report.state, report.failures, report.note, busy=report.check_timed_out

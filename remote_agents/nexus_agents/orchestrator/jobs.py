@@ -103,7 +103,7 @@ class JobInputs:
     """The cluster state from which job steps are planned.
 
     Attributes:
-        capable_hosts: The hosts whose worker agent supports jobs.
+        reporting_hosts: The hosts whose worker agent has written a report.
         desired: All services, including jobs, which have a count of 1.
         dead_for: Host -> seconds since Consul reported it as failed.
         run_requests: The jobs that an operator asked to run now.
@@ -114,7 +114,7 @@ class JobInputs:
     observed: ObservedState
     assignments: Assignments
     reports: InstanceReports
-    capable_hosts: frozenset[str]
+    reporting_hosts: frozenset[str]
     desired: Mapping[str, DesiredService]
     dead_for: Mapping[str, float] = field(default_factory=dict)
     run_requests: frozenset[str] = frozenset()
@@ -380,7 +380,7 @@ def _choose_worker(name: str, inputs: JobInputs) -> tuple[str | None, str]:
     service = inputs.desired[name]
     if service.held:
         return None, "it is waiting for a dependency or a release command"
-    workers = {n: w if n in inputs.capable_hosts else replace(w, alive=False) for n, w in inputs.observed.workers.items()}
+    workers = {n: w if n in inputs.reporting_hosts else replace(w, alive=False) for n, w in inputs.observed.workers.items()}
     observed = replace(inputs.observed, workers=workers, capacity=dict.fromkeys(inputs.refusals, 0))
     refusal = next((reason for (job, _), reason in inputs.refusals.items() if job == name), "")
     if service.volumes and refusal:

@@ -179,9 +179,9 @@ def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> 
         revision=spec.revision,
         address=address,
         port=spec.port,
-        ports=_listening(spec, [*main, *(port for port in spec.ports if not port.public)]),
-        published=_listening(
-            spec, [PortMapping(host=p.host, container=p.container, protocol=p.protocol) for p in spec.ports if p.public]
+        ports=(*main, *(port for port in spec.ports if not port.public)),
+        published=tuple(
+            PortMapping(host=p.host, container=p.container, protocol=p.protocol) for p in spec.ports if p.public
         ),
         host_network=spec.uses_host_ports,
         http=http if spec.routed and not spec.unverified else None,
@@ -197,10 +197,5 @@ def _spec_entry(spec: ServiceSpec) -> ServiceEntry:
         aliases=tuple(name for name in dict.fromkeys((*spec.aliases, spec.hostname)) if name and name != spec.name),
         networks=spec.networks,
         internal=spec.internal,
-        publish=_listening(spec, [port for port in spec.ports if port.public]),
+        publish=tuple(port for port in spec.ports if port.public),
     )
-
-
-def _listening(spec: ServiceSpec, ports: Iterable[PortMapping]) -> tuple[PortMapping, ...]:
-    """In a spec of release 0.2.0, Docker maps the ports, so the host's port is the one that listens."""
-    return tuple(replace(port, container=port.host) if spec.network is None else port for port in ports)

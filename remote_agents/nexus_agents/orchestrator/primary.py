@@ -424,7 +424,7 @@ class PrimaryLoop:
             replace(observed, assignments=revisions),
             self._assignments,
             network.reports,
-            self._view.job_capable_hosts(),
+            self._view.reporting_hosts(),
             with_single_runs,
             dead_for,
             run_requests,

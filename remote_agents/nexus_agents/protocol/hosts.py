@@ -55,8 +55,7 @@ class Drain(OperatorRequest):
     allow_downtime: bool = field(default=False, metadata=LENIENT)
     # None: until the drain ends.
     silence_until: float | None = field(default=None, metadata=wire(omit=True, clean=_expiry))
-    # Release 0.2.0 writes neither of these two. Read them through `legacy`.
-    purpose: DrainPurpose | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    purpose: DrainPurpose = field(default=DrainPurpose.MANUAL, metadata=wire(omit=True, lenient=True))
     replacement_address: str | None = field(default=None, metadata=wire(omit=True, lenient=True))  # set by `host.replace`
 
     def silences_alerts(self, now: float) -> bool:
@@ -88,7 +87,6 @@ class RemainingService:
 
     reason: str = field(default="", metadata=LENIENT)  # for display only
     stuck: bool = field(default=False, metadata=LENIENT)
-    # Release 0.2.0 does not write it.
     code: RemainingReason | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
 

@@ -83,7 +83,7 @@ class InstanceReport:
     note: str = field(default="", metadata=_TEXT)  # for display only
     wait_reason: WaitReason | None = field(default=None, metadata=wire(omit=True, lenient=True))
     address: str | None = field(default=None, metadata=wire(omit=True, lenient=True, clean=short_text))  # of its unit
-    # Whether the check of the unit's revision passes. None if it is not checked, and in reports of release 0.2.0.
+    # Whether the check of the unit's revision passes. None if it is not checked.
     passing: bool | None = field(default=None, metadata=wire(omit=True, lenient=True))
     check_output: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))  # of a failing check
     check_timed_out: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it may only be busy
@@ -112,7 +112,6 @@ class WorkerReport:
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     services: Mapping[str, InstanceReport] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
-    supports_jobs: bool = field(default=False, metadata=LENIENT)
     releases: Mapping[str, ReleaseReport] = field(
         default_factory=dict, metadata=wire(omit=True, lenient=True, skip_invalid=True)
     )

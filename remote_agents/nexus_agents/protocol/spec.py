@@ -148,7 +148,6 @@ class ContainerOptions(Extensible):
     extra_hosts: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # NAME:ADDRESS or NAME:host-gateway
     group_add: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     init: bool = field(default=True, metadata=OPTIONAL)
-    network: str | None = field(default=None, metadata=OPTIONAL)  # only in specs of release 0.2.0
     read_only: bool = field(default=False, metadata=OPTIONAL)
     shm_size: int | None = field(default=None, metadata=OPTIONAL)  # MiB
     stop_signal: str | None = field(default=None, metadata=OPTIONAL)
@@ -229,8 +228,7 @@ class ServiceSpec(Extensible):
     depends_on: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services that must be healthy before it is deployed
     awaited_releases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # services whose `release` must succeed first
     ports: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
-    # None in specs of release 0.2.0, whose instances use ports of their host.
-    network: NetworkMode | None = field(default=None, metadata=OPTIONAL)
+    network: NetworkMode = NetworkMode.CLUSTER
     networks: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # sorted; at least one in the mode CLUSTER
     internal: bool = field(default=False, metadata=OPTIONAL)  # all its networks are internal
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names
@@ -276,7 +274,7 @@ class ServiceSpec(Extensible):
     @property
     def uses_host_ports(self) -> bool:
         """Whether it listens on its host's addresses, so that a host can run only one instance."""
-        return self.network in (None, NetworkMode.HOST)
+        return self.network == NetworkMode.HOST
 
     @property
     def is_one_per_host(self) -> bool:

@@ -35,7 +35,7 @@ class VolumeHold:
 
     reason: str = field(default="", metadata=LENIENT)
     since: float = field(default=0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
-    command: str = field(default="", metadata=wire(omit=True, lenient=True))  # release 0.2.0 does not write it
+    command: str = field(default="", metadata=wire(omit=True, lenient=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,8 +48,6 @@ class VolumePlacement:
 
     host: str = field(default="", metadata=wire(clean=_safe_name))  # empty if unknown
     hold: VolumeHold | None = field(default=None, metadata=wire(clean=_hold))
-    # Only older releases set it: the data is partly restored, and the copy with this suffix has the previous data.
-    restoring: str = field(default="", metadata=wire(omit=True, clean=_safe_name))
     # The hosts that were unavailable when a restore replaced their copy. They may still run the volume's services.
     fenced: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True, skip_invalid=True))
 

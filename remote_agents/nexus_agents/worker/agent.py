@@ -358,9 +358,7 @@ class WorkerAgent:
         )
 
     def _report(self, epoch: int, services: Mapping[str, InstanceReport]) -> None:
-        self._reporter.update(
-            WorkerReport(epoch=epoch, services=services, supports_jobs=True, releases=self._releases.report)
-        )
+        self._reporter.update(WorkerReport(epoch=epoch, services=services, releases=self._releases.report))
 
     def _reconcile_unassigned(self) -> None:
         """Reconcile a host that has no assignments yet.

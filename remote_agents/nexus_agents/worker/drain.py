@@ -40,14 +40,13 @@ class DrainSettings:
 
 def drain_settings(spec: ServiceSpec) -> DrainSettings:
     """Return the settings of an instance that runs `spec`."""
-    is_legacy_host = spec.network is None and (spec.image is None or spec.options.network == "host")
     ports = {spec.port, *(port.container for port in spec.ports if port.protocol is PortProtocol.TCP)}
     return DrainSettings(
         timeout=spec.drain_timeout,
         routed=spec.routed,
         stop_first=spec.in_place,
         in_container=spec.image is not None,
-        host_ports=tuple(sorted(filter(None, ports))) if spec.network is NetworkMode.HOST or is_legacy_host else None,
+        host_ports=tuple(sorted(filter(None, ports))) if spec.network is NetworkMode.HOST else None,
     )
 
 

@@ -60,10 +60,8 @@ def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) ->
     flags += [word for entry in options.extra_hosts for word in ("--add-host", entry)]
     if spec.network is NetworkMode.NONE:
         return [*flags, "--network", "none"]
-    if spec.network is NetworkMode.HOST or options.network == "host":
+    if spec.network is NetworkMode.HOST:
         flags += ["--network", "host", "--add-host", f"{flags[1]}:127.0.0.1"]
-    elif spec.network is None:
-        flags += _legacy_publish_flags(spec)
     # Any option replaces those of the host. With an inherited `ndots`, Docker's resolver does not forward bare names.
     flags += ["--dns-search", DNS_DOMAIN, "--dns-option", "timeout:2"]
     flags += [word for server in options.dns for word in ("--dns", server)]
@@ -113,14 +111,3 @@ def _is_one_off(spec: ServiceSpec) -> bool:
 def _attachment(spec: ServiceSpec) -> str:
     """Return the script's name for a connection to the bridge: an instance's address, or a one-off run's name."""
     return spec.name if _is_one_off(spec) or spec.address is None else spec.address
-
-
-def _legacy_publish_flags(spec: ServiceSpec) -> list[str]:
-    """Return the `--publish` flags for a spec of release 0.2.0. A port in both `port` and `ports` is published once."""
-    targets = {(spec.port, "tcp"): spec.target_port or spec.port} if spec.port else {}
-    targets |= {(port.host, port.protocol.value): port.container for port in spec.ports}
-    return [
-        word
-        for (port, protocol), target in targets.items()
-        for word in ("--publish", f"{port}:{target}" + "/udp" * (protocol == "udp"))
-    ]

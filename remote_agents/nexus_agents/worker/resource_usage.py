@@ -256,11 +256,7 @@ class ServiceStats:
 
 def unit_usage(unit: str, root: Path = CGROUP_ROOT) -> Usage | None:
     """Read a unit's usage from its cgroup (v2, then v1). Return None if the cgroup has no accounting."""
-    # An instance that an earlier release started stays in system.slice until it is replaced.
-    return _cgroup_usage(f"{SERVICES_SLICE}/{unit}", root) or _cgroup_usage(f"system.slice/{unit}", root)
-
-
-def _cgroup_usage(path: str, root: Path) -> Usage | None:
+    path = f"{SERVICES_SLICE}/{unit}"
     with contextlib.suppress(OSError, ValueError, KeyError):
         group = root / path
         cpu = _read_stat_file(group / "cpu.stat")["usage_usec"] / 1e6

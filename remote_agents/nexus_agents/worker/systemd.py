@@ -240,7 +240,6 @@ def remove(names: Collection[str]) -> None:
     for name in names:
         staging.remove(name, RUNTIME_DIR)
         _unlink(env_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
-        _unlink(f"{RUNTIME_DIR}/{name}.hosts")  # from release 0.2.0
         _unlink(f"{UNIT_DIR}/{volumes_unit(name)}", f"{UNIT_DIR}/{unit_name(name)}")  # last, so an interruption is repaired
     if names:
         systemctl("daemon-reload")

@@ -86,7 +86,7 @@ def _manifest_path(version: Path) -> Path:
 
 
 def _read_manifest(version: Path) -> bytes:
-    """Return a version's manifest. It is empty for a version that release 0.2.0 uploaded."""
+    """Return a version's manifest, which is empty if its file is missing."""
     try:
         return _manifest_path(version).read_bytes()
     except FileNotFoundError:

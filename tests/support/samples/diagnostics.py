@@ -25,7 +25,7 @@ CLUSTER = make_cluster(
     m1="manager", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer", lb2="loadbalancer"
 )
 UNITS = {f"{name}.service": active() for name in ("nexus-firewall", "nexus-network", "nexus-mesh", "consul", "caddy")}
-UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "router", "dns")}
+UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "router", "dns", "metrics")}
 FACTS = bare_facts(units=UNITS, current="g1", now=NOW)
 HOST_DIAGNOSTICS = HostDiagnostics((Disk("/", 100 * GB, 50 * GB, 1000, 900),), 4 * GB, 2 * GB)
 WEB = ServiceHealth("web", 2, tuple(InstanceHealth(host, InstanceState.RUNNING, True, True) for host in ("w1", "w2")))
@@ -39,7 +39,7 @@ def with_peers(keys: Mapping[str, str]) -> Facts:
 
 
 def with_identity(**fields: object) -> Facts:
-    """Return the facts of a healthy host with an identity file. Without `network`, it is from before the mesh."""
+    """Return the facts of a healthy host with an identity file."""
     return _with_file(IDENTITY_FILE, json.dumps({"cluster": "prod", "id": "a1", **fields}))
 
 

@@ -116,15 +116,13 @@ def test_new_managers_recover_assignments_from_workers() -> None:
     }
 
 
-ROUTE = make_route("db", unknown_fields={"check_path": "/up"}, allow_from=("10.0.0.0/8",))
+ROUTE = make_route("db", allow_from=("10.0.0.0/8",))
 SNAPSHOT = encoded({keys.DESIRED_SERVICES: {"services": {"db": DB}}, keys.ROUTES: {"routes": [ROUTE]}})
 
 
 def test_snapshot_that_matches_the_hosts_is_published() -> None:
     worker = HostDiskState(7, {"db": DB, "job": make_spec("job").for_run("1")})
-    result = merged(
-        {}, SNAPSHOT, w1=worker, b1=HostDiskState(0, None, [replace(ROUTE, unknown_fields={"check_path": None})])
-    )
+    result = merged({}, SNAPSHOT, w1=worker, b1=HostDiskState(0, None, [ROUTE]))
     assert [result[keys.DESIRED_SERVICES], result[keys.ROUTES]] == to_data([{"services": {"db": DB}}, {"routes": [ROUTE]}])
     assert result[ASSIGNMENT_KEY]["services"]["db"] == to_data(DB)
 

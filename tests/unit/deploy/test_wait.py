@@ -119,7 +119,7 @@ def reading(state: str, revision: str, instance: str = "running") -> ServicesHea
     record = Rollout(revision="r2", state=RolloutState(state), previous=spec("r1"), failure=failure)
     desired = {"web": spec("r2"), "slow": replace(spec(low=0), name="slow")}
     entries = kv(desired, {"w1": {"web": spec(revision)}}, {"w1": {"web": report(instance, revision)}})
-    return parse_services_health([*entries, entry(keys.rollout_key("web"), record)], checks("@w1 web@w1"))
+    return parse_services_health([*entries, entry(keys.rollout_key("web"), record)], checks("@w1"))
 
 
 def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth], updated: str = "web") -> tuple[int, float]:

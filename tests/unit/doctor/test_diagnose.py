@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 from typing import Any
 
@@ -138,7 +139,15 @@ def test_snapshot_check_has_grace_period_after_deploy_or_boot(newest: float, upt
 
 def status_with_drift(*differences: str, ago: float = 3600) -> ConsulStatus:
     """Return a status in which w1's daily check reported these differences."""
-    checks = parse_drift_reports({drift_report_key("w1"): {"at": NOW - ago, "differences": list(differences)}})
+    checks = parse_drift_reports(
+        {
+            drift_report_key("w1"): {
+                "at": NOW - ago,
+                "differences": list(differences),
+                "kinds": ["file-missing", "unit-masked"],
+            }
+        }
+    )
     return status(services_health=ServicesHealth((WEB,), "m1", 3, drift_reports=checks))
 
 
@@ -178,12 +187,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "locked volume",
         "broken",
         "service db is waiting: `inv volume.move data w1` has locked data",
-    ),
-    (
-        services(restoring_volumes=("db",)),
-        "incomplete restore",
-        "broken",
-        "volume db is being restored, or its restore was interrupted",
     ),
     ({"consul": status(voters=("m1", "m2"))}, "voters", "broken", "2 of 3 managers are Raft voters (missing: m3)"),
     (
@@ -237,7 +240,15 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: a drill is in progress: fill-disk, until its automatic undo in 5 s",
     ),
     (
-        {"facts": {"w1": replace(FACTS, status_texts={"nexus-worker.service": "cannot read x since y: 403 ACL not found"})}},
+        {
+            "facts": {
+                "w1": replace(
+                    FACTS,
+                    status_texts={"nexus-worker.service": "cannot read x since y: 403 ACL not found"},
+                    status_errnos={"nexus-worker.service": errno.EACCES},
+                )
+            }
+        },
         "agent access",
         "broken",
         "w1: nexus-worker cannot read x since y: 403 ACL not found",
@@ -521,7 +532,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "broken",
         "the toolkit did not create the ACL auth-method sso",
     ),
-    ({"facts": {"m1": with_identity()}}, "mesh", "broken", "the cluster is not on the encrypted mesh"),
     (
         {"facts": {"w1": with_peers(MESH_KEYS | {"m2": "old", "w9": "gone"})}, "mesh_keys": MESH_KEYS},
         "mesh peers",

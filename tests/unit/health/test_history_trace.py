@@ -146,7 +146,7 @@ def test_trace_reports_missing_logs_clock_skew_and_pruned_events() -> None:
     trace = build_trace(ACTIONS[1:], [("m1", ahead, 1000.0), ("m2", old, 1000.0)], ["m3 is unreachable"])
     assert trace.missing == (
         "m3 is unreachable",
-        "m2: no leadership log: its agent is outdated (inv deploy)",
+        "m2: no leadership log: its orchestrator has not started (inv doctor)",
     )
     assert trace.notes == ("the managers' clocks are 2.0 s apart, so an overlap below 2.5 s is undetectable",)
     assert trace.clock_error == 2.5

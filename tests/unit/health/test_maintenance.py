@@ -106,16 +106,9 @@ def test_shortfall_from_drain_is_converged_but_reported() -> None:
         ({"purpose": DrainPurpose.REPLACE, "replacement_address": "b"}, DrainPurpose.REPLACE, "b"),
         ({"purpose": DrainPurpose.MANUAL, "reason": "reboot"}, DrainPurpose.MANUAL, None),
         ({"purpose": DrainPurpose.MANUAL, "reason": "b takes its place"}, DrainPurpose.MANUAL, None),
-        # Release 0.2.0 wrote only the reason.
-        ({"reason": "reboot"}, DrainPurpose.REBOOT, None),
-        ({"reason": "update: a new kernel"}, DrainPurpose.UPDATE, None),
-        ({"reason": "it leaves the cluster"}, DrainPurpose.REMOVE, None),
-        ({"reason": "b takes its place"}, DrainPurpose.REPLACE, "b"),
         ({"reason": "a new disk"}, DrainPurpose.MANUAL, None),
     ],
 )
-def test_drain_purpose_comes_from_field_or_legacy_reason(
-    fields: dict[str, Any], purpose: DrainPurpose, address: str | None
-) -> None:
+def test_drain_purpose_comes_from_field(fields: dict[str, Any], purpose: DrainPurpose, address: str | None) -> None:
     host = parse_host({}, **fields)
     assert (host.purpose, host.replacement_address) == (purpose, address)

@@ -60,7 +60,7 @@ DESIRED = {
 VALID = {
     keys.DESIRED_SERVICES: DESIRED,
     keys.assignment_key("m1"): {"epoch": 1, "services": {"web": {}}},
-    keys.report_key("m1"): {"services": {"web": {"state": "running", "revision": "r"}}},
+    keys.report_key("m1"): {"services": {"web": {"state": "running", "passing": True, "revision": "r"}}},
 }
 CHECKS = [
     {"Node": "m1", "ServiceID": "", "CheckID": "serfHealth", "Status": "passing"},

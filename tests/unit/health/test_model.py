@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from dataclasses import replace
 
@@ -63,10 +64,6 @@ def test_healthy_cluster_has_no_problems() -> None:
         (replace(HEALTHY, unmanaged_services={"web": (1, 2)}), "service web: 1 of 2 instances passing"),
         (replace(HEALTHY, unmanaged_services={"web": (0, 1)}), "service web: 0 of 1 instances passing"),
         (replace(HEALTHY, services_health=ServicesHealth(epoch=7)), "no orchestrator is primary"),
-        (
-            replace(HEALTHY, services_health=replace(SERVING, restoring_volumes=("db",))),
-            "volume db is being restored, or its restore was interrupted: inv volume.list",
-        ),
         (services_health(2, True), "service app: 1 of 2 instances passing"),
         (services_health(2, True, False), "service app: 1 of 2 instances passing"),
         (services_health(1), "service app: 0 of 1 instances passing"),
@@ -134,12 +131,6 @@ def test_firewall_and_unit_file_drift_are_problems() -> None:
 def test_units_of_other_roles_are_ignored() -> None:
     dead = replace(active(), active="failed")
     assert evaluate(facts=all_facts(m1=facts_with_units(caddy=dead))).problems == ()
-
-
-def test_cluster_from_before_the_mesh_is_healthy() -> None:
-    """Operators check the status before they upgrade."""
-    old = bare_facts(units={name: unit for name, unit in UNITS.items() if name not in (NETWORK_UNIT, MESH_UNIT)})
-    assert evaluate(facts=dict.fromkeys(NAMES, old)).problems == ()
 
 
 def test_missing_mesh_is_a_problem_unless_the_host_has_no_peers() -> None:
@@ -216,8 +207,10 @@ def test_json_healthy_is_true_only_without_problems() -> None:
     assert evaluate(ConsulStatus()).json()["healthy"] is False
 
 
-def facts_with_status(text: str) -> dict[str, Facts]:
-    return all_facts(m2=bare_facts(units=UNITS, status_texts={"nexus-worker.service": text}))
+def facts_with_status(text: str, code: int = 0) -> dict[str, Facts]:
+    return all_facts(
+        m2=bare_facts(units=UNITS, status_texts={"nexus-worker.service": text}, status_errnos={"nexus-worker.service": code})
+    )
 
 
 @pytest.mark.parametrize(("code", "rejected"), [(13, {"nexus-worker.service"}), (5, set())])
@@ -232,7 +225,7 @@ def test_error_code_marks_agent_as_failing_regardless_of_text(code: int, rejecte
 
 def test_agent_with_rejected_token_is_a_problem() -> None:
     text = f"cannot read {keys.assignment_key('m2')} since 2026-11-25 03:00:00 UTC: 403 ACL not found"
-    health = evaluate(facts=facts_with_status(text))
+    health = evaluate(facts=facts_with_status(text, errno.EACCES))
     assert health.problems == (f"m2: nexus-worker {text}; run inv deploy to fix its token",)
     [host] = [h for h in json.loads(json.dumps(health.json()))["hosts"] if h["name"] == "m2"]
     assert host["agent_errors"] == {"nexus-worker.service": text}

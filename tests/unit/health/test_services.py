@@ -43,8 +43,8 @@ def spec(revision: str = "r1", low: int = 1, **replicas: Any) -> ServiceSpec:
     return make_spec(revision=revision, replicas=replace(Replicas(min=low, max=low), **replicas))
 
 
-def report(state: str = "running", revision: str = "r1", note: str = "") -> InstanceReport:
-    return make_instance_report(revision=revision, state=InstanceState(state), note=note)
+def report(state: str = "running", revision: str = "r1", note: str = "", passing: bool = True) -> InstanceReport:
+    return make_instance_report(revision=revision, state=InstanceState(state), note=note, passing=passing)
 
 
 def kv(desired: Specs, assignments: Hosts, reports: Hosts, scale: object = None) -> list[dict[str, Any]]:
@@ -75,7 +75,7 @@ def parse_service(desired: Specs, assignments: Hosts, reports: Hosts, health: st
 WEB = {"web": spec()}
 ON_W1 = {"w1": {"web": spec()}}
 RUNNING_ON_W1 = {"w1": {"web": report()}}
-ALL_PASSING = "@w1 web@w1"
+ALL_PASSING = "@w1"
 
 
 @pytest.mark.parametrize("history", [None, 7, {"count": "many", "crash_loop": True}])
@@ -156,14 +156,9 @@ def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: obje
         ({}, ALL_PASSING, InstanceHealth("w1", InstanceState.UNKNOWN, False, False)),
         ({"w1": {}}, ALL_PASSING, InstanceHealth("w1", InstanceState.UNKNOWN, False, False)),
         ({"w2": {"web": report()}}, ALL_PASSING, InstanceHealth("w1", InstanceState.UNKNOWN, False, False)),
-        (RUNNING_ON_W1, "@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1 web@w1!critical", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1 web@w1!warning", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1 web@w1 web@w1!critical", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1!critical web@w1", InstanceHealth("w1", InstanceState.UNKNOWN, False, True, host_down=True)),
-        (RUNNING_ON_W1, "@w1 @w2!critical web@w1 web@w2!critical", InstanceHealth("w1", InstanceState.RUNNING, True, True)),
-        (RUNNING_ON_W1, "@w1 web@w2", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
-        (RUNNING_ON_W1, "@w1 web-2@w1 we@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
+        ({"w1": {"web": report(passing=False)}}, "@w1", InstanceHealth("w1", InstanceState.RUNNING, False, True)),
+        (RUNNING_ON_W1, "@w1!critical", InstanceHealth("w1", InstanceState.UNKNOWN, False, True, host_down=True)),
+        (RUNNING_ON_W1, "@w1 @w2!critical", InstanceHealth("w1", InstanceState.RUNNING, True, True)),
         ({"w1": {"web": report("starting")}}, ALL_PASSING, InstanceHealth("w1", InstanceState.STARTING, False, True)),
         (
             {"w1": {"web": report("looping", note="crashed")}},
@@ -178,12 +173,14 @@ def test_anonymous_volumes_are_listed_without_affecting_convergence(stored: obje
             InstanceHealth("w1", InstanceState.PULL_FAILED, True, False),
         ),
         ({"w1": {"web": report("waiting", "r0")}}, ALL_PASSING, InstanceHealth("w1", InstanceState.WAITING, True, False)),
-        ({"w1": {"web": report("pulling", "None")}}, "@w1", InstanceHealth("w1", InstanceState.PULLING, False, False)),
+        (
+            {"w1": {"web": report("pulling", "None", passing=False)}},
+            "@w1",
+            InstanceHealth("w1", InstanceState.PULLING, False, False),
+        ),
     ],
 )
-def test_reports_of_release_0_2_0_are_combined_with_consul_checks(
-    reports: Any, health: str, instance: InstanceHealth
-) -> None:
+def test_instance_health_combines_its_report_and_its_host(reports: Any, health: str, instance: InstanceHealth) -> None:
     service = parse_service(WEB, ON_W1, reports, health)
     assert service.instances == (instance,)
     assert service.is_converged == (instance.passing and instance.current)
@@ -286,7 +283,7 @@ def test_entries_may_be_an_iterator() -> None:
 def test_corrupt_report_affects_only_its_own_instance(value: bytes) -> None:
     assignments = {**ON_W1, "w2": {"web": spec()}}
     entries = [*kv({"web": spec(low=2)}, assignments, RUNNING_ON_W1), entry(keys.report_key("w2"), value)]
-    [web] = parse_services_health(entries, checks(f"{ALL_PASSING} @w2 web@w2")).services
+    [web] = parse_services_health(entries, checks(f"{ALL_PASSING} @w2")).services
     assert web.instances[0] == InstanceHealth("w1", InstanceState.RUNNING, True, True)
     assert (web.instances[1].host, web.instances[1].passing) == ("w2", False)
 
@@ -337,7 +334,7 @@ def test_converged_implies_all_instances_passing(desired: int | None, instances:
 )
 def test_waiting_reason_is_read_and_escaped(stored: Any, reason: str) -> None:
     entries = [*kv(WEB, ON_W1, RUNNING_ON_W1), entry(keys.BLOCKED_SERVICES, stored)]
-    [service] = parse_services_health(entries, checks("@w1!critical web@w1")).services
+    [service] = parse_services_health(entries, checks("@w1!critical")).services
     assert (service.waiting_reason, service.json()["waiting_reason"], service.is_converged) == (
         reason,
         reason or None,
@@ -356,19 +353,6 @@ def test_placement_backoff_is_listed_without_affecting_convergence() -> None:
     for corrupt in (["?"], {"web": ["?"]}, {"web": "?"}):
         [service] = parse_services_health([*entries, entry(keys.PLACEMENT_FAILURES, corrupt)], checks(ALL_PASSING)).services
         assert service.backoff_hosts == ()
-
-
-def test_volume_with_unfinished_restore_is_listed() -> None:
-    placements = {
-        "db": {"host": "w1", "hold": None, "restoring": "replaced-1"},
-        "web": {"host": "w1", "hold": None},
-        "x": None,
-    }
-    entries = [
-        {"Key": keys.VOLUMES + name, "Value": base64.b64encode(json.dumps(value).encode()).decode()}
-        for name, value in placements.items()
-    ]
-    assert parse_services_health(entries, []).restoring_volumes == ("db",)
 
 
 @pytest.mark.parametrize(
@@ -412,7 +396,6 @@ def test_service_with_unreadable_spec_is_listed() -> None:
         ({"wait_reason": WaitReason.VOLUME_IN_USE}, False),
         ({"wait_reason": WaitReason.NETWORK_NOT_READY}, False),
         ({"wait_reason": WaitReason.MISSING_INPUT}, True),
-        ({"note": "waits until db has stopped"}, False),  # release 0.2.0
     ],
 )
 def test_waiting_for_volume_or_network_is_not_stuck(fields: dict[str, Any], stuck: bool) -> None:
@@ -424,11 +407,10 @@ def test_waiting_for_volume_or_network_is_not_stuck(fields: dict[str, Any], stuc
     ("fields", "layers"),
     [
         ({"pulled_layers": 3, "total_layers": 7}, (3, 7)),
-        ({"note": "pulling r.test:5000/web:2: 3 of 7 layers"}, (3, 7)),  # release 0.2.0
         ({"note": "pulling r.test:5000/web:2"}, None),
     ],
 )
-def test_pull_progress_comes_from_fields_or_legacy_note(fields: dict[str, Any], layers: tuple[int, int] | None) -> None:
+def test_pull_progress_comes_from_fields(fields: dict[str, Any], layers: tuple[int, int] | None) -> None:
     pulling = make_instance_report(state=InstanceState.PULLING, **fields)
     assert parse_service(WEB, ON_W1, {"w1": {"web": pulling}}, "@w1").instances[0].layers == layers
 
@@ -437,7 +419,6 @@ def test_pull_progress_comes_from_fields_or_legacy_note(fields: dict[str, Any], 
     ("hold", "held"),
     [
         (VolumeHold(command="volume.move data w1"), HeldVolume("data", "volume.move data w1")),
-        (VolumeHold(reason="volume.move data w1 (ann@laptop)"), HeldVolume("data", "volume.move data w1")),  # release 0.2.0
         (VolumeHold(reason="by hand"), None),
         (None, None),
     ],
@@ -448,7 +429,7 @@ def test_held_volume_names_its_command(hold: VolumeHold | None, held: HeldVolume
     assert [service.held_volume for service in parse_services_health(entries, []).services] == [held, None]
 
 
-@pytest.mark.parametrize("health", ["@w1!critical web@w1", "@w2"], ids=["failed", "left"])
+@pytest.mark.parametrize("health", ["@w1!critical", "@w2"], ids=["failed", "left"])
 @pytest.mark.parametrize("state", ["running", "pulling", "looping"])
 def test_last_report_of_host_that_is_down_is_not_shown(state: str, health: str) -> None:
     service = parse_service(WEB, ON_W1, {"w1": {"web": report(state, note="retrying in 5 s")}}, health)

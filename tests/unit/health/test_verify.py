@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -125,7 +126,10 @@ def test_consul_api_error_becomes_failure_detail(monkeypatch: pytest.MonkeyPatch
 def test_failing_agent_and_acl_drift_fail_agent_check(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verify, "Consul", FakeConsul)
     status_texts = {"nexus-worker.service": f"cannot read {keys.assignment_key('w1')} since now: 403 ACL not found"}
-    facts = {h.name: bare_facts(status_texts=status_texts) for h in CLUSTER.hosts}
+    facts = {
+        h.name: bare_facts(status_texts=status_texts, status_errnos=dict.fromkeys(status_texts, errno.EACCES))
+        for h in CLUSTER.hosts
+    }
     remotes: Any = {h.name: fake_remote(h) for h in CLUSTER.hosts}
     health = evaluate_health(CLUSTER, facts, {}, ConsulStatus(acl_drift=("+ token worker/w1",)))
     result = {check.name: check for check in verify.run_checks(remotes, health)}["the agents can read and write Consul"]

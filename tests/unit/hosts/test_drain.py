@@ -59,9 +59,9 @@ def test_drain_does_not_wait_for_stuck_service(monkeypatch: pytest.MonkeyPatch) 
     assert elapsed < 5
 
 
-@pytest.mark.parametrize(("primary", "reason"), [("m1", Refusal.AGENTS_OUTDATED), (None, Refusal.NO_PRIMARY)])
-def test_unacknowledged_drain_is_refused(primary: str | None, reason: Refusal, monkeypatch: pytest.MonkeyPatch) -> None:
-    with refused(reason):
+@pytest.mark.parametrize("primary", ["m1", None])
+def test_unacknowledged_drain_is_refused(primary: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    with refused(Refusal.NO_PRIMARY, naming=primary or "w1"):
         wait(monkeypatch, {0: DrainedHost("w1")}, primary)
 
 

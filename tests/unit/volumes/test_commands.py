@@ -146,19 +146,6 @@ def test_files_can_be_backed_up_before_the_agents_are_upgraded(hosts: VolumeHost
     assert "from an older release" in run_cli("volume.restore", "data", "saved", "--yes")[2]
 
 
-@pytest.mark.slow
-def test_restore_that_an_older_release_left_can_be_reverted(hosts: VolumeHosts, run_cli: RunCli) -> None:
-    """The same two commands undo any restore."""
-    before, suffix = tree(hosts.volume_dir("w1", "data")), "replaced-20260102T030405Z"
-    hosts.volume_dir("w1", "data").rename(hosts.volume_dir("w1", f"data.{suffix}"))
-    hosts.volume_dir("w1", "data/half").mkdir(parents=True)
-    hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None, "restoring": suffix})
-    assert run_cli("volume.backup", f"data.{suffix}", "saved")[0] == 0
-    assert run_cli("volume.restore", "data", "saved", "--yes")[0] == 0
-    assert tree(hosts.volume_dir("w1", "data")) == before
-    assert (hosts.placement("data"), hosts.placement(f"data.{suffix}")) == ({"host": "w1", "hold": None}, None)
-
-
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

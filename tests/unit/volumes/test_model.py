@@ -225,7 +225,6 @@ def test_placement_survives_encoding_round_trip() -> None:
     for placement in (
         Placement("data", "w1", "why", 12.5, 3),
         Placement("data", "w1", None, 0, 3),
-        Placement("data", "w1", None, 0, 3, "k-1"),
     ):
         assert parse_placement(keys.volume_key("data"), encode(placement.value()), 3) == placement
 
@@ -261,19 +260,6 @@ def test_renamed_host_can_adopt_its_volumes() -> None:
         assert not other.can_adopt(old, "w1")
     with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("old", "dead")):
         volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
-
-
-def test_incomplete_restore_blocks_move_and_backup() -> None:
-    """An older release left partly loaded data, which only a restore may replace."""
-    surveyed = survey(placements={"data": Placement("data", "w1", index=7, restoring="replaced-1")})
-    (volume,) = list_volume_states(surveyed)
-    assert (volume.ok, "inv volume.backup data.replaced-1 FILE" in volume.state) == (False, True)
-    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="data.replaced-1"):
-        volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")
-    with refused(Refusal.UNFINISHED_OPERATION, naming="data"):
-        volumes_checks.plan_backup(surveyed, "data")
-    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="data.replaced-1"):
-        volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1")
 
 
 def test_listing_ignores_directories_with_invalid_names() -> None:

@@ -273,7 +273,7 @@ def find_static_errors(service: Mapping[str, Any], known: Collection[str]) -> It
 def apply_static_defaults(values: dict[str, Any]) -> dict[str, Any]:
     """Fill in the static fields of a service's validated values.
 
-    A static site gets zero replicas, so that older agents without support for static sites do not try to run it.
+    A static site gets zero replicas, because the load balancers serve it.
     """
     if "static" not in values:
         return values

@@ -33,7 +33,7 @@ class TermLog:
         self._slot = 0
         self._term: LeadershipTerm | None = None  # the current term
         self._failed = False
-        with suppress(OSError):  # created immediately, because readers take a missing file to mean an older agent
+        with suppress(OSError):  # created immediately, because readers report a missing file as an error
             os.close(self._open())
 
     def begin(self, epoch: int, session: str, remaining: float) -> None:

@@ -142,8 +142,7 @@ class RolloutTracker:
             previous = self._working_spec(instances)
         else:
             previous = superseded.previous
-        # The other services cannot return to the host ports of release 0.2.0 along with this one.
-        if previous is None or (previous.network is None and spec.network is not None):
+        if previous is None:
             return None
         if previous.revision == spec.revision:
             # Until the abandoned version is gone, only the record shows which of the two is the good one.

@@ -29,7 +29,7 @@ def network_specs(
     instances: dict[str, list[AssignedInstance]] = {}
     for host, assigned in sorted(assignments.items()):
         for name, spec in sorted(assigned.items()):
-            if not (spec.is_job_run or spec.unverified or spec.network is None):
+            if not (spec.is_job_run or spec.unverified):
                 report = reports.get(host, {}).get(name)
                 instances.setdefault(keys.service_of(name), []).append(AssignedInstance(host, spec, report))
     specs = dict(published.services)

@@ -55,8 +55,6 @@ def build_check(spec: ServiceSpec, host_address: str) -> Check:
     check = Check(revision=spec.revision, settings=settings, in_container=spec.image is not None)
     if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or spec.port is None or spec.network is NetworkMode.NONE:
         return check
-    if spec.network is None and spec.image is not None:
-        host_address = "127.0.0.1"  # Docker translates any other address to one that the agent's unit may not allow
     target = Target(
         address=spec.address or host_address,
         port=(spec.target_port or spec.port) if spec.address else spec.port,
@@ -162,7 +160,7 @@ class HealthChecks:
             return build_check(spec, self._host_address)
         if (saved := self._saved.get(name)) and saved.check.revision == unit.revision:
             return saved.check
-        # Release 0.2.0 started it and did not store its check.
+        # Its stored check is missing or damaged.
         return Check(revision=unit.revision or "", settings=HealthCheck(kind=CheckKind.TTL))
 
     def is_passing(self, name: str, revision: str | None) -> bool:

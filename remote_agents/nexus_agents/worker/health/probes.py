@@ -28,7 +28,7 @@ MAX_HEADER_SIZE = 1 << 16  # bytes
 MAX_BODY_SIZE = 1 << 20  # bytes that are read and discarded
 _CHUNK_SIZE = 1 << 14
 _REDIRECTS = (301, 302, 303, 307, 308)
-# Consul ran the checks in release 0.2.0, and services may filter their logs by its headers.
+# The headers of Consul's own checks, which log filters commonly recognize.
 _HEADERS = "User-Agent: Consul Health Check\r\nAccept: text/plain, text/*, */*\r\nConnection: close\r\n"
 _STATUS_LINE = re.compile(r"HTTP/\d\.\d +(\d{3})\b *([ -~]{0,60})")
 _END_OF_HEADER = re.compile(rb"\n\r?\n")

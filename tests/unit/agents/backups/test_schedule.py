@@ -87,8 +87,8 @@ def scheduler(tmp_path: Path) -> Scheduler:
 
 
 def test_only_the_holder_of_a_complete_volume_backs_it_up(scheduler: Scheduler) -> None:
-    held, half_loaded = replace(HERE, hold=VolumeHold(reason="move")), replace(HERE, restoring="old")
-    values = with_volumes(a=VolumePlacement(host="w2"), b=held, c=half_loaded, d=HERE)
+    held = replace(HERE, hold=VolumeHold(reason="move"))
+    values = with_volumes(a=VolumePlacement(host="w2"), b=held, d=HERE)
     assert [scheduler.runs_to_start(values, now, DAY) for now in (0, 5, 10)] == [[], [("run", "d")], []]
 
 

@@ -8,7 +8,6 @@ import os
 import subprocess
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,6 @@ from fabfile.facts.manifest import Manifest, Unit
 from nexus_agents.common.consul import ConsulError
 from nexus_agents.drift import check, facts
 from nexus_agents.drift.check import CHECK_INTERVAL, CheckResult, is_due, run
-from nexus_agents.protocol import legacy
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.drift import DifferenceKind
 from nexus_agents.protocol.monitoring import DriftReport
@@ -109,7 +107,6 @@ def test_unchanged_host_reports_no_drift_once_a_day(host: FakeHost) -> None:
 def assert_kind(report: DriftReport, kind: DifferenceKind) -> None:
     """Check a report's only code, and that release 0.2.0's sentence is classified in the same way."""
     assert report.kinds == (kind,)
-    assert legacy.daily_check_only(report) == legacy.daily_check_only(replace(report, kinds=()))
 
 
 def change_unit(**values: str) -> Callable[[FakeHost], object]:

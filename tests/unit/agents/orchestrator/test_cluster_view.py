@@ -199,7 +199,6 @@ WORKERS = {name: Worker(name, True) for name in ("w1", "w2")}
     [(True, True, True), (False, True, False), (True, False, False), (None, True, True)],
 )
 def test_instance_passes_by_its_report_on_a_reachable_host(reported: bool | None, reachable: bool, passing: bool) -> None:
-    """A report of release 0.2.0 has no check result."""
     reports, workers = {"w1": {"web.2": report(passing=reported)}}, {"w1": Worker("w1", True, reachable=reachable)}
     assert observed_instances(reports, workers) == {("web.2", "w1"): Instance("r1", passing)}
 
@@ -238,12 +237,10 @@ def test_view_is_ready_when_every_watch_has_responded() -> None:
 
 def test_volume_markers_are_not_read_as_worker_reports() -> None:
     """Markers share the report's prefix, and must not hide its releases or job support."""
-    worker_report = WorkerReport(
-        epoch=1, supports_jobs=True, releases={"web": ReleaseReport(run_id="1", state=ReleaseState.DONE)}
-    )
+    worker_report = WorkerReport(epoch=1, releases={"web": ReleaseReport(run_id="1", state=ReleaseState.DONE)})
     entries = [entry(keys.report_key("w1"), worker_report), entry(keys.volume_marker_key("w1", "data"), True)]
     view = make_view(reports=entries)
-    assert (view.reports(), view.release_reports(), view.job_capable_hosts()) == (
+    assert (view.reports(), view.release_reports(), view.reporting_hosts()) == (
         {"w1": {}},
         {"w1": worker_report.releases},
         frozenset({"w1"}),

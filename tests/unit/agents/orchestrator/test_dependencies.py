@@ -50,7 +50,7 @@ def report(primary: Primary, crashing: str = "", **releases: ReleaseState) -> No
         if f"{spec.name}:{spec.revision}" == crashing:
             instances[name] = replace(instances[name], passing=False, state=InstanceState.CRASH_LOOP, failures=3)
     results = {n: ReleaseReport(run_id=primary.get(keys.release_key(n))["run_id"], state=s) for n, s in releases.items()}
-    primary.put(keys.report_key("m1"), WorkerReport(services=instances, releases=results, supports_jobs=True))
+    primary.put(keys.report_key("m1"), WorkerReport(services=instances, releases=results))
     primary.run()
     primary.confirm()
 

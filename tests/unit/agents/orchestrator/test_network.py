@@ -104,7 +104,7 @@ class Primary:
             n: make_instance_report(revision=s.revision, address=s.address, passing=True)
             for n, s in self.assigned(host).items()
         }
-        self.put(keys.report_key(host), WorkerReport(services=reports, supports_jobs=True))
+        self.put(keys.report_key(host), WorkerReport(services=reports))
         self.run()
 
     def confirm(self, *agents: tuple[str, str]) -> None:
@@ -290,7 +290,7 @@ def test_an_update_waits_if_the_extra_instance_does_not_fit(primary: Primary) ->
 
 
 def test_the_old_revision_keeps_its_endpoint_until_the_new_one_is_reported(primary: Primary) -> None:
-    primary.deploy(service("web", network=None, networks=(), target_port=8080))
+    primary.deploy(service("web", network=NetworkMode.HOST, networks=()))
     primary.report()
     assert primary.loop.catalog == {"web@m1": CatalogEntry("web", "198.19.1.1", 80, True)}
     primary.deploy(service("web", revision="r2", target_port=8080, in_place=True))

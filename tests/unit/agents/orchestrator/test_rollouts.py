@@ -237,12 +237,10 @@ def test_version_that_is_deployed_during_a_reboot_is_still_reverted(cluster: Clu
 
 
 @pytest.mark.parametrize("ports", [(), (PortMapping(host=25, container=25, public=True),)])
-@pytest.mark.parametrize("network", [None, NetworkMode.HOST])
 def test_instance_on_host_ports_serves_until_a_working_version_replaces_it(
-    cluster: Cluster, network: NetworkMode | None, ports: tuple[PortMapping, ...]
+    cluster: Cluster, ports: tuple[PortMapping, ...]
 ) -> None:
-    """Services of release 0.2.0 have no `network`."""
-    cluster.roll(web("a", network=network, networks=(), ports=ports, in_place=bool(ports)), web("bad", ports=ports))
+    cluster.roll(web("a", network=NetworkMode.HOST, networks=(), ports=ports, in_place=bool(ports)), web("bad", ports=ports))
     cluster.settle(3600)
     assert ("a", "198.19.1.1", False) in cluster.endpoints("web")
     cluster.roll(web("b", ports=ports))
@@ -267,7 +265,7 @@ def test_rollback_during_the_revert_never_returns_to_the_broken_version(cluster:
     assert cluster.record().previous == web("a")
 
 
-@pytest.mark.parametrize("before", [[], [web("broken")], [web("a", network=None, networks=())]])
+@pytest.mark.parametrize("before", [[], [web("broken")]])
 def test_no_record_without_a_version_to_return_to(cluster: Cluster, before: list[ServiceSpec]) -> None:
     cluster.roll(*before, web("bad", in_place=True), broken=EXITING)
     assert cluster.state() == (None, ["bad"])

@@ -304,7 +304,7 @@ def report(agent: worker_agent.WorkerAgent) -> dict[str, InstanceReport]:
 # The report
 
 
-def test_report_has_fields_that_release_0_2_0_reads(host: Host) -> None:
+def test_report_has_the_documented_fields(host: Host) -> None:
     host.store_assignment(make_assignment(7, spec(), spec("api")))
     host.units["web"] = Unit("r1", "active", 2)
     agent = host.agent(web=True)
@@ -328,7 +328,7 @@ def test_idle_worker_without_assignment_reports_job_support(host: Host) -> None:
     assert agent._reporter._report is None
     host.units.clear()
     host.run_for(agent, 1)
-    assert agent._reporter._report == WorkerReport(supports_jobs=True)
+    assert agent._reporter._report == WorkerReport()
 
 
 def test_report_includes_output_of_failing_check(host: Host) -> None:

@@ -159,7 +159,7 @@ def test_restarted_agent_keeps_checking_an_older_revision(
     assert host.listed() == {"web": FAILING, "web.2": PASSING}
 
 
-def test_instance_of_release_0_2_0_is_published_after_its_first_check(host: Host) -> None:
+def test_instance_without_a_stored_check_is_published_after_its_first_check(host: Host) -> None:
     host.store_assignment(make_assignment(1, spec()))
     host.units["web"], host.results["web"] = Unit("r1", "active"), None
     agent = host.agent()

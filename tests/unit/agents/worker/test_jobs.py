@@ -70,7 +70,6 @@ def test_run_starts_once_and_result_is_reported(job_host: Host) -> None:
     state, run = job_status(agent)
     assert (state, run.ended, run.exit_code, run.duration) == (InstanceState.ENDED, True, 0, 12.4)
     assert job_host.listed() == {}
-    assert agent._reporter._report.supports_jobs is True
     agent._on_assignments(kv_entries(make_assignment(3), 8))
     job_host.run_for(agent, 3)
     assert job_host.calls == ["start job", "stop job"]
@@ -201,7 +200,7 @@ def test_run_stopped_by_systemd_fails_even_with_exit_code_0(
     assert (run.ended, run.exit_code, run.reason) == (True, None, reason)
 
 
-def test_run_recorded_by_release_0_2_0_is_not_repeated(job_host: Host) -> None:
+def test_recorded_run_is_not_repeated(job_host: Host) -> None:
     record = {
         "id": "60",
         "started_at": 990.0,

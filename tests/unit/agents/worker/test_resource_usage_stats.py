@@ -19,23 +19,22 @@ from tests.support.messages import make_instance_report, make_spec
 
 UNIT = "nexus-svc-web.service"
 V2 = {
-    f"system.slice/{UNIT}/cpu.stat": "usage_usec 2500000\nuser_usec 1\nsystem_usec 2\n",
-    f"system.slice/{UNIT}/memory.current": "5000\n",
-    f"system.slice/{UNIT}/memory.stat": "anon 3000\ninactive_file 1000\n",
+    f"nexus.slice/{UNIT}/cpu.stat": "usage_usec 2500000\nuser_usec 1\nsystem_usec 2\n",
+    f"nexus.slice/{UNIT}/memory.current": "5000\n",
+    f"nexus.slice/{UNIT}/memory.stat": "anon 3000\ninactive_file 1000\n",
 }
 V1 = {
-    f"cpuacct/system.slice/{UNIT}/cpuacct.usage": "2500000000\n",
-    f"memory/system.slice/{UNIT}/memory.usage_in_bytes": "5000\n",
-    f"memory/system.slice/{UNIT}/memory.stat": "cache 1\ntotal_inactive_file 1000\n",
+    f"cpuacct/nexus.slice/{UNIT}/cpuacct.usage": "2500000000\n",
+    f"memory/nexus.slice/{UNIT}/memory.usage_in_bytes": "5000\n",
+    f"memory/nexus.slice/{UNIT}/memory.stat": "cache 1\ntotal_inactive_file 1000\n",
 }
-NAMED_ONLY = {f"systemd/system.slice/{UNIT}/cgroup.procs": "1\n"}  # as in the lab: v1 with only the systemd hierarchy
+NAMED_ONLY = {f"systemd/nexus.slice/{UNIT}/cgroup.procs": "1\n"}  # as in the lab: v1 with only the systemd hierarchy
 
 
 @pytest.mark.parametrize(("files", "expected"), [(V2, (2.5, 4000)), (V1, (2.5, 4000)), (NAMED_ONLY, None)])
-@pytest.mark.parametrize("parent", ["nexus.slice", "system.slice"])
-def test_unit_usage_is_read_from_cgroup(files: Mapping[str, str], expected: object, parent: str, tmp_path: Path) -> None:
+def test_unit_usage_is_read_from_cgroup(files: Mapping[str, str], expected: object, tmp_path: Path) -> None:
     for name, text in files.items():
-        path = tmp_path / name.replace("system.slice", parent)
+        path = tmp_path / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
     assert unit_usage(UNIT, tmp_path) == expected

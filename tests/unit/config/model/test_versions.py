@@ -140,7 +140,8 @@ def test_published_source_digest_is_that_of_reverted_version() -> None:
 )
 def test_changed_host_ports_block_rollback(changes: dict[str, Any], reason: str) -> None:
     """Hosts no longer have the old ports open, so such a change must be reverted in services.yml."""
-    assert find_rollback_blocker(published(replace(OLD, **changes)).services["web"], PREVIOUS) == reason
+    previous = replace(PREVIOUS, network=NetworkMode.HOST)
+    assert find_rollback_blocker(replace(previous, **changes), previous) == reason
 
 
 def test_changed_file_or_cluster_port_allows_rollback() -> None:

@@ -23,7 +23,7 @@ from fabfile.deploy.plan.checks import (
     require_reachable,
 )
 from fabfile.facts.model import Facts, UnmanagedFirewall
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, PortMapping, PortProtocol
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, PortMapping, PortProtocol
 from tests.support.refusals import refused
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, bare_facts
 
@@ -127,7 +127,7 @@ def test_unreachable_hosts_are_reported_together_with_hints(capsys: pytest.Captu
 def test_service_port_must_differ_from_workers_ssh_port() -> None:
     services = Services(
         tuple(
-            Service(name=n, check=HealthCheck(kind=CheckKind.TCP), command=("x",), port=p, line=2)
+            Service(name=n, check=HealthCheck(kind=CheckKind.TCP), command=("x",), port=p, network=NetworkMode.HOST, line=2)
             for n, p in (("a", 2222), ("b", 8080))
         ),
         Path("s.yml"),

@@ -128,16 +128,6 @@ def test_new_file_changes_a_small_part_of_a_large_manifest() -> None:
     assert sum(map(len, set(after) - set(before))) + 72 * len(after) < 100_000
 
 
-def test_versions_of_release_0_2_0_are_uploaded_and_reused(site: Site) -> None:
-    shutil.make_archive(str(site.store.directory / "0ld"), "gztar", site.source)
-    site.host.upload(site.store, SourceUpload("web", "0ld"))
-    assert tree(site.versions / "0ld") == tree(site.source)
-    (site.versions / ".0ld.manifest").unlink()
-    site.write("main", b"2")
-    site.deploy()
-    assert site.sent < OVERHEAD
-
-
 def test_static_files_get_times_from_their_content(site: Site) -> None:
     installed = site.deploy(kind="static")
     assert (installed / "main").stat().st_mtime == mtime_from_digest(hashlib.sha256(b"1").hexdigest())

@@ -119,10 +119,9 @@ def test_target_depends_on_the_network_mode() -> None:
     specs = (
         at_address(2, target_port=80),
         spec(network=NetworkMode.HOST, https_ports=(8080,)),
-        spec(image="x", target_port=80),
     )
     urls = [target.url for service in specs if (target := build_check(service, "198.19.1.1").target)]
-    assert urls == ["http://198.19.1.2:80/health", "https://198.19.1.1:8080/health", "http://127.0.0.1:8080/health"]
+    assert urls == ["http://198.19.1.2:80/health", "https://198.19.1.1:8080/health"]
 
 
 def test_probes_are_frequent_only_at_the_start() -> None:

@@ -21,7 +21,7 @@ from fabfile.config.yaml import validators
 from fabfile.config.yaml.validators import validate_user_name as user_name
 from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.protocol.codec import decode, encode
-from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
 from nexus_agents.worker.network import container_hostname
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
@@ -461,7 +461,8 @@ def test_docker_run_has_specified_flags_image_and_arguments(
         "--oom-score-adj": "200",
         "--security-opt": "no-new-privileges",
         "--pull": "never",
-        "--publish": "8080:80",
+        "--network": "host",
+        "--add-host": f"{container_hostname(name, 'w1')}:127.0.0.1",
         "--user": user,
         "--memory": "256m",
         "--memory-swap": "256m",
@@ -474,11 +475,8 @@ def test_docker_run_has_specified_flags_image_and_arguments(
 
 
 def test_docker_run_omits_unset_flags() -> None:
-    """The container port defaults to the host port."""
     flags, _, _ = docker_run(values(render_unit(spec(image="nginx", port=None)), "ExecStart")[0])
     assert not flags.keys() & {"--publish", "--user", "--memory", "--memory-swap", "--cpus"}
-    flags, _, _ = docker_run(values(render_unit(spec(image="nginx")), "ExecStart")[0])
-    assert flags["--publish"] == "8080:8080"
 
 
 def test_container_gets_entrypoint_and_working_directory() -> None:
@@ -492,9 +490,7 @@ def test_container_gets_entrypoint_and_working_directory() -> None:
 
 def test_host_network_publishes_no_port() -> None:
     """Docker would ignore the flag, because the program listens on the host directly."""
-    flags, _, _ = docker_run(
-        values(render_unit(spec(image="nginx", options=ContainerOptions(network="host"))), "ExecStart")[0]
-    )
+    flags, _, _ = docker_run(values(render_unit(spec(image="nginx", network=NetworkMode.HOST)), "ExecStart")[0])
     assert flags["--network"] == "host"
     assert "--publish" not in flags
 

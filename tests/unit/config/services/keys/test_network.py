@@ -91,7 +91,6 @@ def test_diff_states_new_names_and_lost_isolation() -> None:
 def test_rollback_cannot_change_isolation() -> None:
     plain, isolated = (service.spec() for service in containers(a={}, b={"networks": ["back"]}))
     assert find_rollback_blocker(isolated, plain)
-    assert find_rollback_blocker(plain, replace(plain, network=None))
     assert not find_rollback_blocker(plain, replace(plain, aliases=("old",)))
 
 
