@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 MAX_SNAPSHOTS_PER_REASON = 10
 LATEST_SNAPSHOT = "latest"  # in place of a name: the newest snapshot in the backup repositories
 REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapshots there
+_FORMAT_0_KEY = "nexus/wanted/hosts"  # only in snapshots whose keys this version would not find
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
 # The snapshot follows the script on stdin. `head -c` reads exactly the script and leaves the rest.
@@ -115,6 +116,12 @@ def open_snapshot(secrets: Secrets | None, content: bytes, name: str) -> Snapsho
 def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
     """Like `open_snapshot`, but also raise RefusedError unless it is from this cluster or a recovered copy of it."""
     snapshot = open_snapshot(secrets, content, name)
+    if snapshot.read_json(_FORMAT_0_KEY) is not None:
+        raise RefusedError(
+            Refusal.CLUSTER_FORMAT,
+            f"{name} is from an older version of Nexus Ops, and cannot be restored",
+            "to continue without it: inv snapshot.restore none; see docs/guides/carry-over.md",
+        )
     ownership = try_from_data(Ownership, snapshot.read_json(keys.OWNERSHIP))
     origin = ownership.cluster if ownership else ""
     # If the record had been deleted, only the encryption shows where the snapshot is from.

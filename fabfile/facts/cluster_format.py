@@ -22,7 +22,8 @@ with the version that deployed the cluster:
 then with this version:
   4. inv secrets.import FILE
   5. inv deploy; if it finds backups: inv snapshot.restore none
-  6. inv volume.restore NAME FILE, if a volume is missing"""
+  6. inv volume.restore NAME FILE, if a volume is missing
+  7. inv takeover, which starts backups and DNS updates"""
 
 
 def check_cluster_format(host: Host, identity: bytes) -> None:

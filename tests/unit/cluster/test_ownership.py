@@ -97,3 +97,10 @@ def test_another_clusters_snapshot_is_refused(stack: ExitStack, tmp_path: Path) 
             own.restore(content)
     with pytest.raises(NexusError, match="cannot be decrypted"):
         own.restore(snapshots.encrypt_snapshot(other.secrets, plain))
+
+
+def test_a_snapshot_of_the_previous_format_is_refused(stack: ExitStack, tmp_path: Path) -> None:
+    site = Site(stack, tmp_path / "own")
+    Consul(site.server).request("PUT", "/v1/kv/nexus/wanted/hosts", {"m1": {}})
+    with refused(Refusal.CLUSTER_FORMAT):
+        site.restore(snapshots.encrypt_snapshot(site.secrets, site.snapshot()))
