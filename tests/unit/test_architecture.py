@@ -37,7 +37,7 @@ OTHER_PURE_MODULES = {
     "common": "deadline errors formatting resources secret_detection strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
-    "deploy/plan": "compatibility diff hosts mesh_migration network placement retained_files saved waves",
+    "deploy/plan": "compatibility diff hosts network placement retained_files saved waves",
     "deploy/uploads": "variants",
     "doctor": "diagnose outdated",
     "health": "capacity drift guarantees history log_errors maintenance problems reachability services",

@@ -171,7 +171,7 @@ def test_rollback_does_not_drop_unreadable_service(store: Any) -> None:
 def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
     store.deploy(OLD)
     assert not can_roll_back([store], "web")
-    store.deploy(replace(NEW, port=81), status="critical")
+    store.deploy(replace(NEW, networks=("other",)), status="critical")
     assert not can_roll_back([store], "web")
     store.deploy(NEW, status="critical")
     assert can_roll_back([store], "web")
