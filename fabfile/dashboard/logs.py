@@ -35,7 +35,7 @@ SELECTABLE_UNITS = (
     "nexus-network",
     "nexus-mesh",
     "nexus-snapshot",
-    "nexus-check",
+    "nexus-firewall-check",
 )
 
 

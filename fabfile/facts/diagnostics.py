@@ -75,6 +75,7 @@ class HostDiagnostics:
         unresponsive_nameservers: The host's name servers that do not respond. Full scan only.
         unencrypted_snapshots: The number of unencrypted snapshots. Full scan only.
         tcp_migration_disabled: Whether net.ipv4.tcp_migrate_req is supported but set to 0.
+        overrides: (unit, path) for each drop-in, and each Consul file with security settings. Full scan only.
     """
 
     disks: tuple[Disk, ...] = ()
@@ -92,6 +93,7 @@ class HostDiagnostics:
     unresponsive_nameservers: tuple[str, ...] = ()
     unencrypted_snapshots: int = 0
     tcp_migration_disabled: bool = False
+    overrides: tuple[tuple[str, str], ...] = ()
 
     def with_full_scan(self, full_scan: HostDiagnostics | None) -> HostDiagnostics:
         """Return a copy that includes the measurements that only a full scan takes."""
@@ -103,6 +105,7 @@ class HostDiagnostics:
             stale_units=full_scan.stale_units,
             unresponsive_nameservers=full_scan.unresponsive_nameservers,
             unencrypted_snapshots=full_scan.unencrypted_snapshots,
+            overrides=full_scan.overrides,
         )
 
     @property
@@ -149,6 +152,7 @@ def _parse_lines(lines: list[str], files: Mapping[str, bytes]) -> HostDiagnostic
         _parse_texts("mute", lines),
         next((int(row[0]) for row in _rows("clear-snapshots", lines) if row), 0),
         "no-migration" in lines,
+        tuple(text.partition(" ")[::2] for text in _parse_texts("override", lines)),
     )
 
 

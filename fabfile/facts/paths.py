@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nexus_agents.protocol import drift, keys
+from nexus_agents.protocol import keys
 
 from ..config.model.cluster import Cluster, Host, Role
 
@@ -31,10 +31,10 @@ CADDYFILE = "/etc/caddy/Caddyfile"
 # Firewall
 FIREWALL_UNIT = "nexus-firewall.service"
 FIREWALL_UNIT_FILE = SYSTEMD_DIRECTORY + FIREWALL_UNIT
-FIREWALL_SCRIPT = drift.FIREWALL_SCRIPT
-FIREWALL_RULES_FILE = drift.NFT_RULES
-FIREWALL_UFW_FILE = drift.UFW_RULES
-FIREWALL_COEXIST_FILE = drift.OTHER_FIREWALL_RULES  # accept rules to insert into an unmanaged firewall
+FIREWALL_SCRIPT = "/usr/local/lib/nexus/firewall.sh"
+FIREWALL_RULES_FILE = "/etc/nexus/firewall.nft"
+FIREWALL_UFW_FILE = "/etc/nexus/firewall.ufw"
+FIREWALL_COEXIST_FILE = "/etc/nexus/firewall.others"  # accept rules to insert into an unmanaged firewall
 FIREWALLD_UNIT = "firewalld.service"
 # nftables.service and these units flush the managed rules when they load their own. The drop-ins restore them.
 XTABLES_UNITS = ("netfilter-persistent.service", "iptables.service")
@@ -160,13 +160,13 @@ BACKUP_PATHS = (
 )
 
 
-# Daily check
-CHECK_TIMER = "nexus-check.timer"
-CHECK_TOKEN_FILE = "/etc/nexus/secret-check-token"
-CHECK_PATHS = (CHECK_TOKEN_FILE, f"{SYSTEMD_DIRECTORY}nexus-check.service", SYSTEMD_DIRECTORY + CHECK_TIMER)
+# Firewall check
+FIREWALL_CHECK_TIMER = "nexus-firewall-check.timer"
+FIREWALL_CHECK_UNIT_FILE = f"{SYSTEMD_DIRECTORY}nexus-firewall-check.service"
+FIREWALL_CHECK_PATHS = (FIREWALL_CHECK_UNIT_FILE, SYSTEMD_DIRECTORY + FIREWALL_CHECK_TIMER)
 
 # The units and paths of all roles. The probe inspects all of them, because a host may have had other roles before.
-MANAGED_TIMERS = (SNAPSHOT_TIMER, CHECK_TIMER)
+MANAGED_TIMERS = (SNAPSHOT_TIMER, FIREWALL_CHECK_TIMER)
 MANAGED_SERVICE_UNITS = (
     FIREWALL_UNIT,
     NETWORK_UNIT,
@@ -188,7 +188,7 @@ PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UN
 # These lists already include their unit files.
 _COMPONENT_PATHS = (
     *SNAPSHOT_PATHS,
-    *CHECK_PATHS,
+    *FIREWALL_CHECK_PATHS,
     *ALERTS_PATHS,
     *RECORDS_PATHS,
     *BACKUP_PATHS,

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .history import LoggedEvent
 
 
-@command(help={"verbose": "also show every host, the Raft leader and the daily check (or set NEXUS_VERBOSE=1)"})
+@command(help={"verbose": "also show every host and the Raft leader (or set NEXUS_VERBOSE=1)"})
 def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
     from ..consul_client.secrets_version import check_vault_present

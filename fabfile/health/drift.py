@@ -1,26 +1,19 @@
-"""Detect where a host differs from its last deploy, and parse the hosts' daily drift reports.
+"""Detect where a host differs from its last deploy.
 
 Restoring a managed file does not undo all drift:
 
 - A process that has read an edited file must read it again. A unit's stamp records what it read when a deploy started
   it, but not what it read at a later start by an administrator, a reboot or a crash.
 - The active firewall rules, and the unit definitions that systemd has loaded, can differ from the files.
-
-The hosts also check themselves (`nexus_agents.drift`): daily, after each deploy, and repeatedly while there is drift.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterator
 
-from nexus_agents.protocol import drift, keys
-from nexus_agents.protocol.codec import try_from_data
-from nexus_agents.protocol.drift import DAILY_CHECK_ONLY, FirewallDrift
+from nexus_agents.protocol.codec import StrEnum
 
-from ..common.formatting import format_local_time, join_truncated, pluralize, sanitize_line
 from ..common.scripts import load_shell_script
 from ..facts.manifest import File, Manifest, text_file
 from ..facts.model import Facts, FileFact, FirewallRulesFact
@@ -46,7 +39,24 @@ from ..facts.paths import (
 
 _AGENT_UNIT_PATTERN = re.compile(r"nexus-(orchestrator|worker|balancer|router|metrics|alerts)\.service")
 _UNIT_PATH_PREFIX = "/etc/systemd/system/"
-_MAX_DIFFERENCES_SHOWN = 3  # per line
+
+
+class FirewallDrift(StrEnum):
+    """How the active firewall rules differ from the deployed file."""
+
+    INACTIVE = "inactive"
+    UNRECORDED = "unrecorded"
+    MODIFIED = "modified"
+    OUTDATED = "outdated"
+
+    @property
+    def text(self) -> str:
+        return {
+            FirewallDrift.INACTIVE: "its rules are not active",
+            FirewallDrift.UNRECORDED: "the active rules are unknown",
+            FirewallDrift.MODIFIED: "the active rules were modified",
+            FirewallDrift.OUTDATED: "the active rules are outdated",
+        }[self]
 
 
 def has_current_firewall_script(manifest: Manifest) -> bool:
@@ -137,9 +147,14 @@ def firewall_drift(manifest: Manifest, rules: FirewallRulesFact | None) -> str |
 
 
 def _compare(rules: FirewallRulesFact, checksum: str) -> FirewallDrift | None:
-    return drift.firewall_drift(
-        deployed_file=checksum, loaded_file=rules.file, loaded_rules=rules.loaded, active_rules=rules.active
-    )
+    """Return None if the rules that were loaded from the file with this checksum are still active."""
+    if not rules.active:
+        return FirewallDrift.INACTIVE
+    if not rules.loaded:
+        return FirewallDrift.UNRECORDED
+    if rules.active != rules.loaded:
+        return FirewallDrift.MODIFIED
+    return None if rules.file == checksum else FirewallDrift.OUTDATED
 
 
 def coexist_rules_drift(manifest: Manifest, facts: Facts) -> str | None:
@@ -188,71 +203,3 @@ def detect_drift(manifest: Manifest, facts: Facts) -> tuple[str, ...]:
             if (path := edit_loaded_at_start(u.name, facts))
         ),
     )
-
-
-@dataclass(frozen=True, slots=True)
-class DriftReport:
-    """The result of a host's own drift check.
-
-    Attributes:
-        at: The time of the check by the host's clock, in Unix seconds.
-        differences: One line for each difference.
-        daily_check_only: The differences that only the daily check detects.
-    """
-
-    at: float
-    differences: tuple[str, ...] = ()
-    daily_check_only: tuple[str, ...] = ()
-
-    def json(self) -> dict[str, object]:
-        """Return the stable `--json` representation."""
-        return {"at": self.at, "differences": list(self.differences)}
-
-
-def parse_drift_reports(values: Mapping[str, Any]) -> dict[str, DriftReport]:
-    """Return the drift reports by host name, given the decoded KV values by key. Invalid reports are skipped."""
-    from nexus_agents.protocol import (
-        monitoring,  # lazy: the planner imports this module, but reads no reports
-    )
-
-    reports = {}
-    for key, value in sorted(values.items()):
-        if key.startswith(keys.DRIFT_REPORTS) and (report := try_from_data(monitoring.DriftReport, value)):
-            reports[sanitize_line(key.removeprefix(keys.DRIFT_REPORTS))] = DriftReport(
-                at=float(report.at),
-                differences=tuple(map(sanitize_line, report.differences)),
-                daily_check_only=tuple(
-                    sanitize_line(text)
-                    for text, kind in zip(report.differences, report.kinds, strict=False)
-                    if kind in DAILY_CHECK_ONLY
-                ),
-            )
-    return reports
-
-
-def drift_report_lines(reports: Mapping[str, DriftReport]) -> list[str]:
-    """Return one line for each host with drift, including the command that shows the details."""
-    return [
-        f"{host} had drift at {format_local_time(report.at, '%Y-%m-%d %H:%M')}: "
-        f"{abbreviate_differences(report.differences)}; inv plan --hosts {host}"
-        for host, report in reports.items()
-        if report.differences
-    ]
-
-
-def abbreviate_differences(lines: tuple[str, ...]) -> str:
-    """Join the first few differences into one line, and count the rest."""
-    return join_truncated(lines, _MAX_DIFFERENCES_SHOWN)
-
-
-def summarize_drift_reports(reports: Mapping[str, DriftReport], hosts: Iterable[str]) -> str:
-    """Return a line such as `daily check: 5 of 6 hosts without drift, oldest check 2026-01-31 04:10; pending: w2`."""
-    hosts = list(hosts)
-    reported = {host: reports[host] for host in hosts if host in reports}
-    if not reported:
-        return "daily check: has not run on any host yet"
-    clean = sum(not report.differences for report in reported.values())
-    oldest = format_local_time(min(report.at for report in reported.values()), "%Y-%m-%d %H:%M")
-    missing = ", ".join(host for host in hosts if host not in reported)
-    counts = f"{clean} of {pluralize(len(hosts), 'host')} without drift"
-    return f"daily check: {counts}, oldest check {oldest}" + (f"; pending: {missing}" if missing else "")

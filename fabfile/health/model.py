@@ -17,7 +17,7 @@ from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import backup_units, expected_units
 from ..network.timing import deployed_profile
 from .dns import dns_problems
-from .drift import detect_drift, drift_report_lines
+from .drift import detect_drift
 from .ownership import ownership_problems
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
@@ -122,8 +122,8 @@ class ClusterHealth:
     def notes(self) -> tuple[str, ...]:
         """One line for each condition that deserves attention but does not make the cluster unhealthy.
 
-        These are maintenance, failed versions, recent restarts, drift from the daily check (which may have been fixed
-        since), running drills, and other firewalls (only `verify` tests whether they block cluster traffic).
+        These are maintenance, failed versions, recent restarts, running drills, and other firewalls (only `verify` tests
+        whether they block cluster traffic).
         """
         return tuple(note.line for note in self.typed_notes)
 
@@ -131,16 +131,10 @@ class ClusterHealth:
     def typed_notes(self) -> tuple[Problem, ...]:
         """The notes with their kinds and fields."""
         services = self.consul.services_health
-        reports = {
-            host.host.name: services.drift_reports[host.host.name]
-            for host in self.hosts
-            if host.host.name in services.drift_reports
-        }
         return (
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
-            *(Problem.plain(ProblemKind.OTHER, line) for line in drift_report_lines(reports)),
             *(note for host in self.hosts for note in _drill_notes(host)),
             *(note for host in self.hosts for note in _firewall_notes(host)),
         )
@@ -149,7 +143,7 @@ class ClusterHealth:
         """Return the stable `--json` representation."""
         from .backups import backups_json
 
-        consul, reports = self.consul, self.consul.services_health.drift_reports
+        consul = self.consul
         return {
             "cluster": self.cluster.name,
             "healthy": not self.problems,
@@ -168,7 +162,6 @@ class ClusterHealth:
                     "consul": h.consul,
                     "units": dict(h.units),
                     "agent_errors": dict(h.agent_errors),
-                    **({"check": reports[h.host.name].json()} if h.host.name in reports else {}),
                     **({"error": f"{h.host.name}: {h.error}"} if h.error else {}),
                     **({"drift": list(h.drift)} if h.drift else {}),
                     **({"faults": [asdict(fault) for fault in h.faults]} if h.faults else {}),

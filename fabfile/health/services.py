@@ -24,7 +24,6 @@ from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from .capacity import Workload
-from .drift import DriftReport, parse_drift_reports
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
 from .updates import Update, parse_updates
@@ -52,7 +51,6 @@ KV_PREFIXES = (
     keys.HOST_REQUESTS,
     keys.HOST_REQUEST_STATUS,
     keys.DRILL_HOLD,
-    keys.DRIFT_REPORTS,
     keys.ANONYMOUS_VOLUMES,
     keys.STALE_REPORTS,
     keys.NETWORK,
@@ -455,7 +453,6 @@ class ServicesHealth:
         drained: The drained hosts.
         paused: The description of each placement pause, by host name or `all`.
         drill_hold: The description of the hold on drills, or empty if drills are allowed.
-        drift_reports: The result of each host's daily check, by host name.
         dns: The last report on the public DNS records. It remains after `dns` is removed from hosts.yml.
     """
 
@@ -465,7 +462,6 @@ class ServicesHealth:
     drained: tuple[DrainedHost, ...] = ()
     paused: Mapping[str, str] = field(default_factory=dict)
     drill_hold: str = ""
-    drift_reports: Mapping[str, DriftReport] = field(default_factory=dict)
     network: NetworkHealth = field(default_factory=NetworkHealth)
     dns: DnsStatus | None = None
     ownership: Ownership = ORIGINAL
@@ -578,7 +574,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
     )
     epoch = _as_count(try_from_data(int, values.get(keys.EPOCH)))
-    drill_hold, drift_reports = parse_drill_hold(values), parse_drift_reports(values)
+    drill_hold = parse_drill_hold(values)
     hosts = network.hosts.hosts if network.hosts else {}
     return ServicesHealth(
         tuple(services),
@@ -587,7 +583,6 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         drained,
         paused,
         drill_hold,
-        drift_reports,
         network,
         dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
         ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,

@@ -15,7 +15,6 @@ from ..console.terminal import create_console
 from ..network.timing import describe_profile
 from .backups import BACKUP_COLUMNS, backup_rows
 from .dns import describe_records
-from .drift import summarize_drift_reports
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth
@@ -49,7 +48,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
 
     Args:
         urls: The URLs of each routed service, by name.
-        verbose: List every problem, and add the hosts, the leaders and the daily check.
+        verbose: List every problem, and add the hosts and the leaders.
     """
     problems, services = health.typed_problems, health.consul.services_health
     if all(set(host.units.values()) == {"absent"} for host in health.hosts):
@@ -180,5 +179,3 @@ def _print_details(health: ClusterHealth) -> None:
     print(f"Raft leader: {consul.leader or 'none'} ({len(consul.voters)} of {len(managers)} managers vote)")
     if health.timing:
         print(f"timing profile: {describe_profile(health.timing)}")
-    if consul.leader:
-        _print_wrapped("", summarize_drift_reports(services.drift_reports, [host.host.name for host in health.hosts]))

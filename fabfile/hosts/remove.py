@@ -325,7 +325,6 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
     left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
 
     def delete(consul: Consul) -> bool:
-        consul.request("DELETE", f"/v1/kv/{keys.drift_report_key(name)}")
         consul.request("DELETE", f"/v1/kv/{keys.health_key(name)}")
         for prefix in _HOST_KEY_PREFIXES:
             consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")

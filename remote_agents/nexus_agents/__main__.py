@@ -7,7 +7,6 @@
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
 - `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
-- `check`: the periodic drift check (`drift.check`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
@@ -83,10 +82,6 @@ def main(argv: list[str]) -> int:
         from .worker.volumes import host_paths
 
         return host_paths.main(argv[1:])
-    if argv[:1] == ["check"] and len(argv) == 3:
-        from .drift import check
-
-        return check.main(argv[1:])
     if argv[:1] == ["bad-release"] and len(argv) == 7:
         from .chaos import bad_release
 

@@ -42,21 +42,11 @@ release() {
   fi
   rm -f "$lock"
   printf 'released %s\n' "$1"
-  recheck_drift
-}
-
-# The drift check is skipped while the lock is held, and its timer fires only every 15 minutes. Start it now, or its alert
-# would keep firing for drift that the lock holder has just fixed.
-recheck_drift() {
-  if [ -e "$drifted" ]; then
-    timeout 5 systemctl start --no-block nexus-check.service >/dev/null 2>&1 || :
-  fi
 }
 
 main() {
   state=$1/var/lib/nexus
   lock=$state/lock
-  drifted=$1/var/lib/nexus-check/drifted   # exists while the last check found drift (nexus_agents/drift/check.py)
   verb=$2
   shift 2
   if [ "$verb" = release ] && [ ! -d "$state" ]; then   # the host has been cleaned; do not recreate the directory

@@ -138,3 +138,14 @@ def test_only_domain_certificates_are_collected(shell: str, root: Path) -> None:
     put(root, f"{directory}/a.test.key", "PRIVATE")
     put(root, "var/lib/caddy/caddy/pki/authorities/local/root.crt", "ROOT")
     assert diagnose(shell, root).certificates == {f"/{directory}/a.test.crt": b"PUBLIC"}
+
+
+def test_consul_files_with_security_settings_are_listed(shell: str, root: Path) -> None:
+    put(root, "etc/consul.d/a.hcl", 'acl {\n  default_policy = "allow"\n}')
+    put(root, "etc/consul.d/b c.json", '{"client_addr": "0.0.0.0"}')
+    put(root, "etc/consul.d/service.hcl", "# acl = none\nservice { port = 80, tagged_addresses = {} }")
+    put(root, "etc/consul.d/a.hcl.bak", "acl {}")
+    assert diagnose(shell, root).overrides == (
+        ("consul.service", "/etc/consul.d/a.hcl"),
+        ("consul.service", "/etc/consul.d/b c.json"),
+    )

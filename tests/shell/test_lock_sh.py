@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from nexus_agents.drift.check import mark_drift
-from tests.support.hosts.fake_programs import script_file
 from tests.support.hosts.script_host import SCRIPTS, SHELLS, ScriptResult, call, state_dir
 
 pytestmark = [
@@ -109,18 +107,3 @@ def test_release_does_not_recreate_state_directory(shell: str, tmp_path: Path) -
     """The lock is also released after a host has been cleaned."""
     assert release(shell, tmp_path, "a").lines == ("released a",)
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.parametrize("differs", [False, True])
-def test_release_starts_drift_check_if_host_had_drifted(shell: str, tmp_path: Path, differs: bool) -> None:
-    """A check started earlier would see the lock and wait for its timer. A systemctl error does not fail the release."""
-    log = tmp_path / "log"
-    (tmp_path / "var/lib/nexus-check").mkdir(parents=True)
-    mark_drift(tmp_path, differs)
-    log.touch()
-    (tmp_path / "systemctl").write_text(f'#!/bin/sh\n[ -e {state_dir(tmp_path)}/lock ] || echo "$*" >>{log}\nexit 1\n')
-    (tmp_path / "systemctl").chmod(0o755)
-    take(shell, tmp_path, "a")
-    result = call(shell, script_file("lock", tmp_path, tmp_path), tmp_path, "release", "a")
-    assert (result.code, result.lines) == (0, ("released a",))
-    assert log.read_text() == ("start --no-block nexus-check.service\n" if differs else "")

@@ -38,7 +38,7 @@ _RULE_DEFAULTS: Mapping[str, float] = {
     "certificate": 14 * 86400,
     "agent": 60,
     "dns": 60,
-    "drift": 0,
+    "firewall": 120,
     "job": 0,
     "backup": 10,
     "restore_drill": 0,
@@ -262,7 +262,7 @@ _RULE_KEYS = (
     ),
     _duration_rule("agent", "a Nexus Ops unit has been down, or its agent has been unable to reach Consul,", "60 s"),
     _duration_rule("dns", "the records that `dns` maintains could not be checked or updated", "60 s"),
-    _boolean_rule("drift", "a host has drifted from its deployed state"),
+    _duration_rule("firewall", "a host's firewall rules have been inactive or modified", "120 s"),
     _duration_rule("backup", "a backup or its repository has been failing, or a backup has been overdue,", "10 s"),
     _boolean_rule("restore_drill", "a volume's restore drill has failed or is overdue"),
 )

@@ -120,8 +120,7 @@ _WRITABLE_MOUNT_RULES = (
     # Root follows symlinks in these. The last three patterns match the parent directory but not the services' data in it.
     _MountRule(
         "directories that root writes to",
-        "/var/lib/nexus-check /var/lib/nexus-releases /var/lib/nexus-static "
-        f"{VOLUMES_DIRECTORY}/.* /var/lib/private/.lock /var/log/wtmp",
+        f"/var/lib/nexus-releases /var/lib/nexus-static {VOLUMES_DIRECTORY}/.* /var/lib/private/.lock /var/log/wtmp",
     ),
     _MountRule("kernel settings", "/proc /sys"),
 )

@@ -34,7 +34,7 @@ from .consul import consul_manifest, consul_view
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .services import certificates_manifest, service_files_manifest
-from .timers import drift_check_manifest, snapshots_manifest
+from .timers import firewall_check_manifest, snapshots_manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class ClusterContext:
 def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Program, Artifact]) -> Manifest:
     """Return the complete desired state of one host. `binaries` has the builds for the host's architecture."""
     parts = [_base_manifest(context, host)]
-    if context.cluster.firewall or context.cluster.has_mesh:
+    if has_firewall := context.cluster.firewall or context.cluster.has_mesh:
         parts.append(_host_firewall_manifest(context, host))
     parts.append(_host_network_manifest(context, host))
     parts.append(_host_consul_manifest(context, host, binaries["consul"]))
@@ -116,7 +116,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
     )
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
-    parts.append(drift_check_manifest(context.cluster, host, context.secrets))
+    if context.cluster.alerts and has_firewall:
+        parts.append(firewall_check_manifest(context.cluster))
     if context.cluster.backups:
         from .backups import BackupContext, backup_manifests
 

@@ -1,4 +1,4 @@
-"""The systemd timers for drift checks and Consul snapshots."""
+"""The systemd timers for firewall checks and Consul snapshots."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
 from ...facts.manifest import Manifest, Unit, compute_stamp, text_file
 from ...facts.paths import (
-    AGENT_ZIPAPP,
-    CHECK_TIMER,
-    CHECK_TOKEN_FILE,
+    FIREWALL_CHECK_TIMER,
+    FIREWALL_CHECK_UNIT_FILE,
     SNAPSHOT_SCRIPT,
     SNAPSHOT_TIMER,
     SNAPSHOT_TOKEN_FILE,
@@ -23,26 +22,13 @@ from ...workspace.vault.credentials import snapshot_public_key
 _FIRST_SNAPSHOT_DELAY = 60  # seconds from the start of the timer to the first manager's first snapshot
 
 
-@dataclass(frozen=True, slots=True)
-class DriftCheckView:
-    """Template context of the drift check. `name` is the cluster's name; `program` and `token` are paths."""
-
-    name: str
-    host: str
-    program: str = AGENT_ZIPAPP
-    token: str = CHECK_TOKEN_FILE
-
-
-def drift_check_manifest(cluster: Cluster, host: Host, secrets: Secrets) -> Manifest:
-    """Return the timer and token with which a host checks itself for changes since the last deploy."""
-    view = DriftCheckView(cluster.name, host.name)
-    timer = text_file(SYSTEMD_DIRECTORY + CHECK_TIMER, render_template("systemd/nexus-check.timer.j2", view))
-    files = (
-        text_file(CHECK_TOKEN_FILE, secrets.tokens[f"check/{host.name}"].secret + "\n", "0600"),
-        text_file(f"{SYSTEMD_DIRECTORY}nexus-check.service", render_template("systemd/nexus-check.service.j2", view)),
-        timer,
+def firewall_check_manifest(cluster: Cluster) -> Manifest:
+    """Return the timer that checks the firewall for the alerts agent, which has no privileges to list the rules."""
+    service = text_file(FIREWALL_CHECK_UNIT_FILE, render_template("systemd/nexus-firewall-check.service.j2", cluster))
+    timer = text_file(
+        SYSTEMD_DIRECTORY + FIREWALL_CHECK_TIMER, render_template("systemd/nexus-firewall-check.timer.j2", cluster)
     )
-    return Manifest(files=files, units=(Unit(CHECK_TIMER, compute_stamp((timer.sha256,))),))
+    return Manifest(files=(service, timer), units=(Unit(FIREWALL_CHECK_TIMER, compute_stamp((timer.sha256,))),))
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,9 @@ from collections.abc import Iterator
 
 from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...facts.paths import AGENT_ZIPAPP
-from ...health.drift import abbreviate_differences
 from ..model import AutoFix, Check, Diagnostics, Issue, Severity, host_exec_steps
 
 _SNAPSHOT_GRACE_PERIOD = 600.0  # seconds that a snapshot may take
-_MAX_DAILY_CHECK_AGE = 2 * 86_400.0  # seconds
 
 
 def _check_consul_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -99,17 +97,13 @@ def _check_agent_versions(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_manual_changes(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report the drift that only the daily check detects. Other checks cover the rest."""
-    for name, report in diagnostics.health.consul.services_health.drift_reports.items():
-        if name in diagnostics.facts and report.daily_check_only:
-            yield Issue((name,), {"what": abbreviate_differences(report.daily_check_only)})
-
-
-def _check_daily_check_age(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report overdue daily checks. A host that was off for days runs its check within 15 minutes of booting."""
-    for name, report in diagnostics.health.consul.services_health.drift_reports.items():
-        if name in diagnostics.facts and diagnostics.now - report.at > _MAX_DAILY_CHECK_AGE:
-            yield Issue((name,), since=report.at)
+    """Report unmanaged files that change a managed unit. `plan` compares only the managed files."""
+    for name, vitals in diagnostics.vitals.items():
+        if facts := diagnostics.facts.get(name):
+            units, managed = {unit.name for unit in facts.manifest.units}, {file.path for file in facts.manifest.files}
+            for unit, path in vitals.overrides:
+                if unit in units and path not in managed:
+                    yield Issue((name,), {"what": f"{unit} is changed by {path}"})
 
 
 def _check_snapshot_age(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -206,10 +200,10 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
     ),
     Check(
         "manual changes",
-        "no managed unit, user or package was changed manually",
+        "no unmanaged file changes a managed unit or Consul's security settings",
         Severity.RISK,
         "{what}",
-        "inv deploy --hosts {hosts}\nremove any drop-in manually, then run systemctl daemon-reload",
+        "remove the file, run systemctl daemon-reload, and restart the unit",
         _check_manual_changes,
     ),
     Check(
@@ -219,14 +213,6 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         "snapshots are not encrypted; encryption requires age to be installed",
         host_exec_steps("apt-get install -y age", "systemctl start nexus-snapshot"),
         _check_snapshot_encryption,
-    ),
-    Check(
-        "daily check",
-        "each host has run its daily check in the last two days",
-        Severity.RISK,
-        "the daily check has not run for two days",
-        "inv host.logs {hosts} --unit nexus-check",
-        _check_daily_check_age,
     ),
     Check(
         "test service",

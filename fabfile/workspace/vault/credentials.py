@@ -27,11 +27,11 @@ _BCRYPT_ALPHABET = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234
 def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     """Return the names of a host's ACL tokens, as `kind/host`.
 
-    There is one each for the Consul agent, the daily check, each role's agent and the metrics agent. Managers also get one
+    There is one each for the Consul agent, each role's agent and the metrics agent. Managers also get one
     for snapshots, and workers and load balancers one for the router. The `cluster` adds those of its optional features:
     alerts, DNS records and backups.
     """
-    kinds = ("agent", "check", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
+    kinds = ("agent", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
     kinds += ("router",) * (host.has_role("worker") or host.has_role("loadbalancer"))
     kinds += ("snapshot",) * host.has_role("manager")
     if cluster and cluster.alerts:

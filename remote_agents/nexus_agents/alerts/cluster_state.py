@@ -28,7 +28,6 @@ _KV_PREFIXES = (
     keys.ROLLOUTS,
     keys.HOST_REQUESTS,
     keys.ALERTS,
-    keys.DRIFT_REPORTS,
     keys.JOBS,
     keys.DNS_STATUS,
     keys.VOLUMES,

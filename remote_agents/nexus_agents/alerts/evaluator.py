@@ -41,7 +41,7 @@ TAKEOVER_STAGGER = 4.0  # additional seconds for each later manager in the list
 STATE_WRITE_INTERVAL = 4.0  # seconds between writes while nothing changes
 HEARTBEAT_INTERVAL = 60.0  # seconds between pings of the heartbeat URL
 MAX_CONDITIONS = 150  # per evaluation
-_HOST_SCOPED_RULES = ("loop", "disk", "agent", "snapshot", "certificate", "drift")  # cannot be evaluated for a dead host
+_HOST_SCOPED_RULES = ("loop", "disk", "agent", "snapshot", "certificate", "firewall")  # cannot be evaluated for a dead host
 
 
 class EvaluatorElection:

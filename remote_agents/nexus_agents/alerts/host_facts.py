@@ -1,4 +1,4 @@
-"""Collect a host's disk usage, unit states, snapshot age and certificate expiry."""
+"""Collect a host's disk usage, unit and firewall states, snapshot age and certificate expiry."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from ..protocol.alerts import HostFacts
 from ..protocol.monitoring import ConsulAccess
 
 SNAPSHOT_DIR = "/var/lib/nexus-snapshots"  # each snapshot updates the directory's mtime, which any user can read
+# Only root can list the firewall rules, so a timer runs `firewall.sh check`, which maintains this file.
+FIREWALL_INACTIVE_MARKER = "/run/nexus-firewall.inactive"
 _FILESYSTEM_TYPES = ("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs", "vfat", "jfs", "bcachefs")
 _SYSTEMCTL_TIMEOUT = 5.0  # seconds
 
@@ -34,6 +36,7 @@ def collect_facts(settings: Mapping[str, Any], mounts: str = "/proc/self/mountin
             at=round(wall_time(), 1),
             disks=disk_usage(mount_points),
             failing_units=parse_unit_problems(show_units(settings["units"])),
+            firewall_inactive=os.path.exists(FIREWALL_INACTIVE_MARKER),
             last_snapshot_at=_modified_at(SNAPSHOT_DIR) if settings["snapshots"] else None,
             certificate_expires_at=_certificate_expiry(settings["certificate"]),
         )

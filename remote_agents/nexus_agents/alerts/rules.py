@@ -16,7 +16,6 @@ from ..protocol.dns import DnsStatus
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
-from ..protocol.monitoring import DriftReport
 from ..protocol.network import DesiredHosts
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
 from ..protocol.rollouts import Rollout, RolloutState, running_spec
@@ -332,7 +331,7 @@ def _shortage_action(cluster: ClusterState, name: str) -> str:
 
 
 def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:
-    """Yield the conditions for disks, agents, snapshots, certificates and drift.
+    """Yield the conditions for disks, agents, firewalls, snapshots and certificates.
 
     The facts of dead hosts are ignored because they are stale.
 
@@ -347,6 +346,7 @@ def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, no
     for host, host_facts in sorted(facts.items()):
         yield from _disk_conditions(host, host_facts.disks, rules, previous)
         yield from _agent_conditions(host, host_facts, rules, now)
+        yield from _firewall_conditions(host, host_facts, rules)
         yield from _snapshot_conditions(host, host_facts, rules, now)
         if (
             "certificate" in rules
@@ -359,7 +359,6 @@ def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, no
     for endpoint, served in sorted((cluster.certificates or {}).items()):
         if served and "certificate" in rules:
             yield from _served_certificate_conditions(endpoint, served, rules["certificate"], now)
-    yield from _drift_conditions(cluster, rules)
 
 
 def _disk_conditions(host: str, disks: Mapping[str, float], rules: Rules, previous: Incidents) -> Iterator[Condition]:
@@ -396,6 +395,20 @@ def _agent_conditions(host: str, facts: HostFacts, rules: Rules, now: float) -> 
             next_command=f"nexus doctor; nexus deploy --hosts {host}",
             host=host,
             min_duration=rules["agent"],
+        )
+
+
+def _firewall_conditions(host: str, facts: HostFacts, rules: Rules) -> Iterator[Condition]:
+    if facts.firewall_inactive and "firewall" in rules:
+        yield Condition(
+            id=f"firewall:{host}",
+            rule="firewall",
+            text=f"the firewall rules on {host} are inactive or modified",
+            resolved_text=f"the firewall rules on {host} are active again",
+            action="the host's ports may be unprotected until the next deploy",
+            next_command=f"nexus deploy --hosts {host}",
+            host=host,
+            min_duration=rules["firewall"],
         )
 
 
@@ -459,20 +472,3 @@ def _expiry_condition(
         level=int(expires_at < now),
         urgent=expires_at < now,
     )
-
-
-def _drift_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
-    """Yield a condition for each host on which the daily check found drift."""
-    for host, report in cluster.values.below(DriftReport, keys.DRIFT_REPORTS).items():
-        drift = report.differences
-        if drift and "drift" in rules:
-            more = f", and {len(drift) - 1} more" if len(drift) > 1 else ""
-            yield Condition(
-                id=f"drift:{host}",
-                rule="drift",
-                text=f"{host} differs from its last deploy: {drift[0][:200]}{more}",
-                resolved_text=f"{host} matches its last deploy again",
-                action="nothing is reverted automatically",
-                next_command=f"nexus plan --hosts {host}; nexus deploy --hosts {host}",
-                host=host,
-            )

@@ -103,6 +103,7 @@ class HostFacts:
     disks: Mapping[str, float] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
     # Unit -> problem. None if systemd did not respond.
     failing_units: Mapping[str, str] | None = field(default=None, metadata=LENIENT)
+    firewall_inactive: bool = field(default=False, metadata=wire(omit=True))  # the deployed rules were removed or modified
     last_snapshot_at: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)
     certificate_expires_at: float | None = field(default=None, metadata=LENIENT_TIMESTAMP)
 

@@ -64,7 +64,6 @@ BACKUP_HEALTH_INPUTS = (OWNERSHIP, BACKUP_POLICIES, BACKUP_REPORTS, REPOSITORY_S
 DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
-DRIFT_REPORTS = "nexus/checks/"  # monitoring.DriftReport
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
 
 # Used only by the operator.
@@ -193,11 +192,6 @@ def host_facts_key(host: str) -> str:
 def metrics_key(host: str) -> str:
     """Return the key of a host's `MetricsHistory`."""
     return METRICS + host
-
-
-def drift_report_key(host: str) -> str:
-    """Return the key of a host's `DriftReport`."""
-    return DRIFT_REPORTS + host
 
 
 def backup_reports_prefix(host: str) -> str:

@@ -1,4 +1,4 @@
-"""Define metrics, agent statistics, drift reports and the hold on drills."""
+"""Define metrics, agent statistics and the hold on drills."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from .codec import (
     TIMESTAMP,
     wire,
 )
-from .drift import DifferenceKind
 from .hosts import OperatorRequest
 
 STATS_FILE = "told.json"  # in each agent's runtime directory
@@ -94,16 +93,6 @@ class BalancerStats(AgentStats):
 
     traffic: Mapping[str, TrafficStats] = field(default_factory=dict, metadata=wire(skip_invalid=True))
     caddy: str = field(default="", metadata=OPTIONAL)  # Caddy's own metrics, in Prometheus text format
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DriftReport:
-    """How a host differs from its last deploy. The host writes it to `keys.drift_report_key`."""
-
-    at: float = field(metadata=TIMESTAMP)  # Unix seconds
-    differences: tuple[str, ...] = field(metadata=wire(skip_invalid=True))  # for display only
-    # One for each difference, in the same order. Release 0.2.0 does not write it.
-    kinds: tuple[DifferenceKind, ...] = field(default=(), metadata=wire(omit=True, lenient=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -61,7 +61,7 @@ remove_directories() {
     if exists "$path" && ! in_final_dir "$path"; then remove_directory "$path"; fi
   done
   set -- /var/lib/nexus-worker /var/lib/nexus-orchestrator /var/lib/nexus-balancer /var/lib/nexus-releases \
-    /var/lib/nexus-static /var/lib/nexus-snapshots /var/lib/nexus-check /var/lib/nexus-alerts \
+    /var/lib/nexus-static /var/lib/nexus-snapshots /var/lib/nexus-alerts \
     /var/cache/nexus-restic /var/cache/nexus-backup-manager
   for path in "$root"/var/lib/nexus-svc-* "$root"/var/lib/private/nexus-svc-* "$root"/run/nexus-*; do
     set -- "$@" "${path#"$root"}"

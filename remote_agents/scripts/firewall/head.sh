@@ -6,6 +6,7 @@
 # usage: firewall.sh load [ROOT]     load /etc/nexus/firewall.nft (or firewall.ufw) and
 #                                    firewall.others, and remove the rules that firewall.others no longer lists
 #        firewall.sh reload [ROOT]   the same, but only if already loaded; used after another program has set its rules
+#        firewall.sh check [ROOT]    record for the alerts agent whether the loaded rules are still active
 #        firewall.sh drop [ROOT]     remove the managed table, and the managed rules in other tables
 #        firewall.sh others [ROOT]   print the active rules that correspond to firewall.others
 # ROOT is "" on a real host. Each line of firewall.ufw has the arguments of one `ufw allow`, or is blank or a # comment.
@@ -18,3 +19,4 @@ export LC_ALL PATH
 #   root                          ROOT
 #   ufw_file, coexist_file        the paths of firewall.ufw and firewall.others, which may not exist
 #   record, coexist_record        files with two checksums: of the rules file, and of the active rules after it was loaded
+#   inactive_marker               a file that exists while the last check found the rules removed or modified

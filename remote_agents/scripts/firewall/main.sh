@@ -6,13 +6,15 @@ main() {
   coexist_file=$root/etc/nexus/firewall.others
   record=$root/run/nexus-firewall.loaded
   coexist_record=$root/run/nexus-firewall.others
+  inactive_marker=$root/run/nexus-firewall.inactive
   case "$1" in
     load) load ;;
     reload) [ ! -e "$record" ] || load ;;
+    check) check ;;
     drop) drop ;;
     others) [ ! -f "$coexist_file" ] || active_coexist_rules ;;
     *)
-      echo "usage: firewall.sh load|reload|drop|others [ROOT]" >&2
+      echo "usage: firewall.sh load|reload|check|drop|others [ROOT]" >&2
       exit 64
       ;;
   esac

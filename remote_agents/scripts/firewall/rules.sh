@@ -61,13 +61,24 @@ load() {
   fi
   { sha256sum <"$file"; rules | sha256sum; } >"$record.$$"
   mv "$record.$$" "$record"
+  rm -f "$inactive_marker"
   load_coexist_rules
+}
+
+# A disabled ufw lists no rules, even right after a load, so an empty listing never counts as a match.
+check() {
+  active=$(rules 2>/dev/null) || active=
+  if [ -n "$active" ] && [ "$(printf '%s\n' "$active" | sha256sum)" = "$(sed -n 2p "$record" 2>/dev/null)" ]; then
+    rm -f "$inactive_marker"
+  else
+    : >"$inactive_marker"
+  fi
 }
 
 # During a shutdown, leave the rules in place so that the ports stay closed.
 drop() {
   if systemctl is-system-running 2>/dev/null | grep -q stopping; then return 0; fi
-  rm -f "$record" "$coexist_record"
+  rm -f "$record" "$coexist_record" "$inactive_marker"
   coexist_file=/dev/null
   apply_coexist_rules || echo "failed to remove the managed accept rules from another firewall" >&2
   if [ -f "$ufw_file" ]; then drop_table; else nft delete table inet nexus; fi

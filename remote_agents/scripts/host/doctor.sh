@@ -115,6 +115,28 @@ name_servers() {
 END_OF_PROGRAM
 }
 
+# Print `override UNIT PATH` for each drop-in of the given units. A plain `service.d` directory applies to every unit and
+# belongs to the distribution.
+drop_ins() {
+  say "$1" | tr , '\n' | xargs -r systemctl show --property=Id,DropInPaths -- 2>/dev/null | awk -v RS= '{
+    for (i = 1; i <= NF; i++) if (sub(/^Id=/, "", $i)) unit = $i
+    sub(/DropInPaths=/, "")
+    for (i = 1; i <= NF; i++) if ($i ~ /\.(service|timer)\.d\//) print "override", unit, $i
+  }'
+}
+
+# Print `override consul.service PATH` for each file with settings that control access to Consul, which loads every file in
+# its directory. Files that only define services and checks are harmless.
+consul_overrides() {
+  settings='acl\w*|encrypt\w*|verify_\w+|ca_(file|path)|(client|bind)_addr|addresses|ports'
+  settings="$settings|enable_(local_)?script_checks|disable_remote_exec"
+  for file in "$root"/etc/consul.d/*.hcl "$root"/etc/consul.d/*.json; do
+    if [ -f "$file" ] && grep -Ev '^\s*(#|//)' "$file" | grep -Eq "(^|[^[:alnum:]_.-])($settings)\"?\\s*[=:{]"; then
+      say "override consul.service ${file#"$root"}"
+    fi
+  done
+}
+
 certificates() {
   [ -d "$root/var/lib/caddy" ] || return 0
   cd "$root/"
@@ -138,6 +160,8 @@ main() {
     gossip
     stale_units
     name_servers
+    drop_ins "$2"
+    consul_overrides
     clear_snapshots
   fi
   say contents

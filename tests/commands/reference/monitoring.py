@@ -29,7 +29,7 @@ _ALERT_RESPONSES = {
     "snapshot": ("no", "read `nexus host.logs HOST --unit nexus-snapshot`"),
     "agent": ("no", "run `nexus doctor`"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
-    "drift": ("no", "see [Drift](../runbook/drift.md)"),
+    "firewall": ("no", "see [Drift](../runbook/drift.md)"),
     "backup": (
         "once it is overdue, or if backups are damaged, shrunk or lost",
         "see [Backup errors](../runbook/backup-errors.md)",
@@ -70,7 +70,7 @@ def _alerts() -> Iterator[str]:
         change a rule's threshold or disable it with `false`:""")
     yield code(
         "yaml",
-        ["# hosts.yml", "alerts:", "  webhook: {url: https://hooks.example.org/nexus}", "  rules: {disk: 90, drift: false}"],
+        ["# hosts.yml", "alerts:", "  webhook: {url: https://hooks.example.org/nexus}", "  rules: {disk: 90, job: false}"],
     )
     rows = {row.key: row for row in inventory_rows()}
     for name in RULE_NAMES:

@@ -28,7 +28,7 @@ alerts:
   webhook: {{url: "{http}/hook"}}
   email: {{server: "{mail}", from: nexus@lab.test, to: [ops@lab.test], tls: false}}
   heartbeat: "{http}/${{secret:PING}}"
-  rules: {{disk: false}}                # the lab's hosts share this machine's disk
+  rules: {{disk: false, firewall: 0s}}  # the lab's hosts share this machine's disk
 """
 CHATS = """
   ntfy: {{url: "{http}/lab", token: "${{secret:PING}}"}}
@@ -144,17 +144,15 @@ def test_chat_channels_use_tokens_from_the_vault(inbox: Inbox) -> None:
 
 
 def kill_while_sending(inbox: Inbox, power: LabPowerSwitch, host: str) -> str:
-    """Trigger a drift alert and power off `host` while it connects to the receivers. Returns the alert's text."""
-    lab, text = inbox.lab, "w2 differs from its last deploy"
-    lab.run("w2", "echo >>/etc/nexus/worker.json")
+    """Trigger a firewall alert and power off `host` while it connects to the receivers. Returns the alert's text."""
+    lab, text = inbox.lab, "the firewall rules on w2 are inactive"
     try:
         lab.run(host, "nft -f -", stdin=BLOCK_RECEIVERS)  # the power-off removes these rules
-        lab.run("w2", "systemctl start nexus-check")
+        lab.run("w2", "nft delete table inet nexus; systemctl start nexus-firewall-check")
         eventually(lambda: inbox.is_sending(host, text), 90, lambda: inbox.posted.json("/hook"))
         assert not inbox.matching(text)
     finally:
         power.power_off(host)
-        lab.run("w2", "truncate -s -1 /etc/nexus/worker.json")
     return text
 
 
@@ -173,7 +171,7 @@ def test_primary_host_failure_is_reported_once(inbox: Inbox, power: LabPowerSwit
     try:
         inbox.wait_for(unsent, f"{primary} is down")
     finally:
-        inbox.lab.run("w2", "systemctl start nexus-check")  # the edit has been reverted
+        inbox.lab.run("w2", "systemctl reload nexus-firewall")
     time.sleep(30)  # long enough for a duplicate to arrive
     for text in (unsent, f"{primary} is down", f"took over as primary after {primary}"):
         assert (len(inbox.matching(text)), inbox.count_mails(text)) == (1, 1), text
@@ -202,7 +200,7 @@ def expiring_certificate(domain: str, days: int) -> tuple[str, str]:
 
 
 def test_each_fault_triggers_its_alert(inbox: Inbox) -> None:
-    """Covers a crash loop, a failed release command, an expiring certificate, missing snapshots, drift and no primary."""
+    """Covers a crash loop, a failed release command, an expiring certificate, missing snapshots and no primary."""
     lab, directory = inbox.lab, inbox.lab.inventory.parent
     file, before = directory / "services.yml", (directory / "services.yml").read_text()
     for name, text in zip(("dated.pem", "dated.key"), expiring_certificate("dated.lab.test", 12), strict=True):
@@ -221,12 +219,11 @@ def test_each_fault_triggers_its_alert(inbox: Inbox) -> None:
         lab.inv_ok("secrets.set", "DATED_KEY", "--file", str(directory / "dated.key"))
         file.write_text(before + service_lines(broken_services))
         assert lab.inv("service.deploy", "--yes", timeout=400).returncode == 1
-        lab.run("w1", "echo >>/etc/nexus/worker.json; systemctl start nexus-check")
         lab.run("m2", "systemctl stop nexus-snapshot.timer; touch -d '9 hours ago' /var/lib/nexus-snapshots")
         for host in MANAGERS:
             lab.run(host, "systemctl restart nexus-alerts")  # on startup, it checks certificates and publishes host facts
         inbox.wait_for("looping on ", "the release command of unready failed")
-        inbox.wait_for("the certificate of dated.lab.test", "m2 has not taken a snapshot", "w1 differs from its last deploy")
+        inbox.wait_for("the certificate of dated.lab.test", "m2 has not taken a snapshot")
         for host in MANAGERS:
             lab.run(host, "systemctl stop nexus-orchestrator")
         inbox.wait_for("no orchestrator is primary")
@@ -238,7 +235,7 @@ def test_each_fault_triggers_its_alert(inbox: Inbox) -> None:
         lab.deploy()
         lab.inv_ok("secrets.unset", "DATED_KEY")
     lab.run("m2", "systemctl restart nexus-alerts")
-    inbox.wait_for("w1 matches its last deploy", "m2 is taking snapshots again")
+    inbox.wait_for("m2 is taking snapshots again")
 
 
 def open_alerts(lab: Lab) -> list[str]:

@@ -24,7 +24,7 @@ def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(
     without.deploy()
     after = restored_lab.secrets()
     revoked = before["tokens"].keys() - after["tokens"].keys()
-    assert revoked == {"agent/w2", "check/w2", "metrics/w2", "router/w2", "worker/w2"}
+    assert revoked == {"agent/w2", "metrics/w2", "router/w2", "worker/w2"}
     accessors = restored_lab.consul("m1", "acl token list")
     assert before["tokens"]["agent/w2"]["accessor"] not in accessors
     assert before["tokens"]["agent/w1"]["accessor"] in accessors

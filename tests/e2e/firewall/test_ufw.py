@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.monitoring.test_drift_check import run_drift_check
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_lines
 from tests.e2e.support.security_checks import scan_from_outside, with_metrics_from
@@ -62,7 +61,7 @@ def test_container_port_is_open_only_to_the_cluster(ufw_lab: tuple[Lab, str]) ->
     lab.eventually("lb1", f"curl -fsS -m 5 {boxed.url('/health')}")
     assert "hello from" in run_in_network(lab, boxed, "curl -fsS -m 5 http://hello:8080/")
     assert scan_from_outside(lab, (22, BOXED_PORT, 8301), (host,)) == {(host, 22)}
-    assert run_drift_check(lab, host)["differences"] == []
+    lab.run(host, "sh /usr/local/lib/nexus/firewall.sh check && test ! -e /run/nexus-firewall.inactive")
 
 
 def test_published_port_changes_no_ufw_rule(ufw_lab: tuple[Lab, str]) -> None:

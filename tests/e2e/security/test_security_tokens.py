@@ -20,7 +20,6 @@ TOKEN_HOSTS = {
     "orchestrator/m1": "m1",
     "balancer/lb1": "lb1",
     "router/w1": "w1",
-    "check/w1": "w1",
 }
 ACTIONS: dict[str, tuple[str, str, str]] = {
     "read the catalog": ("GET", "catalog/nodes", ""),
@@ -67,7 +66,6 @@ ALLOWED_ACTIONS = {
     },
     "balancer/lb1": {"read the catalog"},
     "router/w1": {"read the catalog"},
-    "check/w1": set(),
 }
 EMPTY = ("", "[]", "null", "false")
 

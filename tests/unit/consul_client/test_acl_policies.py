@@ -89,14 +89,13 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
 @pytest.mark.parametrize(
     ("host", "names"),
     [
-        ("m1", ["agent/m1", "check/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1"]),
-        ("w1", ["agent/w1", "check/w1", "worker/w1", "metrics/w1", "router/w1"]),
-        ("lb1", ["agent/lb1", "check/lb1", "balancer/lb1", "metrics/lb1", "router/lb1"]),
+        ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1"]),
+        ("w1", ["agent/w1", "worker/w1", "metrics/w1", "router/w1"]),
+        ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1"]),
         (
             "all1",
             [
                 "agent/all1",
-                "check/all1",
                 "orchestrator/all1",
                 "worker/all1",
                 "balancer/all1",
@@ -291,7 +290,6 @@ def test_only_orchestrators_register_services() -> None:
         "balancer": {"deny"},
         "router": {"deny"},
         "snapshot": {"deny"},
-        "check": {"deny"},
         "metrics": {"deny"},
     }
 

@@ -61,10 +61,12 @@ def test_doctor_finds_and_rotation_deletes_an_attackers_tokens(tmp_path: Path, m
         put("binding-rule", AuthMethod="backdoor", BindType="role", BindName="all")
         suspicious_by_id["backdoor"] = True
         put(f"token/{ANONYMOUS_ACCESSOR}", Policies=[{"Name": DNS_POLICY}, *GLOBAL_MANAGEMENT])
-        check = vault.ensure(cluster).tokens["check/m1"].accessor
-        put(f"token/{check}", Policies=[{"Name": "nexus-check-m1"}], Roles=[{"Name": "all"}])
+        metrics = vault.ensure(cluster).tokens["metrics/m1"].accessor
+        put(f"token/{metrics}", Policies=[{"Name": "nexus-metrics-m1"}], Roles=[{"Name": "all"}])
         assert {t.id: t.suspicious for t in collect._read_unknown_credentials(fleet, health)} == suspicious_by_id
-        assert {"~ the anonymous token", "~ token check/m1"} <= set(detect_acl_drift([server], cluster, vault.load()) or ())
+        assert {"~ the anonymous token", "~ token metrics/m1"} <= set(
+            detect_acl_drift([server], cluster, vault.load()) or ()
+        )
 
         messages: list[str] = []
         rotation.tokens(cluster, vault, deploy, messages.append)

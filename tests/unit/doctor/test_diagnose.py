@@ -13,9 +13,8 @@ from fabfile.consul_client.unknown_credentials import CredentialKind, UnknownCre
 from fabfile.doctor.diagnose import ALL_CHECKS, diagnose
 from fabfile.doctor.model import AutoFix, Certificate, ConsulMember, Diagnostics, Severity
 from fabfile.facts.diagnostics import ClockOffset, Disk, MaintenanceHistory
-from fabfile.facts.manifest import File, Manifest
+from fabfile.facts.manifest import File, Manifest, Unit
 from fabfile.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
-from fabfile.health.drift import parse_drift_reports
 from fabfile.health.model import ConsulStatus
 from fabfile.health.network import NetworkHealth, TableConfirmation
 from fabfile.health.problems import Problem, ProblemKind
@@ -23,7 +22,7 @@ from fabfile.health.services import HeldVolume, InstanceHealth, JobHealth, JobRu
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
 from nexus_agents.protocol.jobs import JobResult
-from nexus_agents.protocol.keys import BACKUP_POLICIES, drift_report_key, drill_record_key
+from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -135,20 +134,6 @@ def test_snapshot_check_has_grace_period_after_deploy_or_boot(newest: float, upt
     assert (
         "snapshots" not in findings_by_check(make_diagnostics(vitals={"m1": replace(HOST_DIAGNOSTICS, snapshot=snapshot)}))
     ) == healthy
-
-
-def status_with_drift(*differences: str, ago: float = 3600) -> ConsulStatus:
-    """Return a status in which w1's daily check reported these differences."""
-    checks = parse_drift_reports(
-        {
-            drift_report_key("w1"): {
-                "at": NOW - ago,
-                "differences": list(differences),
-                "kinds": ["file-missing", "unit-masked"],
-            }
-        }
-    )
-    return status(services_health=ServicesHealth((WEB,), "m1", 3, drift_reports=checks))
 
 
 CASES: list[tuple[dict[str, Any], str, str, str]] = [
@@ -317,10 +302,13 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "m1: no recent Consul snapshot",
     ),
     (
-        {"consul": status_with_drift("/etc/x was edited", "a.service is masked")},
+        {
+            "facts": {"w1": replace(FACTS, manifest=Manifest(units=(Unit("a.service", "stamp"),)))},
+            "vitals": {"w1": replace(HOST_DIAGNOSTICS, overrides=(("other.service", "/etc/y"), ("a.service", "/etc/x")))},
+        },
         "manual changes",
         "risk",
-        "w1: a.service is masked",
+        "w1: a.service is changed by /etc/x",
     ),
     ({"facts": {"w1": replace(FACTS, docker="no-apparmor-parser")}}, "AppArmor", "risk", "w1: AppArmor is enabled but"),
     (
@@ -335,7 +323,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "m1: snap",
     ),
-    ({"consul": status_with_drift(ago=3 * DAY)}, "daily check", "risk", "w1: the daily check has not run for two days"),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, reboot_required_since=5.0, reboot_packages="libc6 ")}},
         "reboot",

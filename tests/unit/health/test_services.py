@@ -113,7 +113,6 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.drain_key("w1"),
         keys.HOST_REQUEST_STATUS,
         keys.DRILL_HOLD,
-        keys.drift_report_key("w1"),
         keys.ANONYMOUS_VOLUMES,
         keys.STALE_REPORTS,
         keys.NETWORK_TABLE,

@@ -28,7 +28,6 @@ _HIDDEN_STATE = (
     "nexus",
     "nexus-alerts",
     "nexus-balancer",
-    "nexus-check",
     "nexus-displaced",
     "nexus-orchestrator",
     "nexus-releases",

@@ -19,7 +19,6 @@ from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind
-from nexus_agents.protocol.monitoring import DriftReport
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
@@ -46,7 +45,7 @@ RULES = {
     "agent": 0,
     "snapshot": 3600,
     "certificate": 86400,
-    "drift": 0,
+    "firewall": 0,
     "job": 0,
     "backup": 0,
     "restore_drill": 0,
@@ -199,10 +198,13 @@ def test_next_manager_reports_a_missing_primary(cluster: Cluster) -> None:
     assert cluster.messages()[0].title == "prod: no orchestrator is primary"
 
 
-def test_service_job_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> None:
+def test_service_job_and_firewall_rules_fire_unless_silenced(cluster: Cluster) -> None:
     specs = {name: make_spec(name, replicas=Replicas(min=2, max=2)) for name in ("web", "new")}
     facts = HostFacts(
-        at=cluster.clock.now(), disks={"/": 91}, failing_units={"nexus-worker": "cannot write x since then: 403"}
+        at=cluster.clock.now(),
+        disks={"/": 91},
+        failing_units={"nexus-worker": "cannot write x since then: 403"},
+        firewall_inactive=True,
     )
     looping = make_instance_report(state=InstanceState.CRASH_LOOP, note="crashed 5 times")
     failed = ReleaseRecord(state=ReleaseState.FAILED, reason="exit code 3", run_id="r1", revision="r1")
@@ -213,7 +215,6 @@ def test_service_job_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> N
     cluster.put(keys.report_key("w1"), WorkerReport(services={"web": looping}))
     cluster.put(keys.release_key("web"), failed)
     cluster.put(keys.release_key("new"), replace(failed, run_id="r2", revision="reverted"))  # no longer desired
-    cluster.put(keys.drift_report_key("w1"), DriftReport(at=1, differences=("/etc/nexus/worker.json was edited",)))
     for job, results in (
         ("report", (JobResult.SKIPPED, JobResult.FAILED)),
         ("nightly", (JobResult.MISSED, JobResult.OK)),
@@ -233,7 +234,7 @@ def test_service_job_and_drift_rules_fire_unless_silenced(cluster: Cluster) -> N
         "web on w1 is in a crash loop: crashed 5 times",
         "exit code 3",
         "nexus-worker on w1 cannot write",
-        "w1 differs from its last deploy",
+        "the firewall rules on w1 are inactive",
     ):
         assert part in text
     assert "job report failed with exit code 4: full" in text

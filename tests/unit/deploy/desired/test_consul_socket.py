@@ -17,6 +17,7 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "caddy",
         "consul",
         "nexus-firewall",
+        "nexus-firewall-check",
         "nexus-mesh",
         "nexus-network",
         "nexus-recover",

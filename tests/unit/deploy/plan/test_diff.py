@@ -229,9 +229,6 @@ def test_first_deploy_action_list() -> None:
         ["put", "/etc/nexus/metrics.json"],
         ["put", "/etc/nexus/secret-metrics-token"],
         ["put", "/etc/systemd/system/nexus-metrics.service"],
-        ["put", "/etc/nexus/secret-check-token"],
-        ["put", "/etc/systemd/system/nexus-check.service"],
-        ["put", "/etc/systemd/system/nexus-check.timer"],
         ["check", "unit", "/etc/systemd/system/nexus-recover.service"],
         ["check", "nft", "/etc/nexus/firewall.nft"],
         ["check", "unit", "/etc/systemd/system/nexus-firewall.service"],
@@ -245,7 +242,6 @@ def test_first_deploy_action_list() -> None:
         ["check", "unit", "/etc/systemd/system/nexus-dns.service"],
         ["check", "unit", "/etc/systemd/system/nexus-balancer.service"],
         ["check", "unit", "/etc/systemd/system/nexus-metrics.service"],
-        ["check", "unit", "/etc/systemd/system/nexus-check.service"],
         ["unit", "nexus-firewall.service", "start"],
         ["unit", "nexus-network.service", "start"],
         ["unit", "nexus-mesh.service", "start"],
@@ -255,7 +251,6 @@ def test_first_deploy_action_list() -> None:
         ["unit", "nexus-dns.service", "start"],
         ["unit", "nexus-balancer.service", "start"],
         ["unit", "nexus-metrics.service", "start"],
-        ["unit", "nexus-check.timer", "start"],
         ["end"],
     ]
 

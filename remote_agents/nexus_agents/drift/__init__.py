@@ -1,1 +1,0 @@
-"""Detect differences between a host and its last deploy."""
