@@ -133,17 +133,13 @@ def _files_read_at_external_start(unit: str, facts: Facts) -> Iterator[tuple[Fil
 
 
 def firewall_drift(manifest: Manifest, rules: FirewallRulesFact | None) -> str | None:
-    """Describe how the active firewall rules differ from the deployed ones, or return None if they match.
-
-    A generation without firewall.sh is from an older release that did not record the loaded rules. Its rules only need
-    to be active.
-    """
+    """Describe how the active firewall rules differ from the deployed ones, or return None if they match."""
     checksums = {f.path: f.sha256 for f in manifest.files}
     checksum = checksums.get(FIREWALL_RULES_FILE) or checksums.get(FIREWALL_UFW_FILE)
     if rules is None or checksum is None:
         return None
     difference = _compare(rules, checksum)
-    return difference.text if difference and (FIREWALL_SCRIPT in checksums or difference is FirewallDrift.INACTIVE) else None
+    return difference.text if difference else None
 
 
 def _compare(rules: FirewallRulesFact, checksum: str) -> FirewallDrift | None:

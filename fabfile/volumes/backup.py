@@ -83,6 +83,6 @@ def _export(
         if request.dump:
             error.hint = "add --files to back up the files instead of a dump, or update the agents: inv deploy"
             raise
-    # A backup must be possible before an upgrade, so read the files as a move does.
+    # A backup must be possible without working agents, so read the files as a move does.
     with nullcontext() if request.live else context.quiesce(placement):
         return ExportResult(changed=not pack_volume(remote, name, on_chunk))

@@ -8,18 +8,16 @@ import pytest
 
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import FirewallRulesFact, UnmanagedFirewall
-from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_SCRIPT, FIREWALL_UFW_FILE
+from fabfile.facts.paths import FIREWALL_COEXIST_FILE, FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from fabfile.health.drift import coexist_rules_drift, detect_drift, firewall_drift, units_needing_daemon_reload
 from tests.support.samples.cluster import active, desired_manifest, facts_for
 
-LOADER = text_file(FIREWALL_SCRIPT, "sh")
-WITH_LOADER = Manifest(files=(text_file(FIREWALL_RULES_FILE, "rules"), LOADER))
-UFW = Manifest(files=(text_file(FIREWALL_UFW_FILE, "rules"), LOADER))
-WITHOUT_LOADER = Manifest(files=(text_file(FIREWALL_RULES_FILE, "rules"),))
+NFT = Manifest(files=(text_file(FIREWALL_RULES_FILE, "rules"),))
+UFW = Manifest(files=(text_file(FIREWALL_UFW_FILE, "rules"),))
 RULES_CHECKSUM = text_file(FIREWALL_RULES_FILE, "rules").sha256
 
 
-@pytest.mark.parametrize("manifest", [WITH_LOADER, UFW])
+@pytest.mark.parametrize("manifest", [NFT, UFW])
 @pytest.mark.parametrize(
     ("rules", "expected"),
     [
@@ -38,11 +36,7 @@ def test_firewall_drift_compares_active_rules_with_file(
     assert firewall_drift(manifest, rules) == expected
 
 
-def test_manifest_without_loader_only_requires_active_rules() -> None:
-    """Older releases did not record which rules they loaded. An upgrade must not report that as drift."""
-    assert firewall_drift(WITHOUT_LOADER, FirewallRulesFact(None, None, "a")) is None
-    assert firewall_drift(WITHOUT_LOADER, FirewallRulesFact("f", "x", "a")) is None
-    assert firewall_drift(WITHOUT_LOADER, FirewallRulesFact(None, None, None)) == "its rules are not active"
+def test_manifest_without_rules_has_no_firewall_drift() -> None:
     assert firewall_drift(Manifest(), FirewallRulesFact(None, None, None)) is None
 
 
@@ -65,7 +59,7 @@ def test_undeployed_unit_file_needs_no_daemon_reload() -> None:
     assert units_needing_daemon_reload(manifest, facts) == ()
 
 
-COEXISTING = Manifest(files=(*WITH_LOADER.files, text_file(FIREWALL_COEXIST_FILE, "accepts")))
+COEXISTING = Manifest(files=(*NFT.files, text_file(FIREWALL_COEXIST_FILE, "accepts")))
 COEXIST_CHECKSUM = text_file(FIREWALL_COEXIST_FILE, "accepts").sha256
 
 
@@ -91,6 +85,6 @@ def test_coexistence_rules_drift_is_reported_separately(rules: FirewallRulesFact
 )
 def test_leftover_coexistence_rules_are_reported_if_removable(opened: bool, current_script: bool, reported: bool) -> None:
     """The other firewall can restore them at boot. Only the current firewall script removes them on reload."""
-    manifest = desired_manifest("w1") if current_script else WITH_LOADER
+    manifest = desired_manifest("w1") if current_script else NFT
     facts = facts_for(manifest, unmanaged_firewalls=(UnmanagedFirewall("iptables", True, opened),))
     assert coexist_rules_drift(manifest, facts) == ("leftover coexistence rules in iptables" if reported else None)

@@ -74,7 +74,7 @@ def test_incomplete_or_foreign_file_is_rejected(content: bytes, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("label", "kind"), [(b"volume", SnapshotKind.FILES), (b"output", SnapshotKind.DUMP)])
-def test_format_of_release_0_2_0_is_unchanged(label: bytes, kind: SnapshotKind, tmp_path: Path) -> None:
+def test_format_is_unchanged(label: bytes, kind: SnapshotKind, tmp_path: Path) -> None:
     compressed = gzip.compress(b"rows")
     digest = hashlib.sha256(compressed).hexdigest()
     trailer = bytes.fromhex("1f8b08100000000000ff") + b"nexus %s sha256=%s\0\3" % (label, digest.encode()) + bytes(9)
