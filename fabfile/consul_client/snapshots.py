@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 MAX_SNAPSHOTS_PER_REASON = 10
 LATEST_SNAPSHOT = "latest"  # in place of a name: the newest snapshot in the backup repositories
 REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapshots there
-_FORMAT_0_KEY = "nexus/wanted/hosts"  # only in snapshots whose keys this version would not find
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
 # The snapshot follows the script on stdin. `head -c` reads exactly the script and leaves the rest.
@@ -116,7 +115,7 @@ def open_snapshot(secrets: Secrets | None, content: bytes, name: str) -> Snapsho
 def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
     """Like `open_snapshot`, but also raise RefusedError unless it is from this cluster or a recovered copy of it."""
     snapshot = open_snapshot(secrets, content, name)
-    if snapshot.read_json(_FORMAT_0_KEY) is not None:
+    if snapshot.read_json(keys.FORMAT_0_HOSTS) is not None:
         raise RefusedError(
             Refusal.CLUSTER_FORMAT,
             f"{name} is from an older version of Nexus Ops, and cannot be restored",

@@ -15,6 +15,7 @@ OWNERSHIP = "nexus/ownership"  # ownership.Ownership
 DESIRED = "nexus/desired/"
 DESIRED_SERVICES = "nexus/desired/services"  # spec.DesiredServices
 DESIRED_HOSTS = "nexus/desired/hosts"  # network.DesiredHosts
+FORMAT_0_HOSTS = "nexus/wanted/hosts"  # identifies a snapshot that is too old to restore
 PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; used only by the operator
 ROUTING = "nexus/services/"
 ROUTES = "nexus/services/routes"  # routes.RouteTable
