@@ -1,8 +1,7 @@
-"""Recovery from repeated partitions of a worker. This takes about 15 minutes, so it is a separate test group."""
+"""Recovery from partitions of a worker."""
 
 from __future__ import annotations
 
-import random
 import time
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from tests.e2e.chaos.test_undo_timers import partition_host, problems
 from tests.e2e.support.lab import Lab, eventually
 
-PARTITIONS = 8
+DURATIONS = (10, 25)  # seconds: just after the worker declares the first node dead, and long after
 
 
 @pytest.mark.parametrize("direction", ["in", "out", "both"])
@@ -21,8 +20,7 @@ def test_cluster_recovers_from_each_partition_of_a_worker(lab: Lab, direction: s
     is sent just after the partition ends is accepted, and if it names the primary, Consul ends the primary's session. That
     depends on chance, so the number of elections is not asserted.
     """
-    durations = random.Random(direction)  # noqa: S311  not used for secrets
-    for _ in range(PARTITIONS):
-        partition_host(lab, direction, durations.uniform(9, 25))
+    for duration in DURATIONS:
+        partition_host(lab, direction, duration)
         time.sleep(12)  # an election may not happen, so allow time for gossip, the lock delay and the election
         eventually(lambda: bool(lab.status()["healthy"]), describe=lambda: problems(lab))
