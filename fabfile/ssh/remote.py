@@ -150,6 +150,7 @@ class Remote:
         repeat: bool = False,
         limit: CommandLimits | None = None,
         on_chunk: Callable[[bytes], None] | None = None,
+        check_format: bool = True,
     ) -> CommandResult:
         """Run `argv` as root. A nonzero exit code is returned in the result, not raised.
 
@@ -159,31 +160,27 @@ class Remote:
             repeat: Run the command once more, with the same stdin, if the connection is lost while it runs.
             limit: Custom limits, which override `timeout`.
             on_chunk: Called with each chunk of stdout as it arrives. Reading pauses until it returns.
+            check_format: False only for a command that changes nothing, and whose caller then calls `accept_identity`.
 
         Raises:
             HostError: The connection failed, or the command exceeded a limit.
         """
         argv, limit = list(argv), limit or CommandLimits.from_idle_timeout(timeout)
+
+        def attempt() -> CommandResult:
+            if check_format:
+                self._check_format()
+            return self._execute(*self._root_command(argv, stdin), limit, on_line, on_chunk)
+
         try:
-            result = self._run(argv, stdin, limit, on_line, on_chunk)
+            result = attempt()
         except HostError:
             if not (repeat and self.is_disconnected):
                 raise
         else:
             if not (repeat and result.connection_lost):
                 return result
-        return self._run(argv, stdin, limit, on_line, on_chunk)
-
-    def _run(
-        self,
-        argv: Iterable[str],
-        stdin: Iterable[bytes],
-        limit: CommandLimits,
-        on_line: Callable[[str], None] | None,
-        on_chunk: Callable[[bytes], None] | None,
-    ) -> CommandResult:
-        command, stdin = self._root_command(argv, stdin)
-        return self._execute(command, stdin, limit, on_line, on_chunk)
+        return attempt()
 
     def _execute(
         self,
@@ -209,12 +206,15 @@ class Remote:
         result = self._execute(f"cat {IDENTITY_FILE}", (), _IDENTITY_LIMITS)  # every user can read it
         if result.connection_lost:
             raise command_error(self.host, result)
-        check_cluster_format(self.host, result.stdout)
+        self.accept_identity(result.stdout)
+
+    def accept_identity(self, content: bytes) -> None:
+        """Check the content of the host's identity file, which is empty if missing. Raises like `check_cluster_format`."""
+        check_cluster_format(self.host, content)
         self.is_format_checked = True
 
     def _root_command(self, argv: Iterable[str], stdin: Iterable[bytes]) -> tuple[str, Iterable[bytes]]:
         """Return the command line and stdin that run `argv` as root."""
-        self._check_format()  # here, because every command and every request to Consul passes through
         if self.connection.user != "root":
             argv, stdin = as_root(argv, stdin)
         return quote_for_login_shell("exec " + shlex.join(argv)), stdin
@@ -249,6 +249,7 @@ class Remote:
 
     def open_consul_tunnel(self) -> Channel:
         """Open a stream to the host's Consul API. Raises HostError if the host or its Consul agent is unreachable."""
+        self._check_format()
         command, stdin = self._root_command(relay_argv(), ())
         try:
             return open_relay(self._open_session(), self.host, command, stdin, CONNECT_TIMEOUT)

@@ -46,6 +46,7 @@ class DirectoryRemote(Remote):
         repeat: bool = False,  # noqa: ARG002
         limit: Any = None,  # noqa: ARG002
         on_chunk: Any = None,  # noqa: ARG002
+        check_format: bool = True,  # noqa: ARG002
     ) -> CommandResult:
         if self.root is None:
             raise HostError(self.host.name, "there is no route")
