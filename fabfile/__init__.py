@@ -30,7 +30,7 @@ if isdir(join(_REMOTE_AGENTS, "nexus_agents")):
 def __getattr__(name: str) -> Any:
     """Build the command table on first use, so that importing a single module stays fast."""
     if name in ("ns", "namespace"):
-        from .cli.namespace import namespace
+        from .cli.namespace import namespace  # noqa: PLC0415  loads commands on demand
 
         return namespace()
     raise AttributeError(name)

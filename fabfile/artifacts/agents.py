@@ -7,6 +7,7 @@ import hashlib
 import io
 import zipfile
 from collections.abc import Iterator
+from importlib.metadata import distribution
 from pathlib import Path
 
 from ..common.atomic_write import write_atomically
@@ -69,8 +70,6 @@ def _read_sources() -> Iterator[tuple[str, bytes]]:
 
 def _library_entries() -> Iterator[tuple[str, bytes]]:
     """Yield the sources and the license of dacite, which is pure Python and has no dependencies."""
-    from importlib.metadata import distribution  # slow to import
-
     for file in distribution("dacite").files or ():
         if file.parts[0] == "dacite" and file.suffix == ".py":
             yield file.as_posix(), file.read_binary()

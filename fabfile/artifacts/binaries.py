@@ -12,6 +12,7 @@ if two commands need the same binary, one fetches it and the other waits. A fail
 from __future__ import annotations
 
 import errno
+import gzip
 import hashlib
 import json
 import os
@@ -170,8 +171,6 @@ def _build_entry(request: BinaryRequest, work: Path) -> Artifact:
 
 def _compress(binary: Path, compressed: Path) -> tuple[str, int]:
     """Compress reproducibly (no file name or timestamp). Return the SHA-256 and size in bytes of the input."""
-    import gzip
-
     sha256, size = hashlib.sha256(), 0
     with binary.open("rb") as source, compressed.open("wb") as raw:
         with gzip.GzipFile("", "wb", _GZIP_LEVEL, raw, mtime=0) as out:

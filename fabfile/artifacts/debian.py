@@ -17,6 +17,9 @@ from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
+from debian.arfile import ArError
+from debian.debfile import DebError, DebFile
+
 from ..common.atomic_write import atomic_writer
 from ..common.errors import ArtifactError, ArtifactUnavailableError
 from ..common.paths import file_sha256
@@ -94,9 +97,6 @@ def extract_from_deb(deb: Path, member: str, dest: Path) -> Path:
     Raises:
         ArtifactError: The package is corrupt or does not contain the file.
     """
-    from debian.arfile import ArError  # imported lazily: few commands extract a package
-    from debian.debfile import DebError, DebFile
-
     member_name = member.lstrip("./")
     try:
         with deb.open("rb") as raw, DebFile(fileobj=raw).data.tgz() as tar:

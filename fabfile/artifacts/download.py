@@ -1,26 +1,33 @@
 """Download a binary, verify its checksum and detect its version.
 
-The source is a local file, a vendor release or a Debian package. Caching is left to `binaries`. Slow imports are deferred
-because most commands download nothing.
+The source is a local file, a vendor release or a Debian package. Caching is left to `binaries`.
 """
 
 from __future__ import annotations
 
+import bz2
 import hashlib
 import platform
 import shutil
 import subprocess
 import sys
+import tarfile
 import time
+import zipfile
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO
+from urllib.error import HTTPError, URLError
+from urllib.request import urlopen
 
 from ..common.errors import ArtifactError, ArtifactUnavailableError
 from ..common.formatting import Reporter
+from ..common.tls import verifying_context
 from ..config.model.cluster import Arch
+from . import debian
 from .model import (
     BinarySource,
     DebianPackage,
@@ -31,10 +38,6 @@ from .model import (
     parse_version,
     parse_version_output,
 )
-
-if TYPE_CHECKING:
-    from http.client import HTTPResponse
-
 
 READ_TIMEOUT = 10.0  # seconds without data, while connecting or reading
 DOWNLOAD_TIMEOUT = 1800.0  # seconds for a whole download; enough for 60 MB on a slow connection
@@ -54,8 +57,6 @@ def fetch_binary(program: Program, source: BinarySource, binary: Path, report: R
             with _open_member(archive, program, source) as inner, binary.open("wb") as out:
                 shutil.copyfileobj(inner, out, _CHUNK_SIZE)
         case DebianPackage():
-            from . import debian
-
             report(f"{program}: fetching {Path(source.path).name} from the apt mirror")
             package = debian.fetch_deb(source.path, source.checksum, binary.with_name("package.deb"))
             debian.extract_from_deb(package, source.member, binary)
@@ -86,12 +87,6 @@ def _download(source: VendorRelease, destination: Path, report: Reporter) -> Non
 
 
 def _open_url(source: VendorRelease) -> HTTPResponse:
-    from http.client import HTTPException
-    from urllib.error import HTTPError, URLError
-    from urllib.request import urlopen
-
-    from ..common.tls import verifying_context
-
     try:
         response: HTTPResponse = urlopen(source.url, timeout=READ_TIMEOUT, context=verifying_context())  # noqa: S310 - the URL comes from pins.json
         return response
@@ -102,8 +97,6 @@ def _open_url(source: VendorRelease) -> HTTPResponse:
 
 
 def _read_chunk(response: HTTPResponse, source: VendorRelease, received: int) -> bytes:
-    from http.client import HTTPException
-
     try:
         return response.read1(_CHUNK_SIZE)
     except (OSError, HTTPException) as error:
@@ -117,16 +110,11 @@ def _interrupted_error(source: VendorRelease, reason: str) -> ArtifactError:
 @contextmanager
 def _open_member(archive: Path, name: str, source: VendorRelease) -> Iterator[IO[bytes]]:
     """Open the program in a zip, bzip2 or tar file, depending on the URL's suffix. Raises ArtifactError if it is missing."""
-    import tarfile
-    import zipfile
-
     try:
         if source.url.endswith(".zip"):
             with zipfile.ZipFile(archive) as zip_file, zip_file.open(name) as inner:
                 yield inner
         elif source.url.endswith(".bz2"):
-            import bz2
-
             with bz2.open(archive) as inner:
                 yield inner
         else:

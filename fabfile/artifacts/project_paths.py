@@ -20,6 +20,7 @@ from ..common.paths import canonical_path, display_path
 from ..common.secret_detection import has_private_key, is_archive, looks_secret
 from ..config.yaml.document import MAX_YAML_BYTES
 from ..config.yaml.file_reader import PathRefusedError
+from .archive_scan import scan_archive
 
 _STATE_NAME = ".nexus"
 _VCS_DIRECTORIES = frozenset((".git", ".hg", ".svn"))  # their configuration can contain credentials
@@ -134,8 +135,6 @@ def scan_chunks(name: str, path: Path, chunks: Iterator[bytes], reopen: Callable
     if has_private_key(chain([start], chunks)):
         raise PathRefusedError(name, _PRIVATE_KEY_MESSAGE)
     if is_archive(name, start):
-        from .archive_scan import scan_archive  # every command imports this module, and few projects have an archive
-
         with reopen() as file:
             if scan_archive(name, file):
                 return True

@@ -2,8 +2,7 @@
 
 Each command has one key in Consul's KV store and one line in a host's journal.
 
-Requests use plain HTTP over the command's existing SSH connections, because importing py-consul would take longer than
-writing the record.
+Requests use plain HTTP over the command's existing SSH connections.
 """
 
 from __future__ import annotations

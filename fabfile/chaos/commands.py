@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import webbrowser
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,9 +20,21 @@ from ..console.inputs import load_inventory
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
-from . import operations, views
-from .faults.catalog import ALL_FAULTS
+from ..lab.power import find_power_switch, is_lab_node
+from ..ssh.fleet import Fleet
+from ..volumes.commands import open_context
+from . import operations, restore_drill, store, views
+from .faults.catalog import ALL_FAULTS, get_fault
+from .faults.guarantees import GUARANTEES
 from .faults.model import TARGET_FORMS, Fault
+from .faults.schedule import repeat_per_host, select_drills
+from .gameday import gameday_exit_code, preview_gameday, run_gameday, show_gameday
+from .report import files
+from .report.explain import fault_json, show_faults
+from .report.terminal import render_runs_table
+from .runner.drivers import revert_leftover_faults
+from .runner.load import DEFAULT_RATE
+from .runner.plan import DrillRequest
 
 DRILL_HELP = {
     "ttl": "seconds until the host undoes the fault automatically",
@@ -56,10 +69,6 @@ _DRILL_OPTIONS: dict[str, str | bool] = {
 )
 def list_(c: Context, drill: str = "", json: bool = False, inventory_: str = "", debug: bool = False) -> None:
     """Describe each drill: what it does, what it measures, its guarantee and its possible targets."""
-    from .faults.catalog import get_fault
-    from .faults.guarantees import GUARANTEES
-    from .report.explain import fault_json, show_faults
-
     faults = [get_fault(drill)] if drill else list(ALL_FAULTS.values())
     table = operations.cluster_guarantees(load_inventory(inventory_)) if inventory_ else GUARANTEES
     if json:
@@ -73,9 +82,6 @@ def list_(c: Context, drill: str = "", json: bool = False, inventory_: str = "",
 @command(positional=["reason"], help={"reason": "shown to other operators by status and by every refused drill"})
 def hold(c: Context, reason: str, inventory_: str = "", debug: bool = False) -> None:
     """Block all drills, for all operators, until chaos.unhold. Each drill checks this before it injects a fault."""
-    from ..ssh.fleet import Fleet
-    from . import store
-
     if not reason.strip():
         raise InputError(["REASON must not be empty: other operators will see it"], "inv chaos.hold 'a launch until Friday'")
     with Fleet(load_inventory(inventory_)) as fleet:
@@ -87,9 +93,6 @@ def hold(c: Context, reason: str, inventory_: str = "", debug: bool = False) -> 
 @command()
 def unhold(c: Context, inventory_: str = "", debug: bool = False) -> None:
     """Allow drills to run again."""
-    from ..ssh.fleet import Fleet
-    from . import store
-
     with Fleet(load_inventory(inventory_)) as fleet:
         record_change_start("allow drills again")
         previous_hold = store.unhold_drills(fleet)
@@ -99,10 +102,6 @@ def unhold(c: Context, inventory_: str = "", debug: bool = False) -> None:
 @command()
 def heal(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Find and undo leftover faults on all hosts. This also ends a running drill. Safe to re-run."""
-    from ..lab.power import find_power_switch, is_lab_node
-    from ..ssh.fleet import Fleet
-    from .runner.drivers import revert_leftover_faults
-
     cluster = load_inventory(inventory_)
     nodes = [(h.name, h.ssh) for h in cluster.hosts if is_lab_node(h.ssh)]
     with Fleet(cluster) as fleet:
@@ -139,10 +138,6 @@ def report(
     debug: bool = False,
 ) -> None:
     """List past drills, newest last. With --drill, compare its last run with earlier ones."""
-    from .faults.catalog import get_fault
-    from .report import files
-    from .report.terminal import render_runs_table
-
     cluster = load_inventory(inventory_)
     directory = operations.records_directory(cluster)
     views.check_junit_path(junit)
@@ -172,8 +167,6 @@ def report(
 
 def _open_in_browser(page: Path, requested: bool) -> None:
     if requested:
-        import webbrowser
-
         webbrowser.open(page.as_uri())
 
 
@@ -203,10 +196,6 @@ def gameday(
     debug: bool = False,
 ) -> None:
     """Run all applicable drills in sequence, waiting for steady state between them, and write one report."""
-    from ..ssh.fleet import Fleet
-    from .faults.schedule import repeat_per_host, select_drills
-    from .gameday import gameday_exit_code, preview_gameday, run_gameday, show_gameday
-
     cluster = load_inventory(inventory_)
     views.check_junit_path(junit)
     schedule = select_drills(parse_comma_list("--only", only), parse_comma_list("--skip", skip), repeat)
@@ -251,9 +240,6 @@ def restore_volume(
 
     The copy has no network, and is deleted afterwards. The running service and its data are not touched.
     """
-    from ..volumes.commands import open_context
-    from . import restore_drill
-
     views.check_junit_path(junit)
     with open_context(inventory_, f"chaos.restore-volume {name}", name) as context:
         plan, cluster = restore_drill.prepare(context, name, host=host, destination=from_), context.fleet.cluster.name
@@ -316,11 +302,6 @@ def make_fault_task(fault: Fault) -> Any:
 
 
 def _run_drill_command(fault: Fault, values: dict[str, str], options: dict[str, Any]) -> None:
-    from ..ssh.fleet import Fleet
-    from .report import files
-    from .runner.load import DEFAULT_RATE
-    from .runner.plan import DrillRequest
-
     cluster = load_inventory(options["inventory_"])
     views.check_junit_path(options["junit"])
     request = DrillRequest(

@@ -5,28 +5,27 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ..common.errors import HostError, InputError, LockBusyError, NexusError, RefusedError
 from ..console.output import print_json, print_message, print_table
 from ..console.terminal import create_console
+from ..ssh.fleet import Fleet
 from . import operations, views
-
-if TYPE_CHECKING:
-    from ..ssh.fleet import Fleet
-    from .faults.schedule import ScheduledDrill
-    from .limits import Verdict
-    from .runner.plan import DrillPlan
-    from .verdict.record import DrillRecord
-
+from .faults.schedule import ScheduledDrill
+from .limits import Verdict
+from .report import files
+from .report.terminal import render_runs_table
+from .runner.drivers import FaultUnsupportedError
+from .runner.plan import DrillPlan, DrillRequest
+from .runner.preflight import wait_until_settled
+from .verdict.record import DrillRecord
+from .verdict.soak import RECOVERY_COLUMNS, summarize_soak
 
 SETTLE_TIMEOUT = 180.0  # seconds to wait between drills for all voters to return
 
 
 def preview_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], json: bool) -> None:
     """Print each drill's target and guarantee, or why it would be skipped. Changes nothing."""
-    from .runner.plan import DrillRequest
-
     rows = []
     for scheduled in schedule:
         try:
@@ -54,8 +53,6 @@ def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) ->
     A drill that does not apply to the cluster is SKIPPED. If a drill is aborted or leaves the cluster unsteady, the
     remaining drills are not run and are UNKNOWN. A lost SSH connection does not end the gameday: the next drill reconnects.
     """
-    from .report import files
-
     records: list[DrillRecord] = []
     stop_reason = ""
     for number, scheduled in enumerate(schedule, 1):
@@ -71,9 +68,6 @@ def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) ->
 
 
 def _run_scheduled(fleet: Fleet, scheduled: ScheduledDrill, load: bool) -> DrillRecord:
-    from .runner.drivers import FaultUnsupportedError
-    from .runner.plan import DrillRequest
-
     request, reconnects_before = DrillRequest(scheduled.target, scheduled.values, load=load), fleet.reconnect_count
     try:
         prepared = operations.prepare_drill(fleet, scheduled.fault, request)
@@ -97,8 +91,6 @@ def _run_scheduled(fleet: Fleet, scheduled: ScheduledDrill, load: bool) -> Drill
 
 def _stop_reason(fleet: Fleet, record: DrillRecord) -> str:
     """Return why no further drill may start, or an empty string to continue."""
-    from .runner.preflight import wait_until_settled
-
     if record.verdict == "ABORTED" and not record.connection_lost:
         return f"the earlier drill {record.drill} was aborted"
     if record.verdict == "SKIPPED":
@@ -113,8 +105,6 @@ def _stop_reason(fleet: Fleet, record: DrillRecord) -> str:
 def _not_run_record(
     fleet: Fleet, scheduled: ScheduledDrill, reason: str, verdict: Verdict = "SKIPPED", reconnects: int = 0
 ) -> DrillRecord:
-    from .verdict.record import DrillRecord
-
     sentence, cluster = " ".join(reason.split()), fleet.cluster.name
     return DrillRecord(
         scheduled.fault, verdict, time.time(), scheduled.target, cluster=cluster, message=sentence, reconnects=reconnects
@@ -123,9 +113,6 @@ def _not_run_record(
 
 def show_gameday(records: Sequence[DrillRecord], page: Path, json: bool) -> None:
     """Print the results of a gameday, its summary and the path of its report."""
-    from .report.terminal import render_runs_table
-    from .verdict.soak import RECOVERY_COLUMNS, summarize_soak
-
     soak = summarize_soak(records)
     if json:
         print_json({"summary": soak.to_json(), "drills": [views.record_json(record, page) for record in records]})
@@ -145,6 +132,4 @@ def show_gameday(records: Sequence[DrillRecord], page: Path, json: bool) -> None
 
 def gameday_exit_code(records: Sequence[DrillRecord]) -> int:
     """Return the drills' exit code, or the failure code if their merged trace violates a guarantee."""
-    from .verdict.soak import summarize_soak
-
     return views.EXIT_FAILED if summarize_soak(records).findings else views.drill_exit_code(records)

@@ -6,21 +6,26 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from nexus_agents.protocol.timing import TimingProfile
 
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..console.command import self_argv
-
-if TYPE_CHECKING:
-    from nexus_agents.protocol.timing import TimingProfile
-
-    from ..ssh.fleet import Fleet
-    from .limits import DrillGuarantee
-    from .runner.drivers import PowerSwitch
-    from .runner.plan import DrillPlan, DrillRequest
-    from .verdict.record import DrillRecord
+from ..lab.power import find_power_switch
+from ..network.timing import choose_profile
+from ..ssh.fleet import Fleet
+from .faults.catalog import get_fault
+from .faults.guarantees import GUARANTEES, tighten_guarantees
+from .limits import DrillGuarantee, guarantee_for
+from .report import files
+from .report.live import LiveView
+from .runner.drivers import PowerSwitch
+from .runner.execute import run_drill
+from .runner.plan import DrillPlan, DrillRequest, plan_drill
+from .runner.preflight import list_unmanaged_containers, read_cluster_state
+from .verdict.record import DrillRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +43,6 @@ def prepare_drill(fleet: Fleet, name: str, request: DrillRequest) -> PreparedDri
         InputError: The fault, target or an argument is invalid.
         RefusedError: The drill cannot run safely on this cluster.
     """
-    from .faults.catalog import get_fault
-    from .runner.plan import plan_drill
-    from .runner.preflight import list_unmanaged_containers, read_cluster_state
-
     fault, state = get_fault(name), read_cluster_state(fleet)
     plan = plan_drill(fault, request, state, cluster_guarantees(fleet.cluster, state.timing))
     if plan.fault.stops_containers:
@@ -55,10 +56,6 @@ def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) ->
     Args:
         timing: The deployed profile. The default is the one that hosts.yml sets, or LAN.
     """
-    from ..network.timing import choose_profile
-    from .faults.guarantees import GUARANTEES, tighten_guarantees
-    from .limits import guarantee_for
-
     timing = timing or choose_profile(cluster, None, ())
     table = {key: guarantee_for(key, guarantee, timing) for key, guarantee in GUARANTEES.items()}
     try:
@@ -69,8 +66,6 @@ def cluster_guarantees(cluster: Cluster, timing: TimingProfile | None = None) ->
 
 def _require_power_switch(plan: DrillPlan, cluster: Cluster) -> PowerSwitch | None:
     """Return the power switch if the plan needs one. Raises RefusedError if the target has none."""
-    from ..lab.power import find_power_switch
-
     if not plan.cuts_power:
         return None
     power = find_power_switch([(name, cluster.host(name).ssh) for name in plan.target.hosts])
@@ -85,10 +80,6 @@ def _require_power_switch(plan: DrillPlan, cluster: Cluster) -> PowerSwitch | No
 
 def run_prepared_drill(fleet: Fleet, drill: PreparedDrill) -> tuple[DrillRecord, Path]:
     """Run the drill with live progress on stderr, save its record, and return the record and the report's path."""
-    from .report import files
-    from .report.live import LiveView
-    from .runner.execute import run_drill
-
     title = f"{drill.plan.fault.name} on {drill.plan.target.text}"
     with LiveView(title, sys.stderr.isatty()) as view:
         record = run_drill(fleet, drill.plan, drill.power, view.show_event, view.show_requests, self_argv())

@@ -5,20 +5,27 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from rich.table import Table
+from rich.text import Text
 
 from nexus_agents.protocol.codec import to_data
 
 from ..common.paths import validate_output_path
+from ..config.model.cluster import Cluster
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from . import operations
-
-if TYPE_CHECKING:
-    from ..config.model.cluster import Cluster
-    from .runner.plan import DrillPlan
-    from .verdict.record import DrillRecord
-
+from .faults.catalog import ALL_FAULTS
+from .faults.guarantees import guarantee_keys
+from .report import files
+from .report.junit import render_junit
+from .report.scorecard import render_score_page, render_score_table
+from .report.terminal import render_summary
+from .runner.plan import DrillPlan
+from .verdict.record import DrillRecord
+from .verdict.score import compute_score
 
 EXIT_PASSED = 0
 EXIT_FAILED = 1
@@ -94,9 +101,6 @@ def show_plan(plan: DrillPlan, stderr: bool = True) -> None:
 
 def show_rows(rows: Iterable[tuple[str, str]], stderr: bool) -> None:
     """Print (label, text) rows, and highlight upper-case labels as warnings."""
-    from rich.table import Table
-    from rich.text import Text
-
     grid = Table.grid(padding=(0, 2, 0, 0))
     for name, text in rows:
         grid.add_row(Text(name, "bold red" if name.isupper() else "dim"), Text(substitute_program_name(text)))
@@ -105,8 +109,6 @@ def show_rows(rows: Iterable[tuple[str, str]], stderr: bool) -> None:
 
 def show_record(record: DrillRecord, history: Sequence[DrillRecord], page: Path | None) -> None:
     """Print the summary of a drill. `history` holds the saved records of any drill."""
-    from .report.terminal import render_summary
-
     create_console().print(render_summary(record, history, page))
 
 
@@ -123,8 +125,6 @@ def print_records(records: Sequence[tuple[DrillRecord, Path | None]]) -> None:
 
 def write_junit(path: str, records: Sequence[DrillRecord]) -> None:
     """Write the records as JUnit XML. Does nothing if `path` is empty."""
-    from .report.junit import render_junit
-
     if path:
         Path(path).write_text(render_junit(records))
         print_message(f"JUnit: {path}")
@@ -146,12 +146,6 @@ def drill_exit_code(records: Sequence[DrillRecord]) -> int:
 
 def show_score(cluster: Cluster, drill: str, json: bool) -> Path:
     """Print the scores, save them as an HTML page and return its path. An empty `drill` selects all faults."""
-    from .faults.catalog import ALL_FAULTS
-    from .faults.guarantees import guarantee_keys
-    from .report import files
-    from .report.scorecard import render_score_page, render_score_table
-    from .verdict.score import compute_score
-
     names = [drill] if drill else list(ALL_FAULTS)
     directory, now = operations.records_directory(cluster), time.time()
     records = [record for name in names for _, record in files.load_records(directory, name, MAX_SCORED_RUNS)]

@@ -5,22 +5,25 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from ..chaos.runner.load import LoadTarget, fetch, make_tls_context
 from ..common.resources import IS_INSTALLED
 from ..config.model.cluster import Cluster
+from ..config.model.service import Services
 from ..console.activity import collapsed_output, print_line
 from ..console.command import command
 from ..console.inputs import load_with_services, select_hosts
 from ..console.output import print_message
+from ..deploy.operations import DeployOptions, run_deploy
+from ..health.commands import status
+from ..health.queries import fetch_cluster_health
+from ..health.verify import run_checks
+from ..lab import demo_services, nodes, paths
 from ..lab.requirements import require_linux
-
-if TYPE_CHECKING:
-    from ..config.model.service import Services
-
+from ..ssh.fleet import Fleet
 
 _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance repeatedly
 
@@ -28,10 +31,6 @@ _MAX_REQUESTS = 20  # per service; the load balancer may pick the same instance 
 @command()
 def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     """Start the local lab, deploy the example cluster to it and verify it. The first run takes several minutes."""
-    from ..deploy.operations import DeployOptions, run_deploy
-    from ..health.commands import status
-    from ..lab import demo_services, nodes, paths
-
     require_linux()
     nodes.up(lambda text: print_message(f"lab: {text}"))
     demo_services.ensure_demo_image(demo_services.worker_nodes())
@@ -52,10 +51,6 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
 
 def _verify(cluster: Cluster) -> None:
     """Run the checks of `verify`, and count those that pass. Exit with code 1 if one fails."""
-    from ..health.queries import fetch_cluster_health
-    from ..health.verify import run_checks
-    from ..ssh.fleet import Fleet
-
     results = []
     with Fleet(cluster) as fleet, collapsed_output("verify") as output:
         for check in run_checks(fleet, fetch_cluster_health(fleet)):
@@ -68,8 +63,6 @@ def _verify(cluster: Cluster) -> None:
 
 def _request_services(cluster: Cluster, services: Services) -> None:
     """Request each routed service through the load balancer. Exit with code 1 unless the status is 200."""
-    from ..chaos.runner.load import LoadTarget, fetch, make_tls_context
-
     balancer = cluster.hosts_with_role("loadbalancer")[0]
     for service in services:
         if route := service.route:

@@ -9,7 +9,6 @@ from invoke.collection import Collection
 
 from ..common.resources import DEVELOPER_COMMANDS
 from ..console.audit_hooks import set_recorder
-from ..console.audit_recorder import AuditRecorder
 from ..console.invoke_hooks import explain_parse_errors, handle_closed_pipe, make_parser, wrap_program_method
 
 # command -> "module:function" in fabfile. The chaos commands are generated from the catalog of faults.
@@ -120,6 +119,10 @@ def namespace(command_line: str | None = None) -> Collection:
         from tests.commands import register
 
         register(root)
+    if root.task_names:
+        from ..console.audit_recorder import AuditRecorder  # loads the SSH libraries, which `--help` does not need
+
+        set_recorder(AuditRecorder())
     return root
 
 
@@ -127,7 +130,6 @@ def _install_hooks() -> None:
     wrap_program_method("_make_parser", make_parser)
     wrap_program_method("parse_tasks", partial(explain_parse_errors, all_commands=namespace))
     wrap_program_method("parse_cleanup", handle_closed_pipe)
-    set_recorder(AuditRecorder())
 
 
 def _add_command(root: Collection, name: str) -> None:

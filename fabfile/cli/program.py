@@ -10,6 +10,8 @@ because Python reads it at startup; `inv` ignores it.
 
 from __future__ import annotations
 
+import getpass
+import os
 import shutil
 import sys
 from contextlib import suppress
@@ -21,12 +23,17 @@ from invoke.exceptions import Exit
 from invoke.parser.argument import Argument
 from invoke.program import Program
 
+from ..common.errors import InputError
 from ..common.manual import find_page
+from ..common.paths import home_directory
 from ..common.version import VERSION
-from ..console import inputs, output
+from ..console import output
 from ..console.invoke_hooks import flush_at_exit
 from ..console.signals import raise_on_ctrl_c
 from ..console.terminal import install_output_sanitizer
+from ..ssh import sudo
+from .help.describe import describe_commands
+from .help.views import render_command, render_group, render_list, render_overview
 from .namespace import GROUPS, namespace
 
 # The options of Invoke that are supported. `help.describe.GLOBAL_OPTIONS` describes those that are meant for users.
@@ -71,7 +78,7 @@ class _Program(Program):
         return [*supported, Argument(names=("ask-sudo-pass",), kind=bool, default=False)]
 
     def parse_core(self, argv: list[str] | None) -> None:
-        """Keep Python's bytecode cache, which Invoke turns off. Without it, every run compiles all late imports again."""
+        """Keep Python's bytecode cache, which Invoke turns off. Commands may still be loaded after this point."""
         was_disabled = sys.dont_write_bytecode
         super().parse_core(argv)
         sys.dont_write_bytecode &= was_disabled
@@ -92,21 +99,13 @@ class _Program(Program):
         super().parse_cleanup()
 
     def print_help(self) -> None:
-        from .help.views import render_overview
-
         print(render_overview(self.binary))
 
     def print_task_help(self, name: str) -> None:
-        from .help.describe import describe_commands
-        from .help.views import render_command
-
         commands = {command.name: command for command in describe_commands(self.collection, self.binary)}
         print(render_command(commands[str(self.parser.contexts[name].name)], _help_width()))
 
     def list_flat(self) -> None:
-        from .help.describe import describe_commands
-        from .help.views import render_group, render_list
-
         commands = describe_commands(self.collection, self.binary)
         if self.list_root:
             print(render_group(self.list_root, commands, self.binary, _help_width()))
@@ -117,11 +116,40 @@ class _Program(Program):
         """Run the command, after prompting for the sudo password if requested."""
         with raise_on_ctrl_c():
             if self.args["ask-sudo-pass"].value:
-                inputs.prompt_sudo_password()
+                _prompt_sudo_password()
             super().execute()
 
     def update_config(self, merge: bool = True) -> None:
         """Do nothing: the options that would change the configuration were removed."""
+
+
+def _check_home_directory() -> bool:
+    """Return whether $HOME is usable, and print the error if not. Invoke accesses it before any command runs."""
+    try:
+        home_directory(os.environ)
+    except InputError as error:
+        output.print_errors(error)
+        return False
+    return True
+
+
+def _prompt_sudo_password() -> None:
+    """Prompt once for the sudo password of all hosts. Exit if there is no terminal or the password is empty."""
+    if not sys.stdin.isatty():
+        output.print_errors(
+            InputError(
+                ["cannot prompt for a password without a terminal"], f"use a file: {sudo.PASSWORD_FILE_VARIABLE}=FILE"
+            )
+        )
+        sys.exit(1)
+    try:
+        password = getpass.getpass("sudo password for the hosts: ")
+    except (EOFError, KeyboardInterrupt):
+        password = ""
+    if not password:
+        output.print_errors(InputError(["no password was entered"], "nothing was changed"))
+        sys.exit(1)
+    sudo.set_sudo_password(password)
 
 
 def _help_width() -> int:
@@ -145,7 +173,7 @@ def main(name: str = "nexus") -> None:
             # Do not fail on terminals without Unicode. Line buffering keeps a piped plan ahead of its prompt.
             stream.reconfigure(errors="backslashreplace", line_buffering=True)
     install_output_sanitizer()
-    if not inputs.check_home_directory():
+    if not _check_home_directory():
         sys.exit(1)
     program = _Program(namespace=namespace(" ".join(sys.argv[1:])), config_class=_DefaultsOnlyConfig, **identity)
     try:

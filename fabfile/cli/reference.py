@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from invoke.context import Context
+from rich.padding import Padding
+from rich.text import Text
 
+from ..config.reference import (
+    ReferenceRow,
+    hosts_json_schema,
+    inventory_rows,
+    plain_text,
+    service_rows,
+    services_json_schema,
+)
 from ..console.command import command
 from ..console.output import print_json, substitute_program_name
 from ..console.terminal import create_console
-
-if TYPE_CHECKING:
-    from ..config.reference import ReferenceRow
-
 
 _HELP = {"schema": "print the JSON Schema, for editors with a YAML language server"}
 
@@ -22,16 +28,12 @@ _HELP = {"schema": "print the JSON Schema, for editors with a YAML language serv
 @command(name="keys", help=_HELP)
 def service_keys(c: Context, json: bool = False, schema: bool = False, debug: bool = False) -> None:
     """List every key of services.yml with its description, default and range."""
-    from ..config.reference import service_rows, services_json_schema
-
     _show_keys(service_rows(), services_json_schema(), json, schema)
 
 
 @command(name="keys", help=_HELP)
 def host_keys(c: Context, json: bool = False, schema: bool = False, debug: bool = False) -> None:
     """List every key of hosts.yml with its description, default and range."""
-    from ..config.reference import hosts_json_schema, inventory_rows
-
     _show_keys(inventory_rows(), hosts_json_schema(), json, schema)
 
 
@@ -46,11 +48,6 @@ def _show_keys(rows: Sequence[ReferenceRow], document: dict[str, Any], json: boo
 
 def _print_key_blocks(rows: Sequence[ReferenceRow]) -> None:
     """Print one block per key, because a table with this much text does not fit in 80 columns."""
-    from rich.padding import Padding
-    from rich.text import Text
-
-    from ..config.reference import plain_text
-
     terminal = create_console()
     for row in rows:
         terminal.print(Text(row.key.strip("`*"), style="bold"))

@@ -12,7 +12,7 @@ def main(name: str = "nexus") -> None:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # background jobs ignore SIGINT; leave that as is
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     gc.set_threshold(_COLLECTION_THRESHOLD)
-    from . import program
+    from . import program  # noqa: PLC0415  the settings above must apply during the import
 
     try:
         program.main(name)

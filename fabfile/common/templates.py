@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import json
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from .resources import TEMPLATES_DIR
-
-if TYPE_CHECKING:
-    from jinja2 import Environment
-
+from .template_cache import TemplateCache
 
 _SYNTAX_OPTIONS: dict[str, Any] = {"trim_blocks": True, "lstrip_blocks": True, "keep_trailing_newline": True}
 
 
 @cache
 def _jinja_environment() -> Environment:
-    from jinja2 import Environment, FileSystemLoader, StrictUndefined
-
-    from .template_cache import TemplateCache
-
     # autoescape is for HTML; these templates render HCL, systemd units and a Caddyfile, which need different quoting
     env = Environment(  # noqa: S701
         loader=FileSystemLoader(TEMPLATES_DIR),

@@ -14,6 +14,8 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 
+from rich.cells import cell_len, set_cell_size
+
 from ..common.formatting import Reporter, join_truncated, sanitize, sanitize_line
 from .verbosity import is_verbose
 
@@ -96,8 +98,6 @@ class Activity:
 
 def _fit_block(title: str, rows: Mapping[str, str], size: os.terminal_size) -> list[str]:
     """Return sanitized lines that neither wrap nor scroll, because either would make them impossible to erase."""
-    from rich.cells import cell_len, set_cell_size
-
     name_width, limit = max(map(len, rows), default=0), max(min(_MAX_ROWS, size.lines - 2), 0)
     body = ["    " + f"{name:<{name_width}}  {text}".strip() for name, text in rows.items()]
     if len(body) > limit:

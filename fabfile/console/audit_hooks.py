@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from invoke.exceptions import Exit
 
-if TYPE_CHECKING:
-    from ..config.model.cluster import Cluster
+from ..config.model.cluster import Cluster
 
 
 class Recorder(Protocol):

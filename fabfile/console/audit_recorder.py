@@ -17,15 +17,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from threading import Lock, Thread
-from typing import TYPE_CHECKING
 
+from ..audit import store as audit_store
+from ..audit.model import AuditRecord, identify_operator
+from ..audit.store import PendingRecords
+from ..config.model.cluster import Cluster
+from ..ssh import fleet
+from ..ssh.remote import Remote
+from ..workspace.git import read_git_commit
+from ..workspace.vault.redaction import Redactor, collect_secret_values
+from ..workspace.vault.store import Vault
 from .output import print_message
-
-if TYPE_CHECKING:
-    from ..audit.model import AuditRecord
-    from ..config.model.cluster import Cluster
-    from ..ssh.remote import Remote
-
 
 _BEGIN_TIMEOUT, _END_TIMEOUT = 1.0, 2.0  # maximum seconds that a command waits for a write
 
@@ -44,9 +46,6 @@ class AuditRecorder:
 
     def begin(self, cluster: Cluster, description: str) -> None:
         if self._record is None:
-            from ..audit.model import AuditRecord, identify_operator
-            from ..ssh import fleet
-
             fleet.adopt_connection = self._adopt_connection
             operator, via = identify_operator(os.environ, _current_user(), socket.gethostname())
             now = time.time()
@@ -94,9 +93,6 @@ class AuditRecorder:
 
     def _try_write(self, record: AuditRecord, cluster: Cluster) -> str:
         """Write all pending records. Return the reason for a failure, or "" on success."""
-        from ..audit import store as audit_store
-        from ..audit.store import PendingRecords
-
         pending = PendingRecords(cluster.state)
         record = self._add_command_details(record, cluster)
         if not pending.add(record):
@@ -116,8 +112,6 @@ class AuditRecorder:
 
         This runs before the write to Consul, which hangs if there is no leader.
         """
-        from ..audit import store as audit_store
-
         for remote in remotes:
             if record != self._journaled:
                 with suppress(Exception):  # the write to Consul may still succeed
@@ -126,10 +120,6 @@ class AuditRecorder:
 
     def _add_command_details(self, record: AuditRecord, cluster: Cluster) -> AuditRecord:
         """Return the record with the Git commit and the command line added, and secrets redacted."""
-        from ..workspace.git import read_git_commit
-        from ..workspace.vault.redaction import Redactor, collect_secret_values
-        from ..workspace.vault.store import Vault
-
         if self._commit is None:
             self._commit = read_git_commit(cluster.source.parent, (cluster.source.name, "services.yml"))
         redactor = Redactor(collect_secret_values(Vault(cluster.state).load(), {}))
@@ -143,8 +133,6 @@ class AuditRecorder:
 
     def _open_connections(self) -> list[Remote]:
         """Return the connections that are already open, managers first."""
-        from ..ssh import fleet
-
         remotes = [*self._adopted.values(), *(remote for active in reversed(fleet.active_fleets) for remote in active)]
         return sorted((r for r in remotes if not r.is_disconnected), key=lambda r: not r.host.has_role("manager"))
 
@@ -155,8 +143,6 @@ def _manager_connections(cluster: Cluster, connected: list[Remote]) -> Iterator[
 
     Writing a record needs the management token, which only managers may receive.
     """
-    from ..ssh.remote import Remote
-
     managers = [remote for remote in connected if remote.host.has_role("manager")]
     extra = [Remote(cluster, host) for host in cluster.hosts_with_role("manager")] if connected and not managers else []
     try:

@@ -21,6 +21,7 @@ from invoke.program import Program
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
+from ..config.yaml.schema import did_you_mean
 from . import output
 from .output import print_error_json, print_errors
 from .terminal import flush_output
@@ -212,8 +213,6 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
         commands: All command names and aliases, for suggestions.
         options: The command's options and the global ones, for suggestions.
     """
-    from ..config.yaml.schema import did_you_mean
-
     message, command = str(error), getattr(error.context, "name", None)
     hint = f"inv --help {command}" if command else "inv --list"
     if (word := _unknown_word(error)) is not None:
@@ -245,8 +244,6 @@ def _unknown_word(error: ParseError) -> str | None:
 
 def suggest_option(word: str, options: Iterable[str]) -> str:
     """Return a suggestion such as `did you mean --hosts?`, or "". Leading hyphens do not count towards similarity."""
-    from ..config.yaml.schema import did_you_mean
-
     return did_you_mean(word.lstrip("-"), [o[2:] for o in options if o.startswith("--")], prefix="--")
 
 

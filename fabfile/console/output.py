@@ -8,6 +8,11 @@ import sys
 from collections.abc import Sequence
 from itertools import zip_longest
 
+from rich import box
+from rich.cells import cell_len
+from rich.table import Column, Table
+from rich.text import Text
+
 from ..common.errors import ApplyError, MultipleErrors, NexusError, RefusedError
 from ..common.formatting import sanitize
 from ..common.manual import cite_by_command
@@ -125,10 +130,6 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     Cells wrap between words, so that names can be copied whole. If the table still does not fit, the gap between columns
     shrinks, and as a last resort the table is wider than the terminal.
     """
-    from rich import box
-    from rich.table import Column, Table
-    from rich.text import Text
-
     console = create_console()
     cells = [[substitute_program_name(sanitize(cell)) for cell in row] for row in (columns, *rows)]
     for gap in (2, 1):
@@ -146,8 +147,6 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 def _column_widths(cells: Sequence[Sequence[str]], available: int) -> list[int]:
     """Fit the columns into `available` by shrinking the widest first, but not below a column's longest word."""
-    from rich.cells import cell_len
-
     columns = list(zip(*cells, strict=True))
     widths = [max((cell_len(line) for cell in column for line in cell.splitlines()), default=0) for column in columns]
     longest_words = [max((cell_len(word) for cell in column for word in cell.split()), default=0) for column in columns]

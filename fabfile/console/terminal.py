@@ -12,14 +12,13 @@ import select
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TextIO, cast
+from typing import Any, TextIO, cast
 
 from invoke.exceptions import Exit
+from rich.console import Console
+from rich.segment import Segment
 
 from ..common.formatting import sanitize
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 CLOSED_PIPE_EXIT_CODE = 141  # the shell's exit code for a process killed by SIGPIPE
 
@@ -98,21 +97,19 @@ def _wrap_stream(stream: TextIO) -> TextIO:
     return cast(TextIO, SanitizingStream(stream))
 
 
+class _SanitizingConsole(Console):
+    def render(self, renderable: Any, options: Any = None) -> Iterator[Segment]:
+        for text, style, control in super().render(renderable, options):
+            yield Segment(text if control else sanitize(text), style, control)
+
+    def on_broken_pipe(self) -> None:
+        discard_stream(self.file)
+        raise SystemExit(CLOSED_PIPE_EXIT_CODE)
+
+
 def create_console(stderr: bool = False) -> Console:
     """Create a rich Console that sanitizes text and exits when the reader closes the pipe."""
-    from rich.console import Console
-    from rich.segment import Segment
-
-    class SanitizingConsole(Console):
-        def render(self, renderable: Any, options: Any = None) -> Iterator[Segment]:
-            for text, style, control in super().render(renderable, options):
-                yield Segment(text if control else sanitize(text), style, control)
-
-        def on_broken_pipe(self) -> None:
-            discard_stream(self.file)
-            raise SystemExit(CLOSED_PIPE_EXIT_CODE)
-
-    return SanitizingConsole(stderr=stderr, highlight=False)
+    return _SanitizingConsole(stderr=stderr, highlight=False)
 
 
 def discard_stream(stream: Any) -> None:

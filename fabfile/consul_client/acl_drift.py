@@ -1,7 +1,4 @@
-"""Detect drift between Consul's ACLs and those that `acl_policies` defines.
-
-Requests use plain HTTP over SSH, because importing py-consul would make a no-op deploy a third slower.
-"""
+"""Detect drift between Consul's ACLs and those that `acl_policies` defines."""
 
 from __future__ import annotations
 

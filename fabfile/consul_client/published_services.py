@@ -1,7 +1,6 @@
 """Read and publish the desired services and routes in Consul.
 
-Planning reads them, and a deploy writes them. Reads use plain HTTP over SSH, because importing py-consul would make a no-op
-deploy a third slower.
+Planning reads them, and a deploy writes them.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 from ..common.errors import HostError
 from ..config.model.service import Published, Services, desired_routes, desired_services
 from ..ssh.remote import Remote
+from .api import Consul, query_first_server
 
 
 def read_published_services(servers: Iterable[Remote], stale: bool = False, with_routes: bool = False) -> Published | None:
@@ -98,8 +98,6 @@ def publish_services(servers: Iterable[Remote], services: Services, hosts: Desir
     Raises:
         HostError: No server accepted the transaction.
     """
-    from .api import Consul, query_first_server
-
     values = {
         keys.DESIRED_SERVICES: desired_services(services),
         keys.ROUTES: desired_routes(services),

@@ -14,7 +14,8 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from pyrage import decrypt, encrypt, x25519
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_from_data
@@ -34,12 +35,8 @@ from ..workspace.state import ENCRYPTED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUF
 from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.store import Vault
 from .ownership import cluster_fingerprint
-from .snapshot_format import parse_snapshot
+from .snapshot_format import Snapshot, parse_snapshot
 from .stored_state import is_desired_state_key
-
-if TYPE_CHECKING:
-    from .snapshot_format import Snapshot
-
 
 MAX_SNAPSHOTS_PER_REASON = 10
 LATEST_SNAPSHOT = "latest"  # in place of a name: the newest snapshot in the backup repositories
@@ -80,8 +77,6 @@ def encrypt_snapshot(secrets: Secrets, archive: bytes) -> bytes:
     Raises:
         RefusedError: The secrets were created by a version that had no snapshot key.
     """
-    from pyrage import encrypt, x25519
-
     if archive.startswith(_AGE_HEADER):
         return archive
     if secrets.snapshots is None:
@@ -99,8 +94,6 @@ def open_snapshot(secrets: Secrets | None, content: bytes, name: str) -> Snapsho
         NexusError: The file is not a valid snapshot, or was encrypted for another cluster.
     """
     if content.startswith(_AGE_HEADER):
-        from pyrage import decrypt, x25519
-
         try:
             content = decrypt(content, [x25519.Identity.from_str((secrets and secrets.snapshots) or "")])
         except Exception as error:  # every pyrage error means that decryption failed

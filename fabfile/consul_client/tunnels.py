@@ -12,7 +12,8 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import chain
-from typing import TYPE_CHECKING
+
+from paramiko import Channel, SSHException
 
 from ..common.errors import HostError, InputError, MultipleErrors
 from ..config.model.cluster import Cluster
@@ -20,10 +21,6 @@ from ..facts.paths import CONSUL_BINARY
 from ..ssh.execute import INTERACTIVE_LIMITS, CommandResult
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
-
-if TYPE_CHECKING:
-    from paramiko import Channel
-
 
 # Each connection is an SSH session, and sshd allows 10 by default (MaxSessions). Browsers open at most 6.
 _MAX_CONNECTIONS = 8
@@ -43,8 +40,6 @@ class _ForwardingServer(socketserver.ThreadingTCPServer):
 @contextmanager
 def forward_local_port(port: int, open_stream: Callable[[], Channel]) -> Iterator[int]:
     """Listen on 127.0.0.1:port while the block runs, and connect each client to a new stream. Yields the bound port."""
-    from paramiko import SSHException
-
     slots = threading.BoundedSemaphore(_MAX_CONNECTIONS)
 
     class Handler(socketserver.BaseRequestHandler):

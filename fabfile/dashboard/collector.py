@@ -101,8 +101,6 @@ class Collector:
         self._statuses: dict[str, tuple[float, ConsulStatus]] = {}
 
     def start(self) -> None:
-        import fabric  # noqa: F401  import before the threads start: fabric and paramiko have circular imports
-
         for manager in manager_remotes(self._fleet):
             self._start_thread(partial(self._watch_checks, manager))
             self._start_thread(partial(self._watch_events, manager))

@@ -5,21 +5,27 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 
+from ..chaos.faults.catalog import GAMEDAY_FAULTS
 from ..common.errors import NexusError
+from ..config.model.cluster import Cluster
 from ..console import output
 from ..console.command import command, self_argv
 from ..console.output import print_message
+from ..doctor.collect import OperatorFiles
 from ..doctor.commands import load_doctor_inputs
-
-if TYPE_CHECKING:
-    from ..config.model.cluster import Cluster
-    from ..doctor.collect import OperatorFiles
-    from ..ssh.fleet import Fleet
-    from .collector import SharedState
+from ..health.services import ServicesHealth
+from ..monitoring.metrics import read_host_metrics
+from ..ssh.fleet import Fleet
+from .app import DashboardApp
+from .auth import Authenticator
+from .collector import Collector, SharedState
+from .command_runner import CommandRunner
+from .logs import resolve_log_source, stream_log_lines
+from .model.state import DashboardState
+from .server import open_in_browser, open_listener, serve_in_background
 
 
 @command(
@@ -33,16 +39,6 @@ def dashboard(
     c: Context, port: int = 0, read_only: bool = False, no_open: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Serve a live dashboard of the cluster until Ctrl-C. It is reachable only from this machine."""
-    from ..chaos.faults.catalog import GAMEDAY_FAULTS
-    from ..monitoring.metrics import read_host_metrics
-    from ..ssh.fleet import Fleet
-    from .app import DashboardApp
-    from .auth import Authenticator
-    from .collector import Collector, SharedState
-    from .command_runner import CommandRunner
-    from .model.state import DashboardState
-    from .server import open_in_browser, open_listener, serve_in_background
-
     cluster, files = load_doctor_inputs(inventory_)
     listener = open_listener(port)
     auth, state = Authenticator(listener.getsockname()[1]), SharedState(DashboardState(cluster))
@@ -90,9 +86,6 @@ def _reload_inputs(path: str, cluster: Cluster, previous: OperatorFiles) -> tupl
 
 
 def _stream_logs(fleet: Fleet, state: SharedState, kind: str, name: str) -> Iterator[list[str]]:
-    from ..health.services import ServicesHealth
-    from .logs import resolve_log_source, stream_log_lines
-
     status = state.current.status
     return stream_log_lines(*resolve_log_source(fleet, status.services_health if status else ServicesHealth(), kind, name))
 

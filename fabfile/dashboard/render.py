@@ -11,7 +11,9 @@ from __future__ import annotations
 from datetime import datetime, timezone
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from ..common import formatting
 from ..console.output import substitute_program_name
@@ -19,10 +21,6 @@ from .logs import SELECTABLE_UNITS
 from .model.metrics import svg_path
 from .model.page import Page
 from .model.timeline import LANES
-
-if TYPE_CHECKING:
-    from jinja2 import Environment
-
 
 TEMPLATE_DIRECTORY = Path(__file__).parent
 PARTS = ("headline", "figures", "findings", "hosts", "services", "backups", "history", "drills")
@@ -49,8 +47,6 @@ def render_page(page: Page, read_only: bool, drills: tuple[str, ...]) -> str:
 
 @cache
 def _template_environment() -> Environment:
-    from jinja2 import Environment, FileSystemLoader, StrictUndefined
-
     env = Environment(
         loader=FileSystemLoader(TEMPLATE_DIRECTORY),
         undefined=StrictUndefined,

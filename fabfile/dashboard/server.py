@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import logging
 import os
 import socket
 import sys
@@ -13,6 +14,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Thread
 from typing import Any
+
+from waitress.server import create_server
+from waitress.wasyncore import close_all
 
 from ..common.errors import InputError
 
@@ -44,11 +48,6 @@ def open_listener(port: int) -> socket.socket:
 @contextmanager
 def serve_in_background(app: Callable[..., Any], listener: socket.socket) -> Iterator[None]:
     """Serve a WSGI application in background threads. Leaving the block closes all open connections."""
-    import logging
-
-    from waitress.server import create_server
-    from waitress.wasyncore import close_all
-
     logging.getLogger("waitress").setLevel(logging.CRITICAL)  # do not log an error whenever a page is closed
     connections: dict[int, Any] = {}
     server = create_server(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -14,13 +13,19 @@ from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, select_hosts
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
-
-if TYPE_CHECKING:
-    from ..facts.diagnostics import ClockOffset
-    from ..facts.model import Facts
-    from ..ssh.fleet import Fleet
-    from .plan.planner import DeployPlan
-
+from ..consul_client.lock import lock_busy_error, release_lock
+from ..facts.diagnostics import ClockOffset
+from ..facts.model import Facts
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.queries import measure_clock_offset
+from . import plan_file
+from .data_risks import accept_risks, describe_accepted, host_rollback_risks
+from .operations import DeployOptions, preview_deploy, run_deploy
+from .plan.observe import probe_hosts, refuse_if_locked
+from .plan.planner import DeployPlan, plan_rollback
+from .progress_views import JsonProgress, create_progress
+from .rollout.execute import refuse_unlisted_primary, roll_out
+from .views import plan_json, show_plan
 
 _ADOPT_HELP = "take over a running cluster of this name whose state directory was lost"
 
@@ -28,9 +33,6 @@ _ADOPT_HELP = "take over a running cluster of this name whose state directory wa
 @command()
 def detect(c: Context, hosts: str = "all", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show each host's architecture, OS, memory, disk, Python and clock offset. Changes nothing."""
-    from ..ssh.fleet import Fleet, for_each_host
-    from ..ssh.queries import measure_clock_offset
-
     cluster = load_inventory(inventory_)
     with Fleet(cluster, select_hosts(cluster, hosts)) as fleet:
         facts, errors = fleet.probe()
@@ -108,12 +110,6 @@ def plan(
     debug: bool = False,
 ) -> None:
     """Show what deploy would change, as diffs."""
-    from .operations import preview_deploy
-    from .views import plan_json, show_plan
-
-    if out:
-        from . import plan_file
-
     file = plan_file.plan_output_path(out) if out else None
     cluster, services = load_with_services(inventory_)
     deploy_plan = preview_deploy(cluster, services, select_hosts(cluster, hosts), adopt)
@@ -149,12 +145,6 @@ def deploy(
     debug: bool = False,
 ) -> None:
     """Apply hosts.yml and services.yml: show the plan, confirm, roll out in safe waves, and verify."""
-    from .operations import DeployOptions, run_deploy
-    from .progress_views import JsonProgress
-
-    if plan_:
-        from . import plan_file
-
     saved_plan = plan_file.read_plan(plan_) if plan_ else None
     if saved_plan and hosts:
         raise InputError([f"--hosts {hosts}: the saved plan already selects the hosts"], f"inv deploy {plan_}")
@@ -204,13 +194,6 @@ def rollback(
 
     To roll back an application, use `inv service.rollback`.
     """
-    from ..ssh.fleet import Fleet
-    from .data_risks import accept_risks, describe_accepted, host_rollback_risks
-    from .plan.observe import probe_hosts, refuse_if_locked
-    from .plan.planner import plan_rollback
-    from .progress_views import create_progress
-    from .rollout.execute import refuse_unlisted_primary, roll_out
-
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     progress = create_progress()
@@ -239,9 +222,6 @@ def rollback(
 @command()
 def unlock(c: Context, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Remove the lock left by a dead deploy or drill. Shows the holder and asks for confirmation."""
-    from ..consul_client.lock import lock_busy_error, release_lock
-    from ..ssh.fleet import Fleet
-
     cluster = load_inventory(inventory_)
     with Fleet(cluster) as fleet:
         facts, errors = fleet.probe()

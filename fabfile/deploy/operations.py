@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from invoke.exceptions import Exit
 
@@ -18,14 +17,24 @@ from nexus_agents.protocol.rollouts import RolloutState
 
 from ..common.errors import MultipleErrors
 from ..config.model.cluster import Cluster, Host
-from ..config.model.service import Published, Service, Services
+from ..config.model.service import Published, Service, Services, desired_routes
+from ..config.services.warnings import find_backup_warnings
 from ..console.output import confirm, print_message
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
+from ..consul_client.snapshots import take_safety_snapshot
 from ..facts.managers import running_managers
+from ..health.dns_wait import report_records
+from ..health.endpoints import endpoint_lines
+from ..health.wait import poll_services
+from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..volumes.store import PlacementStore, record_discovered_volumes
+from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.sync import needs_sync, shared_file_path
+from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
+from .plan.dns import route_domains
 from .plan.observe import (
     check_consul_upgrade,
     fetch_acl_drift,
@@ -38,11 +47,19 @@ from .plan.observe import (
     refuse_orphans_and_duplicates,
     refuse_unlisted_members,
 )
+from .plan.placement import check_placement
+from .plan.planner import DeployPlan, plan_deploy
+from .previous_versions import retry_rollouts
 from .progress_views import ConsoleProgress, create_progress
-
-if TYPE_CHECKING:
-    from .plan.planner import DeployPlan
-    from .release_commands import ReleaseCommandRetry
+from .release_commands import ReleaseCommandRetry
+from .rollout.execute import TimingChangedError, refuse_unlisted_primary, roll_out
+from .rollout.existing_backups import guard_existing_backups
+from .rollout.network import connect_hosts
+from .uploads.build_sources import build_and_pack_sources, packing_sources
+from .uploads.prune import prune_unused
+from .uploads.resolve_images import resolve_service_images
+from .uploads.source_variants import build_source_variants
+from .wait import wait_for_services
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,18 +199,11 @@ def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, .
 
 
 def _report_records(fleet: Fleet, plan: DeployPlan) -> None:
-    from ..config.model.service import desired_routes
-    from ..health.dns_wait import report_records
-    from ..health.wait import poll_services
-    from .plan.dns import route_domains
-
     if (dns := plan.cluster.dns) and (domains := route_domains(desired_routes(plan.services).routes, dns.zones)):
         report_records(poll_services(fleet), dns, domains, print_message)
 
 
 def _show_endpoints(plan: DeployPlan) -> None:
-    from ..health.endpoints import endpoint_lines
-
     if lines := endpoint_lines(plan.cluster, plan.services):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
 
@@ -201,8 +211,6 @@ def _show_endpoints(plan: DeployPlan) -> None:
 @contextmanager
 def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: ConsoleProgress) -> Iterator[None]:
     """Remove unneeded sources and images after the block, even if the new version of a service failed."""
-    from .uploads.prune import prune_unused
-
     prune = partial(prune_unused, fleet, prepared.plan, (prepared.published or Published()).needed, progress)
     try:
         yield
@@ -218,8 +226,6 @@ def _rebuilding_sources(
     """Build the sources if requested, and scan them during the logins and the probe, which take about as long."""
     if not (options.rebuild_sources and any(service.source or service.static for service in services)):
         return nullcontext(lambda: services)
-    from .uploads.build_sources import packing_sources  # lazy: most clusters have no sources
-
     return packing_sources(cluster, services, print_message)
 
 
@@ -238,12 +244,6 @@ def _prepare(
         await_sources()  # invalid input takes precedence
         raise
     services = await_sources()
-    from ..network.packages import require_available  # after the probe, which imports these while it waits for the hosts
-    from .data_risks import fetch_deploy_risks
-    from .plan.planner import plan_deploy
-    from .release_commands import ReleaseCommandRetry
-    from .uploads.resolve_images import resolve_service_images
-
     if errors and not read_only and not any(h.name in facts for h in cluster.hosts_with_role("manager")):
         raise MultipleErrors(errors)
     selected = tuple(h for h in selected if h.name in facts)
@@ -256,8 +256,6 @@ def _prepare(
     if not options.rebuild_sources:
         services = _with_packed_sources(cluster, services, published)
     if any(service.has_source_variants for service in services):
-        from .uploads.source_variants import build_source_variants
-
         services = build_source_variants(cluster, services, facts, published, print_message, rebuild=options.rebuild_sources)
     services, images = resolve_service_images(fleet, services, selected, facts, published, print_message)
     plan = plan_deploy(
@@ -278,13 +276,9 @@ def _prepare(
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
         plan = replace(plan, data_risks=fetch_deploy_risks(running, cluster, plan.services))
     if read_only or plan.service_changes or plan.host_changes or plan.retries:
-        from .plan.placement import check_placement  # lazy: a no-op deploy places nothing
-
         workload = fetch_workload(fleet, plan, published)
         plan = replace(plan, placement_notes=check_placement(plan, published or Published(), workload))
     if read_only or plan.service_changes or plan.backup_changes:
-        from ..config.services.warnings import find_backup_warnings
-
         for warning in find_backup_warnings(services, cluster, (published or Published()).volume_hosts):
             print_message(f"warning: {warning}")
     plan = replace(plan, record_changes=(*plan.record_changes, *fetch_adoptions(fleet, plan, published)))
@@ -299,8 +293,6 @@ def _finish_without_changes(
     fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress
 ) -> None:
     """Finish a deploy whose plan is empty, retrying any release commands and versions that failed earlier."""
-    from .data_risks import accept_risks
-
     accept_risks((), options.accepted_risks, yes=options.yes)
     cluster, failed = fleet.cluster, prepared.failed_release_commands
     if failed.names:
@@ -323,10 +315,6 @@ def _published_subject(plan: DeployPlan) -> str:
 
 def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
     """Show the plan and prompt for confirmation. Raises if the operator declines."""
-    from ..consul_client.snapshots import take_safety_snapshot
-    from .data_risks import accept_risks, describe_accepted
-    from .rollout.execute import refuse_unlisted_primary  # lazy: a no-op deploy does not need the Consul client
-
     refuse_unlisted_primary(fleet, prepared.plan)
     progress.plan(prepared.plan, diffs=not options.yes)
     accept_risks(prepared.plan.data_risks, options.accepted_risks, yes=options.yes)
@@ -341,10 +329,6 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
 
 def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions, progress: ConsoleProgress) -> None:
     """Roll out pass by pass: the network if it has new links, then the hosts."""
-    from .plan.planner import plan_deploy
-    from .rollout.execute import TimingChangedError, roll_out
-    from .rollout.network import connect_hosts
-
     cluster, initial, selected, services = fleet.cluster, prepared.plan, prepared.selected, prepared.services
     distances, is_first_pass = initial.distances, True
 
@@ -386,13 +370,9 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
 
 def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> Callable[[Sequence[Remote]], None]:
     def discover(servers: Sequence[Remote]) -> None:
-        from ..volumes.store import PlacementStore, record_discovered_volumes
-
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
         record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
         if plan.cluster.backups:
-            from .rollout.existing_backups import guard_existing_backups
-
             guard_existing_backups(servers, workers, plan.services, plan.secrets, partial(progress.notice, "backups"))
 
     return discover
@@ -400,10 +380,6 @@ def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProg
 
 def _await_services(fleet: Fleet, prepared: _PreparedDeploy, wait: bool) -> None:
     """Retry failed release commands and versions, then wait for the services if there is anything to wait for."""
-    from ..workspace.state import StateDirectory
-    from .previous_versions import retry_rollouts
-    from .wait import wait_for_services
-
     if retries := prepared.plan.retries:
         print_message(f"{', '.join(retries)}: retrying the version that failed")
         retry_rollouts(prepared.running_managers, retries)
@@ -416,6 +392,4 @@ def _with_packed_sources(cluster: Cluster, services: Services, published: Publis
     """Build and pack the sources of services. Sources that are in `published` are reused."""
     if not any(service.source or service.static for service in services):
         return services
-    from .uploads.build_sources import build_and_pack_sources  # lazy: most clusters have no sources
-
     return build_and_pack_sources(cluster, services, print_message, published)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from nexus_agents.protocol.codec import encode
 
@@ -20,9 +19,7 @@ from ..common.version import VERSION
 from ..config.model.cluster import Cluster
 from ..console.output import print_message
 from .plan import saved
-
-if TYPE_CHECKING:
-    from .plan.planner import DeployPlan
+from .plan.planner import DeployPlan
 
 _REPLAN_HINT = "run inv plan --out {} again, review the new plan, and deploy it"
 

@@ -8,16 +8,13 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from threading import Lock
-from typing import TYPE_CHECKING
 
 from ..common.formatting import join_truncated
 from ..console.activity import Activity, print_line
 from ..console.output import print_message
 from ..console.verbosity import is_verbose
+from .plan.planner import DeployPlan
 from .views import plan_json, show_plan, show_summary
-
-if TYPE_CHECKING:
-    from .plan.planner import DeployPlan
 
 _MAX_NAMED_HOSTS = 6
 _MAX_REPLAYED_STEPS = 20  # a first start has about 15; an upload adds one for each progress report

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
@@ -13,13 +12,11 @@ from nexus_agents.protocol.codec import try_decode
 from ..common.errors import HostError
 from ..config.model.service import Published, Service
 from ..console.output import print_message
+from ..consul_client.api import Consul, query_first_server
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .failure_log import print_failure_log
-
-if TYPE_CHECKING:
-    from ..consul_client.api import Consul
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +37,6 @@ class FailedReleaseCommand:
 
 def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedReleaseCommand, ...]:
     """Return the failed release commands of the published versions. Raises HostError if no server is reachable."""
-    from ..consul_client.api import query_first_server  # lazy: a no-op deploy does not need the Consul client
-
     published = (read_published_services(servers) or Published()).services
     revisions = {name: spec.revision for name, spec in published.items()}
 
@@ -63,7 +58,6 @@ def _parse_failure(entry: Mapping[str, object], revisions: Mapping[str, object])
 
 def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedReleaseCommand]) -> None:
     """Delete the failure records, so that the primary runs the commands again. A record that has changed since is kept."""
-    from ..consul_client.api import query_first_server
 
     def delete_records(consul: Consul) -> bool:
         for failure in failures:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
+
+from rich.text import Text
 
 from nexus_agents.protocol.timing import LAN
 
@@ -13,13 +14,12 @@ from ..config.model.network import MESH_PORT
 from ..console.output import substitute_program_name
 from ..console.terminal import create_console
 from ..console.verbosity import is_verbose
+from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
+from ..volumes.risks import DataRisk
 from .plan.diff import HostPlan, describe_host_plan
+from .plan.planner import DeployPlan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
-
-if TYPE_CHECKING:
-    from ..volumes.risks import DataRisk
-    from .plan.planner import DeployPlan
-    from .uploads.model import SourceUpload
+from .uploads.model import SourceUpload
 
 
 def summary_lines(plan: DeployPlan) -> Iterator[str]:
@@ -129,8 +129,6 @@ def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
 
 
 def _timing_lines(plan: DeployPlan) -> Iterator[str]:
-    from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
-
     if plan.timing is None:
         return
     if plan.timing != (before := plan.deployed_timing or LAN):
@@ -210,8 +208,6 @@ def show_risks(risks: Sequence[DataRisk]) -> None:
 
 def _print_colored(lines: Iterable[str], wrap: bool) -> None:
     """Print lines in the color of their sign. They are wrapped only in a terminal, so that a log can be searched."""
-    from rich.text import Text
-
     terminal = create_console()
     if not terminal.is_terminal:
         for line in lines:

@@ -21,6 +21,7 @@ from ..console.output import print_message
 from ..console.verbosity import is_verbose
 from ..health import wait as health_wait
 from ..health.queries import manager_remotes
+from ..health.routing import find_loopback_listeners, probe_routers
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
 from ..ssh.fleet import Fleet
 from .failure_log import print_failure_log
@@ -203,8 +204,6 @@ def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetecto
 
 def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> None:
     """Print the services that are not ready although no rollout of theirs has failed, such as new ones."""
-    from ..health.routing import find_loopback_listeners, probe_routers
-
     health = observer.health
     pending = [s for s in observer.services if not s.is_converged and s.name not in observer.failed]
     not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))

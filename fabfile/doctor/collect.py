@@ -48,6 +48,7 @@ from ..ssh.queries import parse_clock_offset
 from ..ssh.remote import Remote
 from ..workspace.maintenance_history import try_read_maintenance_history
 from ..workspace.state import StateDirectory
+from ..workspace.vault.pki import read_certificate
 from ..workspace.vault.store import Vault
 from .model import Certificate, CertificateKind, ConsulMember, Diagnostics
 
@@ -243,8 +244,6 @@ def _parse_certificates(facts: Mapping[str, Facts], vitals: Mapping[str, HostDia
                 pem_files.append((host, kind, file.content))
     pem_files += [(host, "users", content) for host, vital in vitals.items() for content in vital.certificates.values()]
     if pem_files:
-        from ..workspace.vault.pki import read_certificate
-
         for host, kind, content in pem_files:
             with suppress(ValueError):
                 yield Certificate(host, kind, *read_certificate(content))

@@ -5,23 +5,33 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from ..artifacts.binaries import load_pins
+from ..chaos.runner.drivers import revert_leftover_faults
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.paths import validate_output_path
 from ..common.refusals import Refusal
+from ..config.model.cluster import Cluster
+from ..config.model.service import Services
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_errors, print_json, print_message, print_table, substitute_program_name
-
-if TYPE_CHECKING:
-    from ..config.model.cluster import Cluster
-    from ..ssh.fleet import Fleet
-    from .collect import OperatorFiles
-    from .model import Diagnosis, Diagnostics, Finding
-
+from ..consul_client.secrets_version import check_vault_present
+from ..hosts.maintenance.update import fetch_package_status
+from ..ssh.fleet import Fleet, for_each_host
+from ..workspace import hosts_file
+from ..workspace.services_file import load_services_file
+from ..workspace.state import restrict_permissions
+from .bundle import write_bundle
+from .collect import OperatorFiles, collect_diagnostics
+from .diagnose import diagnose
+from .fixes import hold_cluster_lock, start_units
+from .model import Diagnosis, Diagnostics, Finding
+from .outdated import find_outdated
+from .views import show_diagnosis
 
 _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul and the other hosts
 
@@ -29,12 +39,6 @@ _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul
 @command(help={"refresh": "update the hosts' package lists first, instead of using the cached lists"})
 def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
     """List available updates for Consul, Caddy, agents and OS packages, and pending reboots."""
-    from ..artifacts.binaries import load_pins
-    from ..hosts.maintenance.update import fetch_package_status
-    from ..ssh.fleet import Fleet, for_each_host
-    from .collect import OperatorFiles, collect_diagnostics
-    from .outdated import find_outdated
-
     with Fleet(load_inventory(inventory_)) as fleet:
         diagnostics = collect_diagnostics(fleet, OperatorFiles())
         packages, errors = for_each_host(fleet, lambda remote: fetch_package_status(remote, refresh))
@@ -67,12 +71,6 @@ def doctor(
     debug: bool = False,
 ) -> None:
     """Diagnose the cluster and suggest fixes, most severe first."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..ssh.fleet import Fleet
-    from .collect import collect_diagnostics
-    from .diagnose import diagnose
-    from .views import show_diagnosis
-
     cluster, files = load_doctor_inputs(inventory_)
     target = _bundle_path(bundle)
     with Fleet(cluster) as fleet:
@@ -85,8 +83,6 @@ def doctor(
             fixed = _apply_fixes(fleet, diagnostics, diagnosis, yes)
             diagnostics, diagnosis = _recheck(fleet, files, diagnosis.fixable)
         if target:
-            from .bundle import write_bundle
-
             write_bundle(fleet, diagnostics, diagnosis, target)
         if json:
             findings = [
@@ -112,12 +108,6 @@ def load_doctor_inputs(path: str) -> tuple[Cluster, OperatorFiles]:
     Raises:
         InputError: hosts.yml is invalid, so the hosts to check are unknown.
     """
-    from ..config.model.service import Services
-    from ..workspace import hosts_file
-    from ..workspace.services_file import load_services_file
-    from ..workspace.state import restrict_permissions
-    from .collect import OperatorFiles
-
     cluster, warnings = hosts_file.load_hosts_file(path, os.environ, Path.cwd())
     services, errors = Services(), list[str]()
     try:
@@ -133,8 +123,6 @@ def load_doctor_inputs(path: str) -> tuple[Cluster, OperatorFiles]:
 
 def _bundle_path(name: str) -> Path | None:
     """Validate the `--bundle` path before any host is contacted. Return None if the option was not given."""
-    from ..common.paths import validate_output_path
-
     if not name:
         return None
     path = validate_output_path("--bundle", name)
@@ -145,9 +133,6 @@ def _bundle_path(name: str) -> Path | None:
 
 def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, yes: bool) -> list[str]:
     """Ask for confirmation and apply the automatic fixes. Return one line for each action taken."""
-    from ..chaos.runner.drivers import revert_leftover_faults
-    from .fixes import hold_cluster_lock, start_units
-
     applied: list[str] = []
 
     def report(text: str) -> None:
@@ -170,9 +155,6 @@ def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, y
 
 def _recheck(fleet: Fleet, files: OperatorFiles, fixed: tuple[Finding, ...]) -> tuple[Diagnostics, Diagnosis]:
     """Repeat the diagnosis until the fixed findings are gone and the result is stable, or `_SETTLE_TIMEOUT` expires."""
-    from .collect import collect_diagnostics
-    from .diagnose import diagnose
-
     deadline, fixed_lines, previous = time.monotonic() + _SETTLE_TIMEOUT, {finding.line for finding in fixed}, None
     while True:
         diagnostics = collect_diagnostics(fleet, files)

@@ -6,6 +6,8 @@ import shutil
 import textwrap
 from collections.abc import Sequence
 
+from rich.text import Text
+
 from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table, substitute_program_name
 from ..console.terminal import create_console
@@ -70,8 +72,6 @@ def _link_cell(link: Link) -> str:
 
 
 def _show_finding(finding: Finding, width: int) -> None:
-    from rich.text import Text
-
     since = "" if finding.since is None else f" (since {format_local_time(finding.since, '%Y-%m-%d %H:%M')})"
     lines = textwrap.wrap(
         substitute_program_name(finding.line) + since,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
+from nexus_agents.orchestrator.placement.forecast import Forecast, forecast
 from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
@@ -13,9 +13,6 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
-
-if TYPE_CHECKING:
-    from nexus_agents.orchestrator.placement.forecast import Forecast
 
 Shortages = Mapping[str, Shortage]  # by service
 
@@ -40,8 +37,6 @@ class Workload:
 
     def forecast(self) -> Forecast:
         """Return the state in which placement settles if every instance starts."""
-        from nexus_agents.orchestrator.placement.forecast import forecast  # lazy: most commands only read the state
-
         limits = {name: spec.replicas for name, spec in self.specs.items() if spec.replicas.cpu is not None}
         return forecast(
             self.hosts,

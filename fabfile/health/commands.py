@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from json import dumps
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -14,27 +13,25 @@ from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_json, print_message, substitute_program_name
 from ..console.verbosity import is_verbose
-
-if TYPE_CHECKING:
-    from .history import LoggedEvent
+from ..consul_client.secrets_version import check_vault_present
+from ..ssh.fleet import Fleet
+from .endpoints import route_urls
+from .history import LoggedEvent
+from .primary import fetch_events, promote_manager
+from .queries import fetch_cluster_health, fetch_routes, fetch_services_health, manager_remotes
+from .status_view import show_status
+from .verify import fetch_trace, history_checks, run_checks
 
 
 @command(help={"verbose": "also show every host and the Raft leader (or set NEXUS_VERBOSE=1)"})
 def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..ssh.fleet import Fleet
-    from .endpoints import route_urls
-    from .queries import fetch_cluster_health, fetch_routes
-
     with Fleet(load_inventory(inventory_)) as fleet:
         check_vault_present(fleet)
         health = fetch_cluster_health(fleet)
         if json:
             print_json(health.json())
         else:
-            from .status_view import show_status
-
             show_status(health, route_urls(health.cluster, fetch_routes(fleet, health.consul)), is_verbose())
     if health.problems:
         raise Exit(code=1)
@@ -43,11 +40,6 @@ def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool =
 @command(help={"history": "instead, check the recorded actions and leadership terms of all primaries for split brain"})
 def verify(c: Context, history: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Run end-to-end checks on the cluster."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..ssh.fleet import Fleet
-    from .queries import fetch_cluster_health
-    from .verify import fetch_trace, history_checks, run_checks
-
     results = []
     with Fleet(load_inventory(inventory_)) as fleet:
         check_vault_present(fleet)
@@ -67,10 +59,6 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
 @command(positional=["host"], help={"host": "the manager that becomes primary"})
 def promote(c: Context, host: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Make another manager the primary. The old primary steps down before the new one takes over."""
-    from ..ssh.fleet import Fleet
-    from .primary import promote_manager
-    from .queries import fetch_services_health, manager_remotes
-
     cluster = load_inventory(inventory_)
     names = [h.name for h in cluster.hosts_with_role("manager")]
     if host not in names:
@@ -91,10 +79,6 @@ def events(
     c: Context, follow: bool = False, lines: int = 50, json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Show the event log, oldest first: elections, placements, moves and scaling."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..ssh.fleet import Fleet
-    from .primary import fetch_events
-
     with Fleet(load_inventory(inventory_)) as fleet:
         check_vault_present(fleet)
         recorded = list(fetch_events(fleet, forever=False))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
-from typing import TYPE_CHECKING
 
+from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.timing import TimingProfile
@@ -16,14 +16,12 @@ from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import backup_units, expected_units
 from ..network.timing import deployed_profile
+from .backups import backup_problems, backups_json
 from .dns import dns_problems
 from .drift import detect_drift
 from .ownership import ownership_problems
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
-
-if TYPE_CHECKING:
-    from nexus_agents.protocol.backup_health import BackupHealth
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +95,6 @@ class ClusterHealth:
     @property
     def typed_problems(self) -> tuple[Problem, ...]:
         """The problems with their kinds and fields; empty when the cluster is healthy."""
-        from .backups import backup_problems
-
         consul, ownership = self.consul, self.consul.services_health.ownership
         return (
             *_quorum_problems(consul, self.cluster),
@@ -141,8 +137,6 @@ class ClusterHealth:
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
-        from .backups import backups_json
-
         consul = self.consul
         return {
             "cluster": self.cluster.name,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CATALOG_NODE, INSTANCE_PREFIX, ROUTES, VOLUMES
 from nexus_agents.protocol.routes import Route, RouteTable
@@ -19,11 +20,9 @@ from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
+from .backups import parse_backup_health
 from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .services import KV_PREFIXES, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
-
-if TYPE_CHECKING:
-    from nexus_agents.protocol.backup_health import BackupHealth
 
 
 def manager_remotes(fleet: Fleet) -> list[Remote]:
@@ -107,8 +106,6 @@ def fetch_backup_health(servers: Iterable[Remote]) -> BackupHealth | None:
 def _backup_health(entries: Sequence[Mapping[str, Any]]) -> BackupHealth | None:
     if not any(entry["Key"] == BACKUP_POLICIES for entry in entries):
         return None
-    from .backups import parse_backup_health
-
     return parse_backup_health(entries, time.time())
 
 

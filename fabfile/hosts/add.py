@@ -6,25 +6,27 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 from ..common.errors import HostError, InputError, InvalidFile, RefusedError, ValidationError
 from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
+from ..config.model.service import Services
 from ..console.inputs import load_with_services
 from ..console.output import print_message
+from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..deploy.file_edits import revert_on_failure
+from ..deploy.operations import DeployOptions, run_deploy
+from ..deploy.plan.planner import DeployPlan
 from ..facts.managers import describe_fault_tolerance
+from ..facts.paths import MESH_KEY_FILE
+from ..health.queries import fetch_services_health
+from ..ssh.fleet import Fleet
+from ..ssh.settings import parse_jump_host
+from ..workspace.editing import FileEdit
 from ..workspace.hosts_file import add_host
-
-if TYPE_CHECKING:
-    from ..config.model.service import Services
-    from ..consul_client.api import Consul
-    from ..deploy.plan.planner import DeployPlan
-    from ..ssh.fleet import Fleet
-    from ..workspace.editing import FileEdit
-
+from . import drain
+from .trust import trust_host
 
 _NAME_PREFIXES = {"manager": "m", "worker": "w", "loadbalancer": "lb"}
 
@@ -58,8 +60,6 @@ class NewHost:
 
     def with_split_address(self) -> NewHost:
         """Move the user and port out of `user@host:port`. Raises InputError if an option contradicts them."""
-        from ..ssh.settings import parse_jump_host
-
         try:
             user, address, port = parse_jump_host(self.address)
         except ValueError:
@@ -139,9 +139,6 @@ def _trust_and_deploy(
 
     `check` and `on_confirmed` are passed to `DeployOptions`. The host may join at any time after `on_confirmed` is called.
     """
-    from ..deploy.operations import DeployOptions, run_deploy
-    from .trust import trust_host
-
     trust_host(cluster, host, fingerprint=fingerprint, yes=yes)
     managers = len(cluster.hosts_with_role("manager"))
     if host.has_role("manager"):
@@ -178,9 +175,6 @@ def _pending_removal_check(name: str) -> Callable[[Fleet, DeployPlan], None]:
     """
 
     def check(fleet: Fleet, plan: DeployPlan) -> None:
-        from ..health.queries import fetch_services_health
-        from . import drain
-
         drained = None
         with suppress(HostError):  # first deploy, or no manager is reachable; the deploy reports the latter
             drained = drain.drain_state(fetch_services_health(fleet.select(plan.running_managers())), name)
@@ -200,8 +194,6 @@ def _format_labels(labels: Mapping[str, str]) -> str:
 
 def _has_joined(cluster: Cluster, name: str) -> bool:
     """Return whether the host is a Raft peer or a live member. If Consul is unreachable, assume that a manager is."""
-    from ..consul_client.api import member_liveness, query_first_server
-    from ..ssh.fleet import Fleet
 
     def is_member(consul: Consul) -> bool:
         servers = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
@@ -217,9 +209,6 @@ def _has_joined(cluster: Cluster, name: str) -> bool:
 
 def _has_mesh_key(cluster: Cluster, name: str) -> bool:
     """Return whether the network pass reached the host. It precedes the link test, which can fail."""
-    from ..facts.paths import MESH_KEY_FILE
-    from ..ssh.fleet import Fleet
-
     with Fleet(cluster, [cluster.host(name)]) as fleet:
         return any(MESH_KEY_FILE in facts.files for facts in fleet.probe()[0].values())
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from invoke.context import Context
 
 from ..common.errors import RefusedError
+from ..common.paths import validate_output_path
 from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import print_message
+from .files import import_files
+from .views import print_import_notes
 
 
 @command(
@@ -21,10 +24,6 @@ from ..console.output import print_message
 )
 def import_(c: Context, file: str, output: str = "", yes: bool = False, debug: bool = False) -> None:
     """Convert another tool's file to services.yml, and report what needs a decision or is not supported."""
-    from ..common.paths import validate_output_path
-    from .files import import_files
-    from .views import print_import_notes
-
     path = validate_output_path("--output", output) if output else None
     if path and path.exists() and not yes:
         raise RefusedError(

@@ -10,6 +10,8 @@ from invoke.context import Context
 from ..console.command import command
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json
+from . import operations, views
+from .model import parse_request
 
 
 @command(
@@ -37,9 +39,6 @@ def init(
 
     Never overwrites a file, and changes nothing on the servers.
     """
-    from . import operations, views
-    from .model import parse_request
-
     request = parse_request(
         host.split(),
         Path.cwd(),

@@ -13,6 +13,8 @@ from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import confirm, print_errors, print_json, print_table, substitute_program_name
+from . import apt, compose, demo_services, nodes, os_releases
+from . import vm as lab_vm
 from .requirements import require_linux
 
 
@@ -38,9 +40,6 @@ def up(
     debug: bool = False,
 ) -> None:
     """Start or repair the lab. Changes nothing if the lab is already up."""
-    from . import apt, compose, demo_services, nodes, os_releases
-    from . import vm as lab_vm
-
     require_linux()
     if vm:
         lab_vm.check_supported()  # refuse before anything is started
@@ -97,9 +96,6 @@ def up(
 @command()
 def down(c: Context, debug: bool = False) -> None:
     """Remove the lab's nodes and virtual machine with all their data, and stop Docker if lab.up started it."""
-    from . import nodes
-    from . import vm as lab_vm
-
     require_linux()
     lab_vm.down(_log)
     nodes.down(_log)
@@ -111,9 +107,6 @@ def down(c: Context, debug: bool = False) -> None:
 @command()
 def status(c: Context, json: bool = False, debug: bool = False) -> None:
     """Show the lab's nodes and their addresses."""
-    from . import nodes
-    from . import vm as lab_vm
-
     require_linux()
     node_list = list(nodes.status())
     if machine := lab_vm.status():

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from ..audit.model import filter_records, format_record
+from ..audit.store import PendingRecords, read_records
+from ..common.atomic_write import write_atomically
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_local_time, quote_value
+from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.inventory.alerts import RULE_NAMES
 from ..config.model.cluster import Cluster
@@ -19,13 +23,18 @@ from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
+from ..consul_client.secrets_version import check_vault_present
+from ..health.queries import manager_remotes
 from ..hosts.commands.maintenance import parse_duration_option
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from .model import AlertState, Silence
-
+from ..hosts.drain import require_host
+from ..ssh.fleet import Fleet
+from ..ssh.journal import parse_time_option
+from ..workspace.state import StateDirectory
+from ..workspace.vault.store import Vault
+from . import alerts
+from .metrics import read_metrics
+from .model import AlertState, Silence
+from .prometheus import SCRAPE_CONFIG_FILE, merge_metrics, parse_metrics, render_scrape_files
 
 _MAX_NOTIFICATIONS_SHOWN = 10
 
@@ -33,10 +42,6 @@ _MAX_NOTIFICATIONS_SHOWN = 10
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show open alerts, recent notifications with their delivery status, and silences."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..ssh.fleet import Fleet
-    from . import alerts
-
     cluster = _require_alerts(load_inventory(inventory_))
     with Fleet(cluster) as fleet:
         check_vault_present(fleet)
@@ -100,10 +105,6 @@ def _format_delivery(sent: object, pending: tuple[str, ...]) -> str:
 @command(name="test", help={"host": "send only from this host, to test that it can reach the receivers (default: any host)"})
 def send_test(c: Context, host: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Send a test notification from the cluster on every channel."""
-    from ..hosts.drain import require_host
-    from ..ssh.fleet import Fleet
-    from . import alerts
-
     cluster = _require_alerts(load_inventory(inventory_))
     if host:
         require_host(cluster, host)
@@ -142,10 +143,6 @@ def silence(
     debug: bool = False,
 ) -> None:
     """Silence alerts for a period of time. Alerts that are still open afterwards are sent then."""
-    from ..hosts.drain import require_host
-    from ..ssh.fleet import Fleet
-    from . import alerts
-
     seconds = parse_duration_option(for_, "inv alerts.silence --for 30m")
     if rule and rule not in RULE_NAMES:
         message = "; ".join(filter(None, (f"--rule {quote_value(rule)}: unknown rule", did_you_mean(rule, RULE_NAMES))))
@@ -182,10 +179,6 @@ def metrics(
     c: Context, hosts: str = "all", prometheus: str = "", json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Print the metrics of hosts, services, orchestrators, Consul and Caddy in OpenMetrics format."""
-    from ..ssh.fleet import Fleet
-    from .metrics import read_metrics
-    from .prometheus import merge_metrics, parse_metrics
-
     cluster = load_inventory(inventory_)
     if prometheus:
         return _write_scrape_files(cluster, Path(prometheus).expanduser())
@@ -202,12 +195,6 @@ def metrics(
 
 
 def _write_scrape_files(cluster: Cluster, directory: Path) -> None:
-    from ..common.atomic_write import write_atomically
-    from ..common.paths import display_path
-    from ..workspace.state import StateDirectory
-    from ..workspace.vault.store import Vault
-    from .prometheus import SCRAPE_CONFIG_FILE, render_scrape_files
-
     if not cluster.metrics_from:
         raise RefusedError(
             Refusal.NOT_CONFIGURED,
@@ -240,11 +227,6 @@ def audit(
     c: Context, since: str = "", host: str = "", json: bool = False, inventory_: str = "", debug: bool = False
 ) -> None:
     """Show who changed what, when, from where, and the result, oldest first. Records never contain secrets."""
-    from ..audit.model import filter_records, format_record
-    from ..audit.store import PendingRecords, read_records
-    from ..health.queries import manager_remotes
-    from ..ssh.fleet import Fleet
-
     start_time = _parse_since(since)
     cluster = load_inventory(inventory_)
     with Fleet(cluster) as fleet:
@@ -262,8 +244,6 @@ def audit(
 
 def _parse_since(since: str) -> float:
     """Convert `--since` to Unix seconds, or 0 if it is empty. Raises InputError if it is invalid."""
-    from ..ssh.journal import parse_time_option
-
     text = parse_time_option(since)
     if text.startswith("@"):
         return float(text[1:])

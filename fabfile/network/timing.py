@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from nexus_agents.protocol.timing import LAN, PROFILES, TimingProfile
 
 from ..common.errors import RefusedError
 from ..common.formatting import join_truncated
 from ..common.refusals import Refusal
-
-if TYPE_CHECKING:
-    from ..config.model.cluster import Cluster
-    from ..facts.identity import HostIdentity
-    from .links import Link
+from ..config.model.cluster import Cluster
+from ..facts.identity import HostIdentity
+from .links import Link
 
 MOST_TOLERANT = list(PROFILES.values())[-1]
 _MAX_PAIRS_SHOWN = 3

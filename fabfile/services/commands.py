@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -14,17 +13,32 @@ from nexus_agents.protocol import keys
 from ..common.errors import HostError, InputError, MultipleErrors
 from ..common.formatting import join_truncated, quote_value
 from ..config.model.cluster import Cluster
+from ..config.model.service import Services
+from ..config.yaml.schema import did_you_mean
+from ..console.attach import AttachedTerminal, run_attached
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, trailing_command
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
-
-if TYPE_CHECKING:
-    from ..config.model.service import Services
-    from ..deploy.operations import PendingWork
-    from ..ssh.fleet import Fleet
-
+from ..consul_client.api import query_first_server
+from ..consul_client.secrets_version import check_vault_present
+from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
+from ..deploy.file_edits import revert_on_failure
+from ..deploy.operations import DeployOptions, PendingWork, run_deploy
+from ..deploy.plan.observe import probe_hosts, refuse_if_locked
+from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
+from ..deploy.views import show_risks
+from ..deploy.wait import wait_for_services
+from ..facts.paths import AGENT_ZIPAPP
+from ..health.capacity import check_change_fits
+from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes
+from ..health.services import maintenance_lines, restart_notes, summarize_places
+from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
+from ..ssh.fleet import Fleet
+from ..workspace.services_file import SERVICES_FILE, load_services_file, set_maintenance, set_replicas
+from . import jobs
+from .restart import fetch_restart_state, restart_service
 
 _INSTANCE_HELP = {
     "name": "service name",
@@ -35,18 +49,6 @@ _INSTANCE_HELP = {
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
 def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List the services with their desired and passing instances and hosts."""
-    from ..consul_client.secrets_version import check_vault_present
-    from ..health.queries import fetch_services_health, find_service, manager_remotes
-    from ..health.services import maintenance_lines, restart_notes
-    from ..health.views import (
-        job_run_lines,
-        placement_backoff_lines,
-        print_instance_table,
-        print_service_table,
-        waiting_lines,
-    )
-    from ..ssh.fleet import Fleet
-
     cluster, _ = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
         check_vault_present(fleet)
@@ -88,9 +90,6 @@ def deploy(
     debug: bool = False,
 ) -> None:
     """Apply services.yml to the cluster and wait until all services are ready."""
-    from ..deploy.operations import DeployOptions, run_deploy
-    from ..deploy.wait import wait_for_services
-
     cluster, services = load_with_services(inventory_)
     _require_service(services, name)
     options = DeployOptions(
@@ -135,9 +134,6 @@ def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, verbose
 
 
 def _stop_job_run(cluster: Cluster, name: str) -> None:
-    from ..ssh.fleet import Fleet
-    from . import jobs
-
     with Fleet(cluster) as fleet:
         record_change_start(f"stop the run of {name}")
         run = jobs.stop_run(fleet, name)
@@ -148,9 +144,6 @@ def _stop_job_run(cluster: Cluster, name: str) -> None:
 
 
 def _scale(cluster: Cluster, name: str, count: int, yes: bool) -> None:
-    from ..deploy.file_edits import revert_on_failure
-    from ..workspace.services_file import SERVICES_FILE, load_services_file, set_replicas
-
     file = cluster.source.parent / SERVICES_FILE
     with revert_on_failure(lambda: set_replicas(file, name, count)):
         services = load_services_file(cluster)
@@ -161,9 +154,6 @@ def _scale(cluster: Cluster, name: str, count: int, yes: bool) -> None:
 
 def _require_service(services: Services, name: str) -> None:
     """Raise InputError if services.yml has no such service. An empty name means all services."""
-    from ..config.yaml.schema import did_you_mean
-    from ..workspace.services_file import SERVICES_FILE
-
     names = [s.name for s in services]
     if name and name not in names:
         suggestion = did_you_mean(name, names)
@@ -174,16 +164,11 @@ def _require_service(services: Services, name: str) -> None:
 
 def _deploy_services(cluster: Cluster, services: Services, yes: bool, command_line: str) -> PendingWork:
     """Deploy to the reachable hosts, so that scaling works while a host is down. It catches up on the next deploy."""
-    from ..deploy.operations import DeployOptions, run_deploy
-
     options = DeployOptions(command_line, yes, required_hosts=(), wait=False)
     return run_deploy(cluster, services, cluster.hosts, options)
 
 
 def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | None, pending: PendingWork) -> None:
-    from ..deploy.wait import wait_for_services
-    from ..ssh.fleet import Fleet
-
     with Fleet(cluster) as fleet:
         wait_for_services(fleet, services, names, pending.new_services, pending.updated_services)
     if pending.summary:
@@ -193,10 +178,6 @@ def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | Non
 @command(positional=["name"], help={"name": "service name"})
 def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
-    from ..health.services import summarize_places
-    from ..ssh.fleet import Fleet
-    from .restart import fetch_restart_state, restart_service
-
     cluster, _ = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
         state = fetch_restart_state(fleet, name)
@@ -212,9 +193,6 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
 )
 def start(c: Context, name: str, detach: bool = False, inventory_: str = "", debug: bool = False) -> None:
     """Run a job now and wait for it to finish."""
-    from ..ssh.fleet import Fleet
-    from . import jobs
-
     cluster, _ = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
         record_change_start(f"run {name}")
@@ -243,10 +221,6 @@ def maintenance(
     debug: bool = False,
 ) -> None:
     """Turn `maintenance` on or off in services.yml. While it is on, the load balancers return a 503 page."""
-    from ..deploy.file_edits import revert_on_failure
-    from ..deploy.operations import DeployOptions, run_deploy
-    from ..workspace.services_file import SERVICES_FILE, load_services_file, set_maintenance
-
     if state not in ("on", "off"):
         raise InputError([f"{quote_value(state)}: must be on or off"], f"inv service.maintenance {quote_value(name)} on")
     if page and state == "off":
@@ -272,16 +246,6 @@ def rollback(
     debug: bool = False,
 ) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
-    from ..consul_client.api import query_first_server
-    from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
-    from ..deploy.plan.observe import probe_hosts, refuse_if_locked
-    from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
-    from ..deploy.views import show_risks
-    from ..deploy.wait import wait_for_services
-    from ..health.capacity import check_change_fits
-    from ..health.queries import fetch_services_health, manager_remotes
-    from ..ssh.fleet import Fleet
-
     cluster, services = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
         facts, _ = probe_hosts(fleet, ())
@@ -320,10 +284,6 @@ def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool
 
 def _run_program(verb: str, cluster: Cluster, name: str, host: str) -> None:
     """Run the command that follows `--` through the worker agent. If it fails, exit with its exit code."""
-    from ..console.attach import AttachedTerminal, run_attached
-    from ..facts.paths import AGENT_ZIPAPP
-    from ..ssh.fleet import Fleet
-
     program = trailing_command(f"service.{verb} {name} -- sh")
     terminal = AttachedTerminal()
     with Fleet(cluster) as fleet:
@@ -342,8 +302,6 @@ def _select_instance(fleet: Fleet, name: str, place: str) -> tuple[str, int]:
     Raises:
         InputError: There is no such instance, or its host cannot be determined.
     """
-    from ..health.queries import fetch_service_health
-
     host, separator, slot = place.partition("/")
     if separator and not (host and re.fullmatch(r"[1-9][0-9]{0,3}", slot)):
         raise InputError(

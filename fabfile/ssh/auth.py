@@ -58,7 +58,7 @@ class NoKeyAcceptedError(AuthenticationException):
 
 
 class KeyAuthStrategy:
-    """A paramiko auth strategy for one login.
+    """A paramiko auth strategy for one connection.
 
     Args:
         user: The login user.
@@ -86,6 +86,7 @@ class KeyAuthStrategy:
         """
         if self._required and not self._required.exists() and not _read_public_key(self._required):
             raise FileNotFoundError(2, "no such key file", str(self._required))
+        self._skipped.clear()  # from an earlier login on this connection
         offered = 0
         agent = _open_agent(self._agent)
         try:

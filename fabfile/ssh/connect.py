@@ -16,19 +16,20 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from threading import Lock, Semaphore
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from fabric import Config, Connection
+from paramiko import AuthenticationException, Channel, ChannelException, SSHConfig, SSHException, Transport
 
 from ..common.errors import HostError, InputError
 from ..config.inventory.ssh import split_gateway
 from ..config.model.cluster import Cluster, Host
+from .auth import KeyAuthStrategy
 from .errors import SessionTimeoutError, translate_ssh_error
 from .host_keys.known_hosts import enforce_pinned_keys
 from .openssh import SshConfigError, resolve_ssh_settings
 from .settings import SshSettings, parse_jump_host
-
-if TYPE_CHECKING:
-    from paramiko import Channel, Transport
-
+from .transport import OrderedTransport
 
 # Seconds for each of: the TCP connection and the banner (unless ssh_config sets ConnectTimeout), and opening a channel.
 CONNECT_TIMEOUT = 10.0
@@ -43,22 +44,16 @@ _login_semaphores: dict[str, Semaphore] = {}
 _login_semaphores_lock = Lock()
 
 
-@cache
-def _connection_class() -> Any:
-    from fabric import Connection
-
-    class ThreadSafeConnection(Connection):  # type: ignore[misc]
-        # Declare this as a class attribute, as Fabric does for its others. Otherwise each new connection writes the value
-        # into the shared configuration, which is briefly empty for other threads while it re-merges.
-        inline_ssh_env = None
-        settings = None  # the host's SshSettings
-
-    return ThreadSafeConnection
+class _ThreadSafeConnection(Connection):  # type: ignore[misc]
+    # Declare this as a class attribute, as Fabric does for its others. Otherwise each new connection writes the value
+    # into the shared configuration, which is briefly empty for other threads while it re-merges.
+    inline_ssh_env = None
+    settings = None  # the host's SshSettings
 
 
 def new_fabric_connection(host: str, **settings: Any) -> Any:
     """Create an unopened Fabric connection. Thread-safe. `settings` are the arguments of `fabric.Connection`."""
-    return _connection_class()(host, **settings)
+    return _ThreadSafeConnection(host, **settings)
 
 
 def new_connection(cluster: Cluster, host: Host) -> Any:
@@ -136,8 +131,8 @@ def _build_connection(settings: SshSettings, key: Path | None, gateway: Any) -> 
     )
     connection.settings = settings
     connection.connect_kwargs.update(
-        auth_strategy=_LazyAuthStrategy(connection.user, key, settings),
-        transport_factory=_create_transport,
+        auth_strategy=KeyAuthStrategy(connection.user, key, settings.keys, settings.identities_only, settings.agent),
+        transport_factory=OrderedTransport,
     )
     return connection
 
@@ -161,8 +156,6 @@ def wait_for_session(connection: Any) -> None:
     Raises:
         SessionTimeoutError: The setup timed out.
     """
-    from paramiko import ChannelException
-
     with suppress(ChannelException):  # a rejection also shows that it is ready: jump users may not be allowed sessions
         open_channel(connection.transport, lambda transport: transport.open_session()).close()
 
@@ -176,8 +169,6 @@ def open_channel(transport: Transport, opener: Callable[[Transport], Channel]) -
     Raises:
         SessionTimeoutError: The first channel timed out.
     """
-    from paramiko import ChannelException, SSHException
-
     timeout: float = transport.channel_timeout
     try:
         channel = opener(transport)
@@ -206,9 +197,6 @@ def fabric_config() -> Any:
     Raises:
         InputError: The configuration is invalid.
     """
-    from fabric import Config
-    from paramiko import SSHConfig
-
     try:
         return Config(ssh_config=SSHConfig())
     except Exception as error:  # Fabric loads its own configuration files, which can raise anything
@@ -221,24 +209,6 @@ def _timeout_options(connect_timeout: int) -> dict[str, object]:
         "banner_timeout": max(connect_timeout - 2.0, connect_timeout / 2),
         "auth_timeout": max(LOGIN_TIMEOUT, connect_timeout),
     }
-
-
-class _LazyAuthStrategy:
-    """A KeyAuthStrategy that is created on first use, because importing paramiko takes 80 ms."""
-
-    def __init__(self, user: str, key: Path | None, settings: SshSettings) -> None:
-        self._arguments = (user, key, settings.keys, settings.identities_only, settings.agent)
-
-    def authenticate(self, transport: Transport) -> None:
-        from .auth import KeyAuthStrategy
-
-        KeyAuthStrategy(*self._arguments).authenticate(transport)
-
-
-def _create_transport(sock: Any, **settings: Any) -> Transport:
-    from .transport import OrderedTransport
-
-    return OrderedTransport(sock, **settings)
 
 
 def login_throttle(connection: Any) -> Semaphore:
@@ -292,8 +262,6 @@ class Connector:
 
 
 def _is_transient(error: Exception) -> bool:
-    from paramiko import AuthenticationException, SSHException
-
     if isinstance(error, AuthenticationException):
         return False
     no_banner = isinstance(error, SSHException) and "banner" in str(error)

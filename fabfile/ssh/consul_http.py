@@ -14,16 +14,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from paramiko import Channel
 
 from ..common.errors import HostError
 from ..config.model.cluster import Host
 from .errors import command_error
 from .execute import CommandResult, skip_preamble, with_start_marker
-
-if TYPE_CHECKING:
-    from paramiko import Channel
-
 
 # Each connection is an SSH session. sshd allows 10 by default (MaxSessions), and commands need some too.
 MAX_CONNECTIONS = 5

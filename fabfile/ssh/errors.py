@@ -5,15 +5,15 @@ from __future__ import annotations
 import re
 import socket
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from paramiko import AuthenticationException, ChannelException, SSHException
 
 from ..common.errors import HostError, HostKeyError
 from ..config.model.cluster import Host
+from .auth import LoginTimeoutError, TooManyKeysError
 from .execute import CommandResult, LimitExceededError, login_hint, shorten_server_message
 from .host_keys.known_hosts import ChangedKeyError, RevokedKeyError, UnknownKeyError, UntrustedKeyError, fingerprint
-
-if TYPE_CHECKING:
-    from .auth import TooManyKeysError
 
 
 class SessionTimeoutError(Exception):
@@ -67,10 +67,6 @@ def translate_ssh_error(host: Host, error: BaseException, connection: Any = None
         connection: The Fabric connection that failed, if known.
         jump: Whether that connection is to a jump host.
     """
-    from paramiko import AuthenticationException, ChannelException, SSHException
-
-    from .auth import LoginTimeoutError, TooManyKeysError
-
     if isinstance(error, HostError):
         return error
     server = _identify_server(host, connection, jump)

@@ -14,15 +14,12 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from threading import Thread
-from typing import TYPE_CHECKING
+
+from paramiko import Channel, SSHException, Transport
 
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..config.model.cluster import Host
-
-if TYPE_CHECKING:
-    from paramiko import Channel, Transport
-
 
 _START_MARKER = b"nexus-begin\n"
 COMMAND_START_TIMEOUT = 30.0  # seconds; shell startup files may wait for a directory server or an NFS home directory
@@ -212,8 +209,6 @@ def run_command(
         TimeoutError: The command exceeded its idle timeout.
         CommandNotStartedError: The login shell did not run the command.
     """
-    from paramiko import SSHException
-
     err = _StderrTail()
     out = _StdoutReader(limit, on_line, err, on_chunk)
     stdin_thread = Thread(target=_write_stdin, args=(channel, stdin, out.record_input), daemon=True)
@@ -331,8 +326,6 @@ class _StderrTail:
         self._buffer = b""
 
     def read(self, channel: Channel) -> None:
-        from paramiko import SSHException
-
         with suppress(OSError, EOFError, SSHException):
             while True:
                 try:
@@ -358,8 +351,6 @@ def is_transport_closed(transport: Transport, timeout: float = 0.2) -> bool:
 
 
 def _write_stdin(channel: Channel, stdin: Iterable[bytes], on_sent: Callable[[], None]) -> None:
-    from paramiko import SSHException
-
     with suppress(OSError, EOFError, SSHException):  # the command stopped reading, or the connection is lost
         for chunk in stdin:
             channel.sendall(chunk)

@@ -42,7 +42,6 @@ def for_each_host(
     work: Callable[[Remote], T],
     on_done: Callable[[Remote, T | HostError], None] | None = None,
     limit: int = MAX_PARALLEL_HOSTS,
-    meanwhile: Callable[[], None] = lambda: None,
 ) -> tuple[dict[str, T], list[HostError]]:
     """Run `work` on each host in parallel.
 
@@ -51,7 +50,6 @@ def for_each_host(
     Args:
         on_done: Called in the caller's thread as each host finishes, with its result or error.
         limit: The maximum number of hosts to work on at once.
-        meanwhile: Called once in the caller's thread after the work has started.
 
     Returns:
         The results by host name, and the errors, both in the order of `remotes`.
@@ -64,7 +62,6 @@ def for_each_host(
         # Daemon threads let Ctrl-C exit immediately, without waiting for hosts that are still connecting.
         Thread(target=_run_worker, args=(work, waiting, finished), daemon=True).start()
     try:
-        meanwhile()
         for _ in remotes:
             remote, outcome = _get_interruptibly(finished)
             name = remote.host.name
@@ -155,27 +152,6 @@ class Fleet:
     ) -> tuple[dict[str, Facts], list[HostError]]:
         """Gather facts in one round trip per host. Returns the facts by host name, and the errors of the other hosts."""
         return for_each_host(self if remotes is None else remotes, lambda r: probe_host(r, previous))
-
-    def probe_during(self, task: Callable[[], None]) -> tuple[dict[str, Facts], list[HostError]]:
-        """Probe all hosts like `probe`, and run a local task while waiting for their answers.
-
-        The task starts after the logins, which it would otherwise delay by competing for the interpreter.
-        """
-        logins = SimpleQueue[None]()
-
-        def log_in_and_probe(remote: Remote) -> Facts:
-            try:
-                remote.open()
-            finally:
-                logins.put(None)
-            return probe_host(remote)
-
-        def run_after_logins() -> None:
-            for _ in self:
-                _get_interruptibly(logins)
-            task()
-
-        return for_each_host(self, log_in_and_probe, meanwhile=run_after_logins)
 
 
 def _raise_open_file_limit(count: int) -> None:

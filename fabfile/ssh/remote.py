@@ -14,8 +14,10 @@ import shlex
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qsl
+
+from paramiko import Channel, ChannelException, Transport
 
 from ..common.errors import HostError
 from ..config.model.cluster import Cluster, Host
@@ -35,9 +37,6 @@ from .execute import (
     run_command,
 )
 from .sudo import as_root
-
-if TYPE_CHECKING:
-    from paramiko import Channel, Transport
 
 _IDENTITY_LIMITS = CommandLimits(idle_timeout=30, total_timeout=30)
 _RECONNECT_BACKOFF = 3.0  # seconds after a failed connection attempt during which every use fails immediately
@@ -228,8 +227,6 @@ class Remote:
 
     def _open_channel(self, opener: Callable[[Transport], Channel]) -> Channel:
         """Open a channel, reconnecting if the connection was lost. This is safe because no command was sent yet."""
-        from paramiko import ChannelException
-
         transport = self.transport
         try:
             return open_channel(transport, opener)

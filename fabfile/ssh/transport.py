@@ -10,13 +10,9 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 from threading import Lock
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
-from paramiko import Channel, Transport
-
-if TYPE_CHECKING:
-    from paramiko import Message
-
+from paramiko import Channel, Message, Transport
 
 _REQUEST_TIMEOUT = 15.0  # seconds for the host to acknowledge a channel request, such as running a command
 # Seconds between an idle transport thread's checks for shutdown. With 1,000 open connections, paramiko's default of 0.1 s

@@ -7,22 +7,40 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from invoke.context import Context
 from invoke.exceptions import Exit
+
+from nexus_agents.protocol.backup_runs import ExportRequest
+from nexus_agents.protocol.backups import CONSUL, SnapshotKind
 
 from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services
 from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
-
-if TYPE_CHECKING:
-    from .model import Placement
-    from .operations import VolumeContext
-    from .restore import Restore
-
+from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
+from ..health.capacity import check_change_fits
+from ..health.queries import fetch_backup_health, fetch_services_health
+from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
+from ..ssh.fleet import Fleet
+from ..workspace.maintenance_history import record_backup
+from . import integrity, operations
+from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
+from .backup_file import STDIO, check_backup_target, open_backup_for_reading, open_backup_for_writing, verify_backup
+from .checks import check_volume_name, find_only_copy, plan_backup, plan_move, plan_removal
+from .download import download_backup, restic_environment
+from .host_runs import HostRunError
+from .model import Placement, list_volume_states
+from .operations import VolumeContext
+from .rename import prepare_rename, renaming
+from .rename_plan import check_names
+from .repositories import list_backups, load_keyring
+from .restore import Restore, finish_restore, prepare_from_repository, prepare_restore, restore_volume
+from .restore_plan import Backup, describe_loss, has_current_data, missing_companions
+from .store import survey_volumes
+from .transfer import check_matching_uids, pull_missing_images
 
 _NAME_HELP = "the volume's name in services.yml"
 _LISTED_BACKUPS = 20
@@ -33,11 +51,6 @@ _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 @contextmanager
 def open_context(inventory: str, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
     """Connect to the hosts and survey one volume, or all volumes if `name` is empty."""
-    from ..ssh.fleet import Fleet
-    from .checks import check_volume_name
-    from .operations import VolumeContext
-    from .store import survey_volumes
-
     if name:
         check_volume_name(name)
     cluster, services = load_with_services(inventory, warn=bool(name))
@@ -48,8 +61,6 @@ def open_context(inventory: str, command_line: str, name: str = "", read_only: b
 
 def _wait_for_services(context: VolumeContext, name: str, stopped_at: float | None) -> None:
     """Wait until the volume's services are ready, and print their downtime since `stopped_at`. Exits with 1 on timeout."""
-    from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
-
     services = context.survey.services(name)
     if not services:
         return
@@ -72,10 +83,6 @@ def _downtime_note(services: Sequence[str]) -> str:
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List volumes with their host, size, services and state, their last good backup and last proven restore."""
-    from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
-    from ..health.queries import fetch_backup_health
-    from .model import list_volume_states
-
     with open_context(inventory_, "volume.list") as context:
         states = list_volume_states(context.survey)
         health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
@@ -115,12 +122,6 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 @command(positional=["name", "host"], help={"name": _NAME_HELP, "host": "the target host"})
 def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
-    from ..health.capacity import check_change_fits
-    from ..health.queries import fetch_services_health
-    from . import operations
-    from .checks import plan_move
-    from .transfer import check_matching_uids, pull_missing_images
-
     with open_context(inventory_, f"volume.move {name} {host}", name) as context:
         placements = plan_move(context.survey, context.fleet.cluster, name, host)
         placements = [
@@ -149,9 +150,6 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
 @command(positional=["old", "new"], help={"old": "the volume's name in the cluster", "new": "its new name"})
 def rename(c: Context, old: str, new: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Rename a volume, copy its backups and restart its services. Edit services.yml before or after. Safe to re-run."""
-    from .rename import prepare_rename, renaming
-    from .rename_plan import check_names
-
     check_names(old, new)
     with open_context(inventory_, f"volume.rename {old} {new}") as context:
         if (plan := prepare_rename(context, old, new)) is None:
@@ -170,8 +168,6 @@ def rename(c: Context, old: str, new: str, inventory_: str = "", yes: bool = Fal
 
 
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:
-    from . import operations
-
     directory = context.survey.directory(placement.name, host)
     changed = (
         f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory and directory.changed else ""
@@ -219,8 +215,6 @@ def backup(
     debug: bool = False,
 ) -> None:
     """Back up a volume to its repositories or a file. Uses the service's `backup` command, or else stops it briefly."""
-    from .backup_file import STDIO, check_backup_target
-
     if file:
         _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
         check_backup_target(file)
@@ -256,13 +250,6 @@ def _stop_note(seconds: float) -> str:
 
 
 def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
-    from nexus_agents.protocol.backup_runs import ExportRequest
-
-    from ..workspace.maintenance_history import record_backup
-    from .backup import back_up_to_file
-    from .backup_file import open_backup_for_writing
-    from .checks import find_only_copy, plan_backup
-
     if not context.servers:
         copy = find_only_copy(context.survey, name)
         print_message(
@@ -284,11 +271,6 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
 def _back_up_to_repositories(
     context: VolumeContext, name: str, destination: str, *, live: bool, files: bool, yes: bool
 ) -> dict[str, Any]:
-    from .backup import back_up_to_repositories, prepare_backup
-    from .checks import plan_backup
-    from .host_runs import HostRunError
-    from .restore_plan import Backup
-
     placement = plan_backup(context.survey, name)
     request = prepare_backup(context, name, destination=destination, live=live, files=files)
     records, errors = [], {}
@@ -316,8 +298,6 @@ def backups(
     c: Context, name: str, from_: str = "", all_: bool = False, inventory_: str = "", json: bool = False, debug: bool = False
 ) -> None:
     """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
-    from .repositories import list_backups, load_keyring
-
     with open_context(inventory_, f"volume.backups {name}", name, read_only=True) as context:
         listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
     shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
@@ -360,9 +340,6 @@ def restore(
     debug: bool = False,
 ) -> None:
     """Restore a volume, retaining the old data. Its services stop only for the final switch. If interrupted, re-run it."""
-    from .backup_file import open_backup_for_reading, verify_backup
-    from .restore import prepare_from_repository, prepare_restore
-
     if file:
         _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
         size, kind = verify_backup(file)
@@ -379,17 +356,12 @@ def restore(
 
 def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
     """Run `volume.restore NAME` as a step of another command, which must not hold the cluster lock."""
-    from .restore import prepare_from_repository
-
     with open_context(inventory, f"volume.restore {name}", name) as context:
         _run_restore(context, prepare_from_repository(context, name, host=host), yes)
 
 
 def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
     """Prompt, restore and wait for the services. Return the record for `--json`."""
-    from .restore import finish_restore, restore_volume
-    from .restore_plan import describe_loss, has_current_data, missing_companions
-
     name, survey, stopped_at = plan.placement.name, context.survey, None
     if plan.backup:
         print_message(f"{name}: {plan.backup.describe(time.time())}")
@@ -435,10 +407,6 @@ def check(
     debug: bool = False,
 ) -> None:
     """Read all data of a volume's backups, and list the open findings. The primary also reads it in rotation."""
-    from nexus_agents.protocol.backups import CONSUL
-
-    from . import integrity
-
     if repair and accept:
         raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
     with open_context(inventory_, f"volume.check {name}", "" if name == CONSUL else name) as context:
@@ -468,9 +436,6 @@ def check(
 )
 def remove(c: Context, name: str, host: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Permanently delete a volume or an old copy. Fails if a service uses it."""
-    from . import operations
-    from .checks import plan_removal
-
     with open_context(inventory_, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""
@@ -498,11 +463,6 @@ def download(
     debug: bool = False,
 ) -> None:
     """Download a backup as a gzipped tar archive or dump. Needs neither the volume's service nor its host."""
-    from nexus_agents.protocol.backups import SnapshotKind
-
-    from .backup_file import STDIO, check_backup_target
-    from .download import download_backup
-
     if json and file == STDIO:
         raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
     check_backup_target(file)
@@ -521,9 +481,6 @@ def download(
 )
 def key(c: Context, name: str, from_: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Print the secret shell variables with which restic opens a volume's backups. Contacts no host."""
-    from .checks import check_volume_name
-    from .download import restic_environment
-
     check_volume_name(name)
     variables = restic_environment(load_inventory(inventory_), name, from_)
     if json:

@@ -13,6 +13,7 @@ from ..common.errors import NexusError
 from ..common.paths import file_sha256
 from ..facts.diagnostics import MaintenanceHistory
 from .state import SECRETS_FILE, StateDirectory
+from .vault.pki import read_certificate
 from .vault.store import Vault
 
 _VOLUME_KEY_PREFIX = "volume "  # followed by the volume's name
@@ -47,8 +48,6 @@ def read_maintenance_history(directory: Path) -> MaintenanceHistory:
         return _EMPTY_HISTORY
     rotated_at = {}
     with suppress(ValueError):
-        from .vault.pki import read_certificate
-
         _, issued_at, _ = read_certificate(secrets.authority.cert.encode())
         rotated_at = {kind: float(records.get(kind, issued_at)) for kind in ("gossip", "tokens", "mesh")}
         rotated_at["certs"] = issued_at

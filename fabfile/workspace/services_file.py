@@ -21,6 +21,7 @@ from ..common.formatting import quote_value
 from ..config.model.cluster import Cluster
 from ..config.model.routes import MaintenancePage
 from ..config.model.service import Service, Services
+from ..config.services import parser
 from ..config.services.keys.replicas import MAX_REPLICAS
 from ..config.yaml import schema
 from . import hosts_file
@@ -59,8 +60,6 @@ def load_project(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[C
 
 def parse_services_text(text: str, path: Path, state: Path | None = None) -> Services:
     """Parse the text of services.yml, using the files next to `path` and this process's environment."""
-    from ..config.services import parser  # lazy: building its schemas is slow, and not every project has services
-
     return parser.parse_services(text, path, ProjectPaths(path.parent, state).read, os.environ)
 
 

@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from ...common import formatting
 from ..limits import Verdict
@@ -21,10 +23,6 @@ from ..verdict.soak import RECOVERY_COLUMNS, SoakSummary, summarize_soak
 from .sparklines import draw_bullet_chart, draw_sparkline
 from .svg import Picture
 from .timeline import draw_timelines
-
-if TYPE_CHECKING:
-    from jinja2 import Environment
-
 
 # Shown next to the verdict, so that it does not depend on color alone.
 VERDICT_SYMBOLS: dict[Verdict, str] = {"PASS": "✓", "FAIL": "✕", "UNKNOWN": "?", "ABORTED": "■", "SKIPPED": "–"}
@@ -130,8 +128,6 @@ def _measure_bullet(row: Measure, error_s: float) -> Picture | None:
 @cache
 def template_environment() -> Environment:
     """Return the Jinja environment of the reports, which escapes all values."""
-    from jinja2 import Environment, FileSystemLoader, StrictUndefined
-
     env = Environment(
         loader=FileSystemLoader(Path(__file__).parent),
         undefined=StrictUndefined,

@@ -11,16 +11,13 @@ import time
 from collections.abc import Callable
 from threading import RLock
 from types import TracebackType
-from typing import TYPE_CHECKING
+
+from rich.console import Console
+from rich.live import Live as RichLive
+from rich.text import Text
 
 from ...common.formatting import format_count, format_milliseconds, sanitize_line
 from ..verdict.record import EventKind
-
-if TYPE_CHECKING:
-    from rich.console import Console
-    from rich.live import Live as RichLive
-    from rich.text import Text
-
 
 _LOAD_LINE_INTERVAL = 10.0  # seconds between request lines when there are no status lines
 _STYLES: dict[EventKind, str] = {
@@ -51,10 +48,8 @@ class LiveView:
 
     def __enter__(self) -> LiveView:
         if self.on_terminal:
-            from rich.live import Live as RichLive
-
             self._rich = RichLive(
-                console=_make_console(),
+                console=_PipeSafeConsole(stderr=True, highlight=False),
                 get_renderable=self._status_lines,
                 refresh_per_second=5,
                 transient=True,
@@ -99,8 +94,6 @@ class LiveView:
 
     def _status_lines(self) -> Text:
         """Return at most two lines, truncated because a wrapped line would leave artifacts on the screen."""
-        from rich.text import Text
-
         load = "" if self._load is None else f"\n{'':10}requests   {_format_requests(*self._load)}"
         return Text(f"{self._elapsed:7.1f} s {'now':<10} {self._phase}{load}", no_wrap=True, overflow="ellipsis")
 
@@ -111,8 +104,6 @@ class LiveView:
             if self._rich is None:
                 self._try_write(lambda: print(line, file=sys.stderr, flush=True))
                 return
-            from rich.text import Text
-
             console = self._rich.console
             self._try_write(lambda: console.print(Text(line, style=style), soft_wrap=True))
 
@@ -123,15 +114,11 @@ class LiveView:
             self._stderr_gone = True
 
 
-def _make_console() -> Console:
-    """Create a console that goes quiet on a broken pipe. By default, rich exits the program."""
-    from rich.console import Console
+class _PipeSafeConsole(Console):
+    """A console that goes quiet on a broken pipe. By default, rich exits the program."""
 
-    class PipeSafeConsole(Console):
-        def on_broken_pipe(self) -> None:
-            self.quiet = True
-
-    return PipeSafeConsole(stderr=True, highlight=False)
+    def on_broken_pipe(self) -> None:
+        self.quiet = True
 
 
 def _format_line(at_s: float, kind: str, text: str) -> str:

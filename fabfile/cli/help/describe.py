@@ -5,20 +5,19 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from invoke.collection import Collection
 from invoke.parser.argument import Argument
 from invoke.tasks import Task
 
-from ...console.inputs import ASK_SUDO_PASS_HELP
+from ...chaos.faults.catalog import ALL_FAULTS
+from ...chaos.faults.model import Fault
 from ...console.invoke_hooks import OPTIONAL_POSITIONALS
 from ...console.output import substitute_program_name
 from ...console.terminal import CLOSED_PIPE_EXIT_CODE
+from ...ssh.sudo import PASSWORD_FILE_VARIABLE
 from .topics import CHAOS_TOPIC, DRILL_EXIT_CODES, TOPICS, Entry, Topic
-
-if TYPE_CHECKING:
-    from ...chaos.faults.model import Fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +55,9 @@ GLOBAL_OPTIONS = (
     Parameter("-l, --list [GROUP]", "list all commands, or those of one group, such as service"),
     Parameter("-F, --list-format FORMAT", "with --list: flat, nested or json (default: flat)"),
     Parameter("-V, --version", "show the version"),
-    Parameter("--ask-sudo-pass", ASK_SUDO_PASS_HELP),
+    Parameter(
+        "--ask-sudo-pass", f"prompt for the sudo password of the hosts; in scripts, set {PASSWORD_FILE_VARIABLE}=FILE"
+    ),
     Parameter("--print-completion-script SHELL", "print the completion script for bash, zsh or fish"),
 )
 
@@ -94,19 +95,13 @@ def describe_commands(commands: Collection, program: str = "nexus") -> list[Comm
         program: The program's name in usage lines, examples and texts.
     """
     names = commands.task_names
-    return [
-        _describe(commands[entry.name], entry, topic, program)
-        for topic, entry in _entries(with_drills="chaos" in commands.collections)
-        if entry.name in names
-    ]
+    return [_describe(commands[entry.name], entry, topic, program) for topic, entry in _entries() if entry.name in names]
 
 
-def _entries(with_drills: bool) -> Iterator[tuple[Topic, Entry]]:
+def _entries() -> Iterator[tuple[Topic, Entry]]:
     for topic in TOPICS:
         yield from ((topic, entry) for entry in topic.entries)
-        if topic is CHAOS_TOPIC and with_drills:
-            from ...chaos.faults.catalog import ALL_FAULTS
-
+        if topic is CHAOS_TOPIC:
             yield from ((topic, _drill_entry(ALL_FAULTS[name])) for name in sorted(ALL_FAULTS))
 
 

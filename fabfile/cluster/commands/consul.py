@@ -14,14 +14,13 @@ from ...common.refusals import Refusal
 from ...console.command import command
 from ...console.inputs import load_inventory
 from ...console.output import print_message
+from ...consul_client.tunnels import forward_consul_port, open_manager, run_consul
+from ...workspace.state import SECRETS_FILE
 
 
 @command(help={"port": "local port (default: 8500, or the next free one)", "host": "manager to connect to (default: any)"})
 def ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: bool = False) -> None:
     """Forward Consul's UI and API to a local port over SSH, until Ctrl-C."""
-    from ...consul_client.tunnels import forward_consul_port, open_manager
-    from ...workspace.state import SECRETS_FILE
-
     cluster = load_inventory(inventory_)
     if any(h.name == host and not h.has_role("manager") for h in cluster.hosts):
         problem = f"--host: {host} is not a manager, and would see the token that you log in with"
@@ -58,8 +57,6 @@ def _find_free_port(requested: int) -> int:
 @command(help={"host": "host to run it on (default: any manager)"})
 def consul(c: Context, host: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Run a Consul CLI command with the cluster's token."""
-    from ...consul_client.tunnels import open_manager, run_consul
-
     arguments = sys.argv[sys.argv.index("--") + 1 :] if "--" in sys.argv else []
     if not arguments:
         raise InputError(["consul: a command is required"], "inv consul -- members")

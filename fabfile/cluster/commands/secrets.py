@@ -10,22 +10,38 @@ import getpass
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import BinaryIO, cast
 
 from invoke.context import Context
+from voluptuous import Invalid
 
+from ...common.atomic_write import write_atomically
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.paths import display_path, explain_read_error, validate_output_path
 from ...common.refusals import Refusal
+from ...config.inventory.alerts import alert_secret_names
+from ...config.inventory.dns import dns_secret_names
+from ...config.inventory.registries import inventory_uses_of_secret
+from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret, services_by_secret
+from ...config.yaml.schema import did_you_mean
+from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, load_with_services
 from ...console.output import confirm, print_json, print_message, print_table
-
-if TYPE_CHECKING:
-    from ...workspace.vault.merge import Side
-
+from ...consul_client.secrets_version import check_vault_current
+from ...deploy.data_risks import refuse_pending_risks
+from ...deploy.operations import DeployOptions, run_deploy
+from ...health.queries import manager_remotes
+from ...ssh.fleet import Fleet
+from ...workspace.maintenance_history import record_export, record_rotation
+from ...workspace.vault.export import export_state, import_state
+from ...workspace.vault.merge import Side
+from ...workspace.vault.service_secrets import load_service_secrets, require_secrets, set_secret, unset_secret
+from ...workspace.vault.store import Vault
+from ...workspace.vault.sync import shared_file_path, sync_secrets
+from .. import rotation
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
 _PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
@@ -38,19 +54,7 @@ def rotate(
     c: Context, kind: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
 ) -> None:
     """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
-    from ...consul_client.secrets_version import check_vault_current
-    from ...deploy.data_risks import refuse_pending_risks
-    from ...deploy.operations import DeployOptions, run_deploy
-    from ...health.queries import manager_remotes
-    from ...ssh.fleet import Fleet
-    from ...workspace.maintenance_history import record_rotation
-    from ...workspace.vault.service_secrets import require_secrets
-    from ...workspace.vault.store import Vault
-    from .. import rotation
-
     if kind not in ROTATION_KINDS:
-        from ...config.yaml.schema import did_you_mean
-
         problem = f"KIND {quote_value(kind)}: must be one of {', '.join(ROTATION_KINDS)}"
         raise InputError(
             ["; ".join(filter(None, (problem, did_you_mean(kind, ROTATION_KINDS))))], "inv --help secrets.rotate"
@@ -82,10 +86,6 @@ def rotate(
 @command(positional=["file"], help={"file": "where to write the encrypted copy", "passphrase_file": _PASSPHRASE_HELP})
 def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "", debug: bool = False) -> None:
     """Export the cluster's secrets to a file encrypted with age, for another operator or as a backup."""
-    from ...common.atomic_write import write_atomically
-    from ...workspace.maintenance_history import record_export
-    from ...workspace.vault.export import export_state
-
     cluster = load_inventory(inventory_)
     path = validate_output_path("FILE", file)
     if path.exists():
@@ -110,9 +110,6 @@ def import_(
     c: Context, file: str, inventory_: str = "", passphrase_file: str = "", replace: bool = False, debug: bool = False
 ) -> None:
     """Import the secrets that another operator exported."""
-    from ...workspace.maintenance_history import record_export
-    from ...workspace.vault.export import import_state
-
     cluster = load_inventory(inventory_)
     backup_directory = import_state(Path(file), cluster.state, _read_passphrase(passphrase_file), replace)
     record_export(cluster.state)
@@ -126,9 +123,6 @@ def import_(
 @command(help={"passphrase_file": _PASSPHRASE_HELP, "prefer": "mine or file: which value wins if both have changed"})
 def sync(c: Context, inventory_: str = "", passphrase_file: str = "", prefer: str = "", debug: bool = False) -> None:
     """Sync the secrets with an encrypted file next to hosts.yml, for operators who share a repository."""
-    from ...workspace.maintenance_history import record_export
-    from ...workspace.vault.sync import shared_file_path, sync_secrets
-
     if prefer not in ("", "mine", "file"):
         raise InputError([f"--prefer {quote_value(prefer)}: must be mine or file"], "inv --help secrets.sync")
     cluster = load_inventory(inventory_)
@@ -179,8 +173,6 @@ def _read_passphrase(file: str, twice: bool = False, min_length: int = 8) -> str
 @command(name="set", positional=["name"], help={"name": _NAME_HELP, "file": _FILE_HELP})
 def set_(c: Context, name: str, file: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Store a secret for services, read from stdin, a file or a prompt. The next deploy applies it."""
-    from ...workspace.vault.service_secrets import set_secret
-
     _validate_secret_name(name)
     cluster = load_inventory(inventory_)
     value = _read_secret_value(name, file)
@@ -194,12 +186,6 @@ def set_(c: Context, name: str, file: str = "", inventory_: str = "", debug: boo
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List service secrets, when each was set and which services use it. Values are never shown."""
-    from ...config.inventory.alerts import alert_secret_names
-    from ...config.inventory.dns import dns_secret_names
-    from ...config.inventory.registries import inventory_uses_of_secret
-    from ...config.services.keys.secrets import services_by_secret
-    from ...workspace.vault.service_secrets import load_service_secrets
-
     cluster, services = load_with_services(inventory_)
     stored = load_service_secrets(cluster).values
     times = {name: time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(secret.at)) for name, secret in stored.items()}
@@ -223,11 +209,6 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 @command(positional=["name"], help={"name": "name of the secret"})
 def unset(c: Context, name: str, inventory_: str = "", debug: bool = False) -> None:
     """Remove a secret that is no longer used."""
-    from ...config.inventory.registries import inventory_uses_of_secret
-    from ...config.services.keys.secrets import services_by_secret
-    from ...config.yaml.schema import did_you_mean
-    from ...workspace.vault.service_secrets import load_service_secrets, unset_secret
-
     cluster, services = load_with_services(inventory_)
     if users := (*services_by_secret(services).get(name, ()), *inventory_uses_of_secret(cluster, name)):
         file = "services.yml" if name in services_by_secret(services) else cluster.source.name
@@ -243,10 +224,6 @@ def unset(c: Context, name: str, inventory_: str = "", debug: bool = False) -> N
 
 
 def _validate_secret_name(name: str) -> None:
-    from voluptuous import Invalid
-
-    from ...config.yaml.validators import validate_variable_name
-
     try:
         validate_variable_name(name)
     except Invalid as error:
@@ -258,8 +235,6 @@ def _validate_secret_name(name: str) -> None:
 
 def _read_secret_value(name: str, file: str) -> str:
     """Read the value from `file`, stdin or a prompt. Raises InputError, without showing the value, if it is invalid."""
-    from ...config.services.keys.secrets import decode_secret
-
     place = f"--file {quote_value(file)}" if file else name
     try:
         if file:
@@ -279,6 +254,4 @@ def _read_secret_value(name: str, file: str) -> str:
 
 
 def _read_limited(source: BinaryIO) -> bytes:
-    from ...config.services.keys.secrets import MAX_SECRET_BYTES
-
     return source.read(MAX_SECRET_BYTES + 3)  # enough to detect an oversized value without reading all of it

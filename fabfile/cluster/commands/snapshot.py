@@ -6,35 +6,43 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 
+from ...common.atomic_write import write_atomically
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
+from ...config.model.service import Published
+from ...config.yaml.schema import did_you_mean
 from ...console.command import command
 from ...console.inputs import load_inventory
 from ...console.options import parse_comma_list
 from ...console.output import confirm_by_name, print_json, print_message, print_table
 from ...consul_client import lock, snapshots
 from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
+from ...consul_client.published_services import read_published_services
+from ...consul_client.secrets_version import check_vault_current
+from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
+from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
+from ...deploy.views import show_risks
 from ...health.ownership import owner_duties, ownership_problems
+from ...health.queries import fetch_services_health
+from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
+from ...ssh.fleet import Fleet, for_each_host
+from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
-
-if TYPE_CHECKING:
-    from ...consul_client.snapshot_format import Snapshot
-    from ...ssh.fleet import Fleet
-    from ...ssh.remote import Remote
-
+from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
+from ..restore import restore_snapshot, volumes_to_restore
+from ..restore_plan import describe_restore_changes, snapshot_values, summarize_snapshot
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot
 _LISTED_FROM_REPOSITORIES = 10  # in the table; a repository retains about 200
@@ -44,8 +52,6 @@ PRIMARY_TIMEOUT = 60.0  # seconds to wait for a primary after a restore
 @contextmanager
 def _connect_managers(cluster: Cluster) -> Iterator[tuple[Fleet, list[Remote], Secrets]]:
     """Yield the fleet, the reachable managers and the cluster's secrets. Print a warning for each unreachable manager."""
-    from ...ssh.fleet import Fleet, for_each_host
-
     secrets = Vault(cluster.state).load()
     if secrets is None:
         raise RefusedError(
@@ -70,8 +76,6 @@ def _new_output_path(name: str) -> Path:
 @command(positional=["file"], help={"file": "output file, encrypted with the cluster's secrets"})
 def save(c: Context, file: str, inventory_: str = "", debug: bool = False) -> None:
     """Save a snapshot of the cluster state (services, keys, tokens) to an encrypted local file."""
-    from ...common.atomic_write import write_atomically
-
     cluster, path = load_inventory(inventory_), _new_output_path(file)
     with _connect_managers(cluster) as (_, managers, secrets):
         encrypted = snapshots.encrypt_snapshot(secrets, snapshots.take_snapshot(managers))
@@ -133,8 +137,6 @@ def list_(c: Context, json: bool = False, inventory_: str = "", debug: bool = Fa
 
 
 def _list_repositories(manager: Remote, *, complete: bool) -> list[SavedSnapshot]:
-    from ..repository_snapshots import list_repository_snapshots
-
     listed = list_repository_snapshots(manager, print_message)
     saved = [SavedSnapshot(name, b.snapshot.size, b.snapshot.at, repository=b.destination) for name, b in listed.items()]
     if complete or len(saved) <= _LISTED_FROM_REPOSITORIES:
@@ -148,8 +150,6 @@ def _list_repositories(manager: Remote, *, complete: bool) -> list[SavedSnapshot
 )
 def get(c: Context, name: str, file: str, inventory_: str = "", debug: bool = False) -> None:
     """Download a stored snapshot to an encrypted local file."""
-    from ...common.atomic_write import write_atomically
-
     cluster, path = load_inventory(inventory_), _new_output_path(file)
     with _connect_managers(cluster) as (_, managers, secrets):
         write_atomically(path, _fetch_snapshot(cluster, managers, secrets, name))
@@ -161,8 +161,6 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
     if name == snapshots.LATEST_SNAPSHOT and not cluster.backups:
         raise InputError([f"{name}: {cluster.source.name} has no `backups`; specify a file or a name"], "inv snapshot.list")
     if name == snapshots.LATEST_SNAPSHOT or (cluster.backups and name.endswith(snapshots.REPOSITORY_SUFFIX)):
-        from ..repository_snapshots import download_repository_snapshot
-
         return snapshots.encrypt_snapshot(secrets, download_repository_snapshot(managers, name, print_message))
     local_names = {saved.name for saved in snapshots.list_local_snapshots(cluster.state)}
     if name in local_names:
@@ -170,8 +168,6 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
     remote_snapshots, _ = snapshots.list_remote_snapshots(managers)
     host = next((saved.host for saved in remote_snapshots if saved.name == name), None)
     if host is None:
-        from ...config.yaml.schema import did_you_mean
-
         suggestion = did_you_mean(name, sorted(local_names | {saved.name for saved in remote_snapshots}))
         raise InputError(
             ["; ".join(filter(None, (f"{quote_value(name)}: file or snapshot not found", suggestion)))],
@@ -192,12 +188,6 @@ def restore(
     c: Context, snapshot: str, inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
 ) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
-    from ...consul_client.secrets_version import check_vault_current
-    from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
-    from ...deploy.views import show_risks
-    from ..restore import restore_snapshot, volumes_to_restore
-    from ..restore_plan import snapshot_values
-
     cluster = load_inventory(inventory_)
     with _connect_managers(cluster) as (fleet, managers, secrets):
         check_vault_current(managers, cluster)  # with an outdated vault, the ACL sync would delete newer hosts' tokens
@@ -251,9 +241,6 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
 
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:
     """Print what the restore will change."""
-    from ...consul_client.snapshot_format import parse_snapshot
-    from ..restore_plan import describe_restore_changes, summarize_snapshot
-
     lines = [("keep", "service placement, volume placement, history, all tokens in use")]
     if old is None:
         print_message("no snapshot: the managers will recover the state from what the workers are running")
@@ -282,11 +269,6 @@ def _format_age(seconds: float) -> str:
 
 def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool = True) -> None:
     """Wait for a primary and, with `services`, until all are ready. Exit with code 1 and a hint on timeout."""
-    from ...config.model.service import Published
-    from ...consul_client.published_services import read_published_services
-    from ...health.queries import fetch_services_health
-    from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
-
     deadline = time.monotonic() + PRIMARY_TIMEOUT
     while not (health := fetch_services_health(managers)).primary and time.monotonic() < deadline:
         time.sleep(0.5)

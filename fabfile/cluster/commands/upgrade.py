@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from invoke.context import Context
+from voluptuous import Invalid
 
+from ...artifacts.binaries import load_pins
+from ...artifacts.model import ConfigurableProgram, candidate_sources
 from ...common.errors import InputError
+from ...config.inventory.keys import MIN_CADDY_VERSION, MIN_CONSUL_VERSION
+from ...config.model.cluster import BinarySource
+from ...config.yaml.validators import version_validator
 from ...console.command import command
 from ...console.inputs import load_with_services
-
-if TYPE_CHECKING:
-    from ...artifacts.model import ConfigurableProgram
-    from ...config.model.cluster import BinarySource
+from ..upgrade import check_upgrade, run_upgrade
 
 
 @command(
@@ -33,8 +36,6 @@ def upgrade(
     debug: bool = False,
 ) -> None:
     """Upgrade Consul or Caddy one host at a time, the Raft leader last. Safe to re-run if interrupted."""
-    from ..upgrade import check_upgrade, run_upgrade
-
     if program not in ("consul", "caddy"):
         raise InputError(
             [f"upgrade {program}: must be consul or caddy"],
@@ -56,14 +57,6 @@ def _parse_binary(program: ConfigurableProgram, text: str) -> BinarySource:
         InputError: The version is invalid or too old.
         ArtifactError: The version has no pinned checksum. The error lists the closest versions.
     """
-    from voluptuous import Invalid
-
-    from ...artifacts.binaries import load_pins
-    from ...artifacts.model import candidate_sources
-    from ...config.inventory.keys import MIN_CADDY_VERSION, MIN_CONSUL_VERSION
-    from ...config.model.cluster import BinarySource
-    from ...config.yaml.validators import version_validator
-
     if "/" in text:
         return BinarySource(file=Path(text).expanduser().absolute())
     try:

@@ -10,8 +10,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
@@ -30,9 +31,6 @@ from .cluster import Host
 from .image import ImageBuild
 from .routes import MaintenancePage, ServiceRoute
 from .versions import ServiceVersions, with_current_settings
-
-if TYPE_CHECKING:
-    from nexus_agents.protocol.backups import BackupPolicies
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 # Host paths that are commonly mounted without `:ro`, but hold no data of the service.

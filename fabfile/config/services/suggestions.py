@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
 from typing import Any
 
 from ...common.formatting import quote_value
@@ -52,8 +53,6 @@ class KeySuggestions:
         """Return the error message for an unknown key, or an empty string if there is no suggestion."""
         if suggestion := self._exact_suggestion(key, known):
             return suggestion
-        from difflib import get_close_matches  # imported lazily: it takes 5 ms and is only needed for errors
-
         if similar := get_close_matches(key[:100], known, 1, 0.75):
             return f"{UNKNOWN_KEY_MESSAGE}; did you mean {similar[0]}?"
         foreign = get_close_matches(key[:100], [*self.replacements, *self.unsupported], 1, 0.85)

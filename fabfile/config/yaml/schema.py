@@ -18,6 +18,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from difflib import SequenceMatcher
 from typing import Any
 
 from voluptuous import DictInvalid, Invalid, MultipleInvalid, Optional, Required, RequiredFieldInvalid, Schema
@@ -106,8 +107,6 @@ def entry_name_validator(validate: ValidatorFunction) -> ValidatorFunction:
 
 def did_you_mean(word: str, known: Iterable[str], prefix: str = "") -> str:
     """Return `did you mean port?`, or an empty string if no name is similar. `prefix` is printed before each name."""
-    from difflib import SequenceMatcher  # the import takes 5 ms, and is only needed to report an error
-
     ratios = {name: SequenceMatcher(None, name, word[:100]).ratio() for name in known}
     best = max(ratios.values(), default=0.0)
     closest = [prefix + name for name, ratio in ratios.items() if ratio == best][:3]

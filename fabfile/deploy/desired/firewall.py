@@ -35,6 +35,7 @@ from ...facts.paths import (
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
 )
+from .backups import backup_ports
 
 # Traffic that enters through these bridges comes from local containers. It reaches other hosts from the host's address.
 _CONTAINER_BRIDGES = ("docker0", "br-*")
@@ -153,8 +154,6 @@ def firewall_view(
 def _backup_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
     if not cluster.backups:
         return ()
-    from .backups import backup_ports  # slow to import
-
     return backup_ports(cluster, host)
 
 

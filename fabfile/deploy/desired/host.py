@@ -30,6 +30,7 @@ from ...facts.paths import (
 from ...network.peers import Vantage, list_peers, render_peers
 from . import agents
 from .agents import alerts_manifest, records_manifest
+from .backups import BackupContext, backup_manifests
 from .consul import consul_manifest, consul_view
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
@@ -119,8 +120,6 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if context.cluster.alerts and has_firewall:
         parts.append(firewall_check_manifest(context.cluster))
     if context.cluster.backups:
-        from .backups import BackupContext, backup_manifests
-
         backups = BackupContext(context.cluster, host, address.mesh, context.managers, context.secrets, context.agents)
         parts += backup_manifests(backups, binaries)
     if alerts := context.cluster.alerts:

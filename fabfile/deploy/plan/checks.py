@@ -20,6 +20,7 @@ from ...facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_com
 from ...facts.manifest import Manifest
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_CONFIG_DIRECTORY
+from ...network.peers import deployed_peers
 
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)
@@ -177,8 +178,6 @@ def check_former_worker_volumes(former: Collection[Host], placements: Mapping[st
 
 def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts], alive: Mapping[str, str]) -> None:
     """Raise RefusedError if another machine is alive under a new host's name. `alive` maps member names to addresses."""
-    from ...network.peers import deployed_peers  # lazy: this module is imported before the probe
-
     for host in new_hosts:
         host_addresses = {
             host.advertise,

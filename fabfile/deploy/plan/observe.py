@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from importlib import import_module
-from typing import TYPE_CHECKING
+
+from nexus_agents.protocol.backups import BackupPolicies
+from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.keys import BACKUP_POLICIES
 
 from ...artifacts.binaries import load_pins
 from ...common.errors import HostError
@@ -14,18 +16,24 @@ from ...common.formatting import Reporter
 from ...config.model.cluster import Host
 from ...config.model.service import Published, desired_routes
 from ...consul_client import lock
+from ...consul_client.acl_drift import detect_acl_drift
+from ...consul_client.api import live_members, member_addresses, query_first_server
+from ...consul_client.published_services import read_published_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
+from ...health.capacity import Workload
+from ...health.dns import describe_adoptions
+from ...health.queries import fetch_consul_versions, fetch_services_health
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
+from ..retention import parse_service_versions, read_version_keys
 from . import checks
-
-if TYPE_CHECKING:
-    from ...health.capacity import Workload
-    from .planner import DeployPlan
+from .compatibility import check_consul_version_change
+from .dns import route_domains
+from .planner import DeployPlan
 
 
 def probe_hosts(
@@ -44,52 +52,27 @@ def probe_hosts(
         MultipleErrors: A required host is unreachable.
         InputError: A required host does not meet the requirements.
     """
-    facts, errors = fleet.probe(previous=True) if previous else fleet.probe_during(_import_planner)
+    facts, errors = fleet.probe(previous=previous)
     required_names = {h.name for h in required}
     checks.require_reachable([f for f in errors if f.host in required_names])
     checks.check_host_requirements({name: fact for name, fact in facts.items() if name in required_names})
     return facts, tuple(errors)
 
 
-def _import_planner() -> None:
-    """Import what planning needs. This takes about as long as a probe, so the two run at the same time."""
-    for module in (
-        "..uploads.prune",
-        ".planner",
-        "..uploads.resolve_images",
-        "..data_risks",
-        "..release_commands",
-        "...network.packages",
-        "jinja2",
-    ):
-        import_module(module, __package__)
-
-
 def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
     """Return the services and hosts that are published in Consul, or None if no manager is running and reachable."""
-    from nexus_agents.protocol.codec import try_decode
-    from nexus_agents.protocol.keys import BACKUP_POLICIES
-
-    from ...consul_client.published_services import read_published_services
-    from ..retention import parse_service_versions, read_version_keys
-
     servers = fleet.select(running_managers(fleet.cluster, facts))
     published = read_published_services(servers, with_routes=True)
     if published is None:
         return None
     values = read_version_keys(servers, BACKUP_POLICIES)
     if BACKUP_POLICIES in values:
-        from nexus_agents.protocol.backups import BackupPolicies
-
         published = replace(published, backups=try_decode(BackupPolicies, values[BACKUP_POLICIES]) or BackupPolicies())
     return replace(published, versions=parse_service_versions(values))
 
 
 def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) -> Workload | None:
     """Return what runs where, or None if a deployed cluster cannot be queried."""
-    from ...health.capacity import Workload
-    from ...health.queries import fetch_services_health
-
     if published is None:
         return None if plan.deployed_hosts else Workload()
     try:
@@ -103,10 +86,6 @@ def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None)
     dns = plan.cluster.dns
     if not (dns and (dns.adopt or dns.adopt_from) and published and plan.changed_hosts):
         return ()
-    from ...health.dns import describe_adoptions
-    from ...health.queries import fetch_services_health
-    from .dns import route_domains
-
     try:
         health = fetch_services_health(fleet.select(plan.running_managers()))
     except HostError:
@@ -122,8 +101,6 @@ def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:
     """Describe how Consul's policies and tokens differ from the desired ones. Returns None if no manager can be queried."""
-    from ...consul_client.acl_drift import detect_acl_drift
-
     return detect_acl_drift(
         fleet.select(running_managers(fleet.cluster, facts)), fleet.cluster, Vault(fleet.cluster.state).load()
     )
@@ -140,8 +117,6 @@ def refuse_unlisted_members(
     fleet: Fleet, facts: Mapping[str, Facts], report: Callable[[str], None], removed_host: str = ""
 ) -> None:
     """Run `checks.check_members_listed`. Skip it if no manager can list the members, because the deploy may be the fix."""
-    from ...consul_client.api import live_members, query_first_server
-
     with suppress(HostError):
         members = query_first_server(fleet.select(running_managers(fleet.cluster, facts)), live_members)
         for warning in checks.check_members_listed(fleet.cluster, members, removed_host):
@@ -159,9 +134,6 @@ def refuse_orphans_and_duplicates(fleet: Fleet, facts: Mapping[str, Facts], sele
     servers = fleet.select(running_managers(fleet.cluster, facts))
     if not servers or not (workers or new_hosts):
         return
-    from ...consul_client.api import member_addresses, query_first_server
-    from ...health.queries import fetch_services_health
-
     if workers:
         services_by_host: dict[str, list[str]] = {}
         for service in fetch_services_health(servers).services:
@@ -186,9 +158,6 @@ def check_consul_upgrade(fleet: Fleet, plan: DeployPlan, report: Reporter) -> bo
     files = [plan.facts[name].files.get(CONSUL_BINARY) for name in plan.host_plans]
     if not servers or all(file and file.sha256 in checksums for file in files):
         return False
-    from ...health.queries import fetch_consul_versions
-    from .compatibility import check_consul_version_change
-
     names, desired_version = [host.name for host in servers], builds[0].version_text
     running: dict[str, str] = {}
     with suppress(HostError):

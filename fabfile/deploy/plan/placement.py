@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
 from nexus_agents.protocol.network import ClusterHost
@@ -15,9 +14,7 @@ from ...common.errors import InputError, ValidationError
 from ...config.model.service import Published, Service
 from ...health.capacity import Workload, added_shortages, shortage_hint
 from .hosts import desired_hosts
-
-if TYPE_CHECKING:
-    from .planner import DeployPlan
+from .planner import DeployPlan
 
 
 def check_placement(plan: DeployPlan, published: Published, current: Workload | None) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from nexus_agents.protocol.timing import TimingProfile
 from ...artifacts import agents, binaries
 from ...common.errors import HostError
 from ...common.formatting import Reporter
+from ...config.model.backups import diff_policies, policies_to_publish
 from ...config.model.cluster import Cluster, Host
 from ...config.model.image import ImagePlan
 from ...config.model.network import host_address
@@ -308,8 +309,6 @@ def plan_deploy(
 def _backup_changes(cluster: Cluster, services: Services, published: Published) -> tuple[str, ...]:
     if not (cluster.backups or published.backups):
         return ()
-    from ...config.model.backups import diff_policies, policies_to_publish
-
     return diff_policies(published.backups, policies_to_publish(cluster, services, published.backups, time.time()))
 
 

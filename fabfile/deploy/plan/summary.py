@@ -5,16 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING
 
 from ...common.formatting import join_truncated, pluralize
 from ...facts.model import Facts
 from ...facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, RETAINED_DIRECTORY
 from ...health.drift import firewall_drift
 from .diff import ChangeKind, FileChange, HostPlan, UnitAction
-
-if TYPE_CHECKING:
-    from .planner import DeployPlan
+from .planner import DeployPlan
 
 _MAX_NAMED_FILES = 3
 # These match lines rendered from templates/firewall.

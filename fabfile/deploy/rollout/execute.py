@@ -65,6 +65,7 @@ from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
 from .autopilot import configure_autopilot
+from .existing_backups import guard_joining_workers
 from .gates import WaveGates, find_leader, has_leader
 from .new_managers import require_no_orphaned_workers, seed_epoch
 
@@ -164,8 +165,6 @@ def roll_out(
         if plan.service_changes or plan.backup_changes:
             refuse_unplanned_risks(servers, plan.cluster, plan.services, plan.data_risks)
         if plan.cluster.backups and plan.host_changes:
-            from .existing_backups import guard_joining_workers
-
             guard_joining_workers(servers, workers, plan.services, partial(progress.notice, "backups"))
         if not plan.service_changes:
             _publish_only_hosts(servers, plan, progress)

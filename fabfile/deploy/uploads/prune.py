@@ -21,6 +21,7 @@ from ...workspace.state import StateDirectory
 from ..plan.planner import DeployPlan
 from ..progress import ProgressListener
 from ..retention import needed_specs
+from .images import prune_images
 from .model import has_unneeded_sources, sources_of, stored_checksums
 from .sources import prepare_next_upload
 
@@ -59,8 +60,6 @@ def _prune_hosts(
     fleet: Fleet, plan: DeployPlan, hosts: Sequence[str], progress: ProgressListener
 ) -> Collection[ServiceSpec] | None:
     """Prune the hosts, and return the versions that were retained."""
-    from .images import prune_images  # lazy: a no-op deploy rarely gets here
-
     managers, store = fleet.select(plan.reachable_managers()), SourceStore(cache_dir(os.environ))
     # Without the lock, this could remove what another deploy has uploaded but not yet published.
     with cluster_lock(managers, "remove old versions"):

@@ -9,11 +9,14 @@ from typing import NamedTuple, get_args
 
 from ...common.errors import HostError, NexusError, parsing_host_data
 from ...common.formatting import Reporter
+from ...common.scripts import load_python_script
+from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Arch, Cluster
 from ...config.model.image import LOCAL_IMAGE_REGISTRY, host_arch
 from ...config.model.service import Published, Service, Services
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
+from ...workspace.vault.store import Vault
 from ..desired.services import can_run_on
 from . import model
 from .variants import host_architectures, images_of, with_variants
@@ -101,8 +104,6 @@ def resolve_tags(
 
 def _query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
     """Look up an image from a worker. The login is sent over stdin."""
-    from ...common.scripts import load_python_script
-
     script = f"{load_python_script('resolve_tags')}\nmain({[(image, _registry_auth(fleet.cluster, image))]!r})\n"
     try:
         result = fleet[host].run(["python3", "-I", "-"], [script.encode()], timeout=_TAG_LOOKUP_TIMEOUT, repeat=True)
@@ -115,9 +116,6 @@ def _query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
 
 def _registry_auth(cluster: Cluster, image: str) -> str:
     """Return the X-Registry-Auth header for the image's registry, or "" if hosts.yml has no login for it."""
-    from ...config.inventory.registries import docker_auth_key, image_registry
-    from ...workspace.vault.store import Vault
-
     name = image_registry(image)
     registry, secrets = cluster.registries.get(name), Vault(cluster.state).load()
     if registry is None or secrets is None or secrets.services is None:

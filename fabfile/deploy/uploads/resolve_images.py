@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from nexus_agents.protocol.capacity import can_run_on
 from nexus_agents.protocol.spec import ServiceSpec
@@ -17,11 +16,10 @@ from ...config.services.warnings import find_anonymous_volume_warnings
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
 from . import model
+from .build_images import ImageBuilder
+from .images import find_missing_images
 from .registry_images import resolve_tags, with_registry_architectures
 from .variants import published_variants, with_variants
-
-if TYPE_CHECKING:
-    from .build_images import ImageBuilder
 
 
 def resolve_service_images(
@@ -60,8 +58,6 @@ def _resolve_local_images(
     local, earlier = model.services_with_local_images(services), model.with_earlier_images(services, published)
     if not local and not earlier:
         return services, ImagePlan()
-    from .build_images import ImageBuilder  # lazy: only needed for local images
-
     cluster, selected_names = fleet.cluster, {host.name for host in selected}
     with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready" or name in selected_names}
 
@@ -105,8 +101,6 @@ def _plan_transfers(
     published: Published | None,
 ) -> ImagePlan:
     """Decide where each host gets the images that it lacks. `required` has the image names of each host."""
-    from .images import find_missing_images
-
     missing = find_missing_images(fleet, required, facts)
     users: dict[tuple[str, str], list[str]] = {}  # by image name and architecture; the largest host comes first
     for host in sorted(required, key=lambda name: -facts[name].memory_kb):

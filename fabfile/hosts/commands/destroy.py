@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ...common.errors import RefusedError
+from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
-
-if TYPE_CHECKING:
-    from ..destroy import DestroyPlan
+from ...consul_client.secrets_version import check_vault_current
+from ...deploy.plan.observe import refuse_if_locked
+from ...deploy.progress_views import create_progress
+from ...facts.identity import read_identities, resolve_cluster_id
+from ...facts.managers import running_managers
+from ...ssh.fleet import Fleet
+from ...workspace.state import StateDirectory, archive_state, has_state
+from .. import destroy as hosts_destroy
+from .. import views
+from ..checks import check_destroy_quorum, remaining_hosts
+from ..destroy import DestroyPlan
 
 
 @command(
@@ -38,17 +45,6 @@ def destroy(
     debug: bool = False,
 ) -> None:
     """Restore hosts to their state before the first deploy. Safe to re-run if interrupted or if a host was unreachable."""
-    from ...consul_client.secrets_version import check_vault_current
-    from ...deploy.plan.observe import refuse_if_locked
-    from ...deploy.progress_views import create_progress
-    from ...facts.identity import read_identities, resolve_cluster_id
-    from ...facts.managers import running_managers
-    from ...ssh.fleet import Fleet
-    from ...workspace.state import StateDirectory, has_state
-    from .. import destroy as hosts_destroy
-    from .. import views
-    from ..checks import check_destroy_quorum, remaining_hosts
-
     inventory = load_inventory(inventory_)
     selected = select_hosts(inventory, hosts)
     _check_cluster_name(inventory, cluster, yes=yes and not dry_run)
@@ -120,9 +116,6 @@ def _confirmation_prompt(cluster: Cluster, to_clean: list[str], plan: DestroyPla
 
 def _finish(cluster: Cluster, *, whole: bool, missing: list[str]) -> str | None:
     """Print the remaining steps, and archive the state directory if it is no longer needed. Return the archive's path."""
-    from ...common.paths import display_path
-    from ...workspace.state import archive_state
-
     if missing:
         print_message(f"not clean yet: {', '.join(missing)}")
         print_message(f"hint: run the same command again when they are reachable; {display_path(cluster.state)} is retained")

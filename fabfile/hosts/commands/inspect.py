@@ -7,10 +7,15 @@ from invoke.exceptions import Exit
 
 from ...common.errors import InputError
 from ...common.formatting import format_seconds, pluralize
+from ...console.attach import AttachedTerminal, run_attached
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts, trailing_command
 from ...console.output import confirm, print_errors, print_message
 from ...console.terminal import flush_output
+from ...ssh.fleet import Fleet
+from ...ssh.parallel_command import ATTACH_PROGRAM, ParallelCommand, attached_argv
+from ..maintenance.restart import plan_restart, run_restart
+from ..views import JsonOutput, PrefixedOutput, restart_notes, summarize_failures
 
 _HOSTS_HELP = "hosts to target, comma-separated: all, roles, names, globs, or !name to exclude"
 _USER_HELP = "user to run as on the host (default: root)"
@@ -37,10 +42,6 @@ def exec_(
     debug: bool = False,
 ) -> None:
     """Run a program on several hosts, prefixing each line with the host name."""
-    from ...ssh.fleet import Fleet
-    from ...ssh.parallel_command import ParallelCommand
-    from ..views import JsonOutput, PrefixedOutput, summarize_failures
-
     program = trailing_command(f"host.exec {hosts} -- uptime")
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
@@ -69,10 +70,6 @@ def exec_(
 @command(positional=["name"], help={"name": "the host's name in hosts.yml", "user": _USER_HELP})
 def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug: bool = False) -> None:
     """Open a shell on a host, or run a program interactively."""
-    from ...console.attach import AttachedTerminal, run_attached
-    from ...ssh.fleet import Fleet
-    from ...ssh.parallel_command import ATTACH_PROGRAM, attached_argv
-
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, name)
     if len(selected) > 1:
@@ -95,10 +92,6 @@ def shell(c: Context, name: str, user: str = "root", inventory_: str = "", debug
 )
 def restart(c: Context, hosts: str, unit: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Restart a unit on one host at a time, waiting until it is healthy."""
-    from ...ssh.fleet import Fleet
-    from ..maintenance.restart import plan_restart, run_restart
-    from ..views import restart_notes
-
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     if not unit:

@@ -7,27 +7,32 @@ available. Pausing opens a maintenance window, during which the primary places a
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
+from voluptuous import Invalid
 
-from ...common.errors import InputError
+from ...common.errors import InputError, MultipleErrors
 from ...config.model.cluster import Cluster, Host
+from ...config.yaml.validators import duration_validator
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm, print_json, print_message
-
-if TYPE_CHECKING:
-    from ...facts.diagnostics import HostDiagnostics
-    from ...health.services import ServicesHealth
-    from ...ssh.fleet import Fleet
-    from ...ssh.remote import Remote
-    from ..maintenance.model import HostBaseline
-    from ..maintenance.reboot import PowerOn
-    from ..maintenance.rolling import RollingPlan
-
+from ...facts.diagnostics import HostDiagnostics
+from ...health.capacity import describe_shortages, shortages_without
+from ...health.maintenance import DrainedHost
+from ...health.queries import fetch_services_health, manager_remotes
+from ...health.services import ServicesHealth
+from ...lab.power import find_power_switch
+from ...ssh.fleet import Fleet
+from ...ssh.remote import Remote
+from .. import drain as hosts_drain
+from ..drain import evacuate, require_host
+from ..maintenance.model import HostBaseline, PackageStatus, split_stale_units
+from ..maintenance.reboot import PowerOn, reboot_drained_host
+from ..maintenance.rolling import RollingOperation, RollingPlan, plan_rolling, rolling_notes, run_rolling
+from ..maintenance.update import find_package_updates, update_drained_host
 
 _NAME_HELP = "the host's name in hosts.yml"
 _REASON_HELP = "a note for other operators, shown by status and events"
@@ -61,13 +66,6 @@ def drain(
     debug: bool = False,
 ) -> None:
     """Move all instances off a host, and place no new ones."""
-    from ...health.capacity import describe_shortages, shortages_without
-    from ...health.maintenance import DrainedHost
-    from ...health.queries import fetch_services_health, manager_remotes
-    from ...ssh.fleet import Fleet
-    from .. import drain as hosts_drain
-    from ..drain import evacuate, require_host
-
     cluster = load_inventory(inventory_)
     host = require_host(cluster, name)
     with Fleet(cluster) as fleet:
@@ -116,11 +114,6 @@ def _warn_about_dns(cluster: Cluster, host: Host) -> None:
 @command(positional=["name"], help={"name": _NAME_HELP})
 def undrain(c: Context, name: str, inventory_: str = "", debug: bool = False) -> None:
     """Return a drained host to service. It receives missing instances; those that share a host spread to it."""
-    from ...health.queries import fetch_services_health, manager_remotes
-    from ...ssh.fleet import Fleet
-    from .. import drain as hosts_drain
-    from ..drain import require_host
-
     cluster = load_inventory(inventory_)
     with Fleet(cluster) as fleet:
         health = fetch_services_health(manager_remotes(fleet))
@@ -151,10 +144,6 @@ def reboot(
     debug: bool = False,
 ) -> None:
     """Drain and reboot hosts one at a time, waiting until each is healthy. Safe to re-run if interrupted."""
-    from ...ssh.fleet import Fleet
-    from ..maintenance.reboot import reboot_drained_host
-    from ..maintenance.rolling import plan_rolling
-
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     with Fleet(cluster) as fleet:
@@ -202,12 +191,6 @@ def update(
     debug: bool = False,
 ) -> None:
     """Drain hosts and upgrade their OS packages (Debian, Ubuntu), one at a time. Safe to re-run if interrupted."""
-    from ...common.errors import MultipleErrors
-    from ...ssh.fleet import Fleet
-    from ..maintenance.model import PackageStatus, split_stale_units
-    from ..maintenance.rolling import plan_rolling
-    from ..maintenance.update import find_package_updates, update_drained_host
-
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     with Fleet(cluster) as fleet:
@@ -251,8 +234,6 @@ def _confirm_and_run(
     yes: bool,
 ) -> None:
     """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
-    from ..maintenance.rolling import RollingOperation, rolling_notes, run_rolling
-
     for line in rolling_notes(fleet, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""
@@ -263,8 +244,6 @@ def _confirm_and_run(
 
 def _lab_power_on(cluster: Cluster) -> PowerOn | None:
     """Return a power-on callback for lab nodes, which stay off after a reboot. Real machines need none."""
-    from ...lab.power import find_power_switch
-
     power = find_power_switch((host.name, host.ssh) for host in cluster.hosts)
     return power.start if power else None
 
@@ -286,10 +265,6 @@ def pause(
     debug: bool = False,
 ) -> None:
     """Pause placing and moving instances for a period. Services keep running, and workers restart those that crash."""
-    from ...ssh.fleet import Fleet
-    from .. import drain as hosts_drain
-    from ..drain import require_host
-
     seconds = parse_duration_option(for_)
     cluster = load_inventory(inventory_)
     target = require_host(cluster, host).name if host else "all"
@@ -303,10 +278,6 @@ def pause(
 @command(help={"host": "the host that was paused (default: the whole cluster)"})
 def resume(c: Context, host: str = "", inventory_: str = "", debug: bool = False) -> None:
     """End a pause, so that the primary places and moves instances again."""
-    from ...health.queries import fetch_services_health, manager_remotes
-    from ...ssh.fleet import Fleet
-    from .. import drain as hosts_drain
-
     with Fleet(load_inventory(inventory_)) as fleet:
         paused = fetch_services_health(manager_remotes(fleet)).paused
         record_change_start(f"resume placement on {host or 'all hosts'}")
@@ -321,10 +292,6 @@ def resume(c: Context, host: str = "", inventory_: str = "", debug: bool = False
 
 def parse_duration_option(text: str, example: str = "inv pause --for 30m") -> float:
     """Parse the value of --for into seconds. Raises InputError, with `example` as the hint, if it is invalid."""
-    from voluptuous import Invalid
-
-    from ...config.yaml.validators import duration_validator
-
     try:
         return float(duration_validator(60, _MAX_PAUSE_DURATION)(text))
     except Invalid as error:

@@ -6,7 +6,6 @@ import dataclasses
 import sys
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -15,16 +14,33 @@ from ...common.errors import HostError, InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.refusals import Refusal
 from ...config.model.cluster import ROLES, Cluster
+from ...config.model.service import Services
 from ...console.command import command
 from ...console.inputs import load_inventory, load_with_services, select_hosts
 from ...console.options import parse_comma_list
 from ...console.output import confirm, print_errors, print_message
-
-if TYPE_CHECKING:
-    from ...config.model.service import Services
-    from ...ssh.fleet import Fleet
-    from ..checks import Removal
-
+from ...deploy.data_risks import refuse_pending_risks
+from ...deploy.operations import DeployOptions, run_deploy
+from ...ssh.fleet import Fleet
+from ...volumes import commands as volume_commands
+from ...volumes.store import survey_volumes
+from ...workspace.hosts_file import remove_host
+from ...workspace.vault.service_secrets import require_secrets
+from .. import replace as hosts_replace
+from ..add import NewHost, add_to_cluster
+from ..checks import (
+    Removal,
+    check_last_balancer,
+    check_not_backup_destination,
+    check_remaining_capacity,
+    check_removal,
+    check_unlisted_removal,
+    removal_for_replacement,
+)
+from ..drain import require_host
+from ..lost_volumes import backed_up_volumes, plan_restores, unrestored_volumes
+from ..remove import fetch_membership, plan_removal, purge_host, remove_from_cluster, show_removal
+from ..trust import trust_host
 
 _ADD_HELP = {
     "address": "the server, as [user@]host[:port] or an ssh_config alias",
@@ -52,8 +68,6 @@ def trust(
     debug: bool = False,
 ) -> None:
     """Show the hosts' SSH key fingerprints and pin them in known_hosts when confirmed. Continues if a host fails."""
-    from ..trust import trust_host
-
     cluster = load_inventory(inventory_)
     failed: list[str] = []
     for host in select_hosts(cluster, hosts):
@@ -93,8 +107,6 @@ def add(
     debug: bool = False,
 ) -> None:
     """Add a host with any role: pin its key, add it to hosts.yml, deploy it, and wait until it has joined."""
-    from ..add import NewHost, add_to_cluster
-
     if not roles:
         raise InputError(
             ["--roles is required"], f"to run services on it, add --roles worker; the roles are {','.join(ROLES)}"
@@ -122,8 +134,6 @@ def add_worker(
     debug: bool = False,
 ) -> None:
     """Add a worker. Short for host.add ADDRESS --roles worker."""
-    from ..add import NewHost, add_to_cluster
-
     new = NewHost(address, ("worker",), name, user, port, gateway)
     add_to_cluster(new, inventory_, fingerprint=fingerprint, yes=yes, command="add-worker")
 
@@ -167,12 +177,6 @@ def remove(
     debug: bool = False,
 ) -> None:
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
-    from ...deploy.data_risks import refuse_pending_risks
-    from ...ssh.fleet import Fleet
-    from ...workspace.hosts_file import remove_host
-    from ..checks import check_last_balancer, check_not_backup_destination, check_remaining_capacity, check_removal
-    from ..remove import plan_removal, remove_from_cluster, show_removal
-
     cluster, services = _load_for_removal(inventory_)
     if all(host.name != name for host in cluster.hosts):
         _resume_removal(cluster, services, name, dry_run, yes)
@@ -203,24 +207,18 @@ def remove(
 
 
 def _with_restores(removal: Removal, services: Services, *, restore: bool, yes: bool, is_replaced: bool) -> Removal:
-    from ..lost_volumes import backed_up_volumes, plan_restores
-
     backed_up, can_prompt = backed_up_volumes(removal, services), not yes and sys.stdin.isatty()
     return plan_restores(removal, backed_up, requested=restore, can_prompt=can_prompt, is_replaced=is_replaced)
 
 
 def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> None:
     """Restore each volume on its host. Unless `yes` is set, each prompt shows the age of the backup."""
-    from ...volumes import commands as volume_commands
-
     for volume, host in restores.items():
         volume_commands.restore_from_repository(inventory, volume, host=host, yes=yes)
 
 
 def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
     """Load the configuration, and require the services' secrets now: the final deploy runs after the host is gone."""
-    from ...workspace.vault.service_secrets import require_secrets
-
     cluster, services = load_with_services(inventory, warn=False)
     require_secrets(cluster, services)
     return cluster, services
@@ -228,11 +226,6 @@ def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
 
 def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bool, yes: bool) -> None:
     """Finish removing a host that is no longer in hosts.yml. Raises InputError if Consul does not know it either."""
-    from ...ssh.fleet import Fleet
-    from ..checks import check_unlisted_removal
-    from ..drain import require_host
-    from ..remove import fetch_membership
-
     with Fleet(cluster) as fleet:
         alive, drained_for = fetch_membership(fleet, name)
     if alive is None and drained_for is None:
@@ -250,10 +243,6 @@ def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bo
 
 def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
     """Remove the host from the mesh, tokens and Consul. Does not wait for services, which may be missing its volumes."""
-    from ...deploy.operations import DeployOptions, run_deploy
-    from ...ssh.fleet import Fleet
-    from ..remove import purge_host
-
     options = DeployOptions(f"host.remove {name}", yes=True, required_hosts=(), wait=False, removed_host=name)
     run_deploy(cluster, services, cluster.hosts, options)
     with Fleet(cluster) as fleet:
@@ -295,15 +284,6 @@ def replace(
     debug: bool = False,
 ) -> None:
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""
-    from ...deploy.data_risks import refuse_pending_risks
-    from ...deploy.operations import DeployOptions, run_deploy
-    from ...ssh.fleet import Fleet
-    from .. import replace as hosts_replace
-    from ..checks import check_removal
-    from ..drain import require_host
-    from ..lost_volumes import backed_up_volumes
-    from ..remove import plan_removal
-
     cluster, services = _load_for_removal(inventory_)
     host = require_host(cluster, name)
     edits = hosts_replace.inventory_edits(
@@ -346,9 +326,6 @@ def _plan_replacement(
     fleet: Fleet, services: Services, old: Removal, address: str, *, restore: bool, yes: bool
 ) -> tuple[Removal | None, Mapping[str, str]]:
     """Return the old machine's removal (None if it is done), and the host of each volume that remains to be restored."""
-    from ...volumes.store import survey_volumes
-    from ..checks import removal_for_replacement
-    from ..lost_volumes import backed_up_volumes, unrestored_volumes
 
     def remaining_restores() -> dict[str, str]:
         is_offered = not (yes or old.leave_volumes) and sys.stdin.isatty()

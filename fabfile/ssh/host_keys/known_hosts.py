@@ -21,16 +21,14 @@ from fnmatch import translate
 from functools import lru_cache
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from paramiko import MissingHostKeyPolicy, PKey, SSHClient, Transport
 
 from ...common.errors import InputError
 from ...common.paths import explain_read_error
-
-if TYPE_CHECKING:
-    from paramiko import PKey, SSHClient, Transport
-
-    from ..transport import OrderedTransport
-
+from ..transport import OrderedTransport
+from .certificates import verify_host_certificate
 
 REVOKED_MARKER, AUTHORITY_MARKER = "@revoked", "@cert-authority"
 _RSA_ALGORITHMS = ("rsa-sha2-512", "rsa-sha2-256")  # the signature algorithms for keys of type ssh-rsa
@@ -261,8 +259,6 @@ class PinnedKeys:
         self._check_certificate(key)
 
     def _check_certificate(self, key: Any) -> None:
-        from .certificates import verify_host_certificate
-
         certificate = f"{key.public_blob.key_type} {base64.b64encode(key.public_blob.key_blob).decode()}"
         host = self.name[1:].rpartition("]")[0] if self.name.startswith("[") else self.name
         try:
@@ -299,8 +295,6 @@ def load_pinned_keys(connection: Any, files: Iterable[Path]) -> PinnedKeys:
 
 def enforce_pinned_keys(connection: Any, configured: Path | None) -> None:
     """Make the connection accept only the keys in its known_hosts files, and raise UntrustedKeyError for any other."""
-    from paramiko import MissingHostKeyPolicy
-
     pinned = load_pinned_keys(connection, known_hosts_files(configured, connection))
 
     class PinnedKeyPolicy(MissingHostKeyPolicy):

@@ -8,6 +8,8 @@ from base64 import b64decode
 from pathlib import Path
 from typing import Any
 
+from paramiko import Transport
+
 from ...common.atomic_write import reject_special_file, rewrite_atomically
 from ...common.errors import HostError, InputError
 from ...common.file_lock import lock_file
@@ -30,8 +32,6 @@ def fetch_host_key(cluster: Cluster, host: Host, hop: int = 0) -> tuple[str, Any
     Raises:
         HostError: The server or a jump host is unreachable or untrusted, or the known_hosts file is unusable.
     """
-    from paramiko import Transport
-
     hops = list(iter_hops(new_connection(cluster, host)))
     current = connection = hops[hop]
     files = known_hosts_files(cluster.ssh.known_hosts, connection)

@@ -12,6 +12,9 @@ import hmac
 import json
 from dataclasses import replace
 
+import bcrypt
+from pyrage import IdentityError, x25519
+
 from ...common.errors import NexusError
 from ...config.model.cluster import Cluster, Host
 from ...config.model.routes import ServiceRoute
@@ -45,8 +48,6 @@ def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
 
 def snapshot_public_key(secrets: Secrets) -> str:
     """Return the key (`age1…`) that encrypts snapshots, or "" if it is not set. Raises NexusError if it is corrupt."""
-    from pyrage import IdentityError, x25519
-
     try:
         return str(x25519.Identity.from_str(secrets.snapshots).to_public()) if secrets.snapshots else ""
     except IdentityError:
@@ -66,8 +67,6 @@ def with_password_hashes(service: Service, stored: ServiceSecrets) -> Service:
 
 
 def _hash_password(stored: ServiceSecrets, user: str, password: str) -> str:
-    import bcrypt  # imported lazily: only services with basic_auth need it
-
     text = json.dumps(["basic_auth", user, password])
     salt_bytes = hmac.new(bytes.fromhex(stored.key), text.encode(), hashlib.sha256).digest()[:16]
     salt = base64.b64encode(salt_bytes).rstrip(b"=").translate(bytes.maketrans(_BASE64_ALPHABET, _BCRYPT_ALPHABET))

@@ -13,6 +13,9 @@ from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
 
+from pyrage import DecryptError
+from pyrage import passphrase as age
+
 from ...common.atomic_write import write_atomically
 from ...common.errors import InputError, NexusError, RefusedError
 from ...common.paths import display_path, explain_read_error
@@ -55,8 +58,6 @@ def export_state(directory: Path, passphrase: str) -> bytes:
 
 def encrypt_export(cluster: str, files: Mapping[str, bytes], passphrase: str) -> bytes:
     """Encrypt a cluster's state files, given by name, with a passphrase."""
-    from pyrage import passphrase as age
-
     content = {"cluster": cluster, "files": {name: text.decode() for name, text in files.items()}}
     encrypted: bytes = age.encrypt(json.dumps(content).encode(), passphrase)
     return encrypted
@@ -124,9 +125,6 @@ def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
 
 def _decrypt(encrypted: bytes, passphrase: str) -> bytes:
     """Decrypt with retries. pyrage benchmarks the machine and refuses slow work, which a brief load spike can trigger."""
-    from pyrage import DecryptError
-    from pyrage import passphrase as age
-
     for _ in range(_DECRYPT_ATTEMPTS - 1):
         try:
             return bytes(age.decrypt(encrypted, passphrase))

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from itertools import count
 
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
@@ -18,8 +20,6 @@ from ...config.model.network import MeshNode, host_capacity
 
 def with_new_keys(node: MeshNode) -> MeshNode:
     """Return the node with a new key pair, in the format of `wg genkey` and `wg pubkey`."""
-    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-
     key = X25519PrivateKey.generate()
     public, private = key.public_key().public_bytes_raw(), key.private_bytes_raw()
     return replace(node, public_key=base64.b64encode(public).decode(), private_key=base64.b64encode(private).decode())

@@ -18,7 +18,9 @@ from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from ...config.model.service import Services
 from ...config.services.keys.certificates import find_certificate_errors, find_wildcard_errors
 from ...config.services.keys.secrets import all_secret_names, check_service_secrets
+from ...config.services.keys.volumes import BACKUP_HINT, find_unknown_repositories
 from ..state import StateDirectory
+from .backups import check_backup_secrets
 from .store import Vault
 
 
@@ -42,13 +44,10 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
     if cluster.dns:
         read_dns_secret(cluster, Vault(cluster.state).load())
     if services.source and any(service.volume_backups for service in services):
-        from ...config.services.keys.volumes import BACKUP_HINT, find_unknown_repositories
-
-        if errors := [error.render(services.source.name) for error in find_unknown_repositories(services, cluster)]:
+        errors = [error.render(services.source.name) for error in find_unknown_repositories(services, cluster)]
+        if errors:
             raise InputError(errors, BACKUP_HINT)
     if cluster.backups:
-        from .backups import check_backup_secrets
-
         check_backup_secrets(cluster, Vault(cluster.state).load())
     registries = used_registries(services) & cluster.registries.keys()
     if registries or any(all_secret_names(service) for service in services):

@@ -16,6 +16,8 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import TypeVar
 
+from pyrage import x25519
+
 from ...common.atomic_write import write_atomically
 from ...common.errors import NexusError, RefusedError
 from ...common.paths import display_path
@@ -28,6 +30,7 @@ from . import serialization
 from .credentials import token_names
 from .merge import secrets_version_id
 from .mesh import add_missing_nodes, without_keys
+from .pki import create_authority, issue_certificate
 
 T = TypeVar("T")
 _RESTORE_HINT = "restore it from a backup, or run inv secrets.import FILE --replace"
@@ -133,8 +136,6 @@ def parse_vault_file(content: bytes, path: Path) -> Secrets:
 
 
 def _generate_secrets(cluster: str) -> Secrets:
-    from .pki import create_authority
-
     authority = create_authority(cluster)
     return Secrets(generate_gossip_key(), authority, (authority.cert,))
 
@@ -152,8 +153,6 @@ def add_missing_secrets(secrets: Secrets, cluster: Cluster) -> Secrets:
     certs = {n: c for n, c in secrets.certs.items() if n in names and c.names == names[n]}
     spare = {**secrets.spare, **{(c.names or (n,))[0]: c for n, c in secrets.certs.items() if n not in certs}}
     for name in names.keys() - certs.keys():
-        from .pki import issue_certificate
-
         candidate = spare.pop(names[name][0], None)
         certs[name] = (
             candidate
@@ -174,8 +173,6 @@ def add_missing_secrets(secrets: Secrets, cluster: Cluster) -> Secrets:
 
 
 def _generate_age_identity() -> str:
-    from pyrage import x25519
-
     return str(x25519.Identity.generate())
 
 

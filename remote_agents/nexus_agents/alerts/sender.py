@@ -85,18 +85,15 @@ def _run_job(handler: Callable[[Any], str], name: str, job: Any) -> None:
 
 
 def _job_handlers() -> Mapping[str, Callable[[Any], str]]:
-    from . import (
-        channels,
-        x509,  # imported late because only the subprocess needs them
-    )
+    from . import channels, x509  # noqa: PLC0415  saves memory: only the subprocess needs them
 
     return {"send": channels.send, "call": channels.ping_heartbeat, "certificate": x509.probe_validity}
 
 
 def _describe_error(error: Exception) -> str:
     """Describe an error in one line, without the URL that some exceptions quote."""
-    import http.client
-    import smtplib
+    import http.client  # noqa: PLC0415  saves memory: only the subprocess needs it
+    import smtplib  # noqa: PLC0415  saves memory: only the subprocess needs it
 
     if isinstance(error, smtplib.SMTPRecipientsRefused):
         return "; ".join(

@@ -57,7 +57,7 @@ class MetricsCollector:
     def _render_backups(self) -> str:
         if not self._settings.get("backups"):
             return ""
-        from .backups import read_backup_samples  # other hosts do not need the backup protocol in memory
+        from .backups import read_backup_samples  # noqa: PLC0415  other hosts do not need the backup protocol in memory
 
         return render(read_backup_samples(self._consul.clone()))
 

@@ -40,7 +40,7 @@ class ClockState(NamedTuple):
 def _load_adjtimex() -> tuple[Any, Any] | None:
     """Return the `adjtimex` function and the `struct timex` type, or None if they are unavailable."""
     try:
-        import ctypes
+        import ctypes  # noqa: PLC0415  Python may be built without it
 
         class Timex(ctypes.Structure):
             """The leading fields of `struct timex`, plus padding for the rest that the kernel writes."""
@@ -64,7 +64,7 @@ def clock_state() -> ClockState | None:
     """Return the state of the kernel clock, or None if it cannot be read."""
     if (binding := _load_adjtimex()) is None:
         return None
-    import ctypes
+    import ctypes  # noqa: PLC0415  Python may be built without it
 
     adjtimex, timex = binding
     state = timex()  # modes=0 makes the call read-only

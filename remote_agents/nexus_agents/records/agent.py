@@ -52,10 +52,10 @@ class AgentSettings:
 def _client_factory(settings: DnsSettings) -> Callable[[str], DomainClient]:
     """Import only the configured provider: dnspython is installed only for RFC 2136."""
     if settings.provider is DnsProvider.RFC2136:
-        from .rfc2136 import Rfc2136Client
+        from .rfc2136 import Rfc2136Client  # noqa: PLC0415  optional dependency
 
         return partial(Rfc2136Client, settings)
-    from .cloudflare import CloudflareClient
+    from .cloudflare import CloudflareClient  # noqa: PLC0415  saves memory with the other provider
 
     return partial(CloudflareClient, settings, {})
 

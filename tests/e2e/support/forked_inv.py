@@ -23,8 +23,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, NoReturn
 
+from invoke.main import program
+
 ROOT = Path(__file__).resolve().parents[3]
-LAZY_IMPORTS = ("fabric", "paramiko", "consul", "jinja2", "cryptography.x509")  # the toolkit imports them on first use
 MAX_REQUEST = 1 << 17  # bytes: the arguments and the environment
 _start_lock = threading.Lock()
 _server: list[socket.socket] = []
@@ -77,8 +78,6 @@ def _server_socket() -> socket.socket:
 def _serve(requests: socket.socket) -> None:
     for module in pkgutil.walk_packages([str(ROOT / "fabfile")], "fabfile."):
         importlib.import_module(module.name)
-    for name in ("invoke.main", *LAZY_IMPORTS):
-        importlib.import_module(name)
     gc.freeze()  # otherwise, garbage collection in a fork touches the shared objects and copies their pages
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap the request handlers automatically
     while True:
@@ -107,8 +106,6 @@ def _handle(arguments: list[str], env: dict[str, str], directory: str, fds: list
 
 
 def _run_inv(arguments: list[str], env: dict[str, str], directory: str, fds: list[int]) -> NoReturn:
-    from invoke.main import program
-
     os.environ.clear()
     os.environ.update(env)
     os.chdir(directory)

@@ -226,7 +226,7 @@ def test_a_command_on_a_worker_is_recorded_through_a_manager(m1: LocalManager, m
     worker = LocalManager(m1.cluster, 1)
     worker.host = m1.cluster.host("w1")
     monkeypatch.setattr(fleet, "active_fleets", [[worker]])
-    monkeypatch.setattr("fabfile.ssh.remote.Remote", lambda _cluster, _host: m1)
+    monkeypatch.setattr("fabfile.console.audit_recorder.Remote", lambda _cluster, _host: m1)
     assert run(m1, lambda: None, monkeypatch, "host.exec") == 0
     assert [record.command for record in stored_records(m1)] == ["host.exec"]
     assert m1.closed

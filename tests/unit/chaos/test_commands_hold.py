@@ -16,7 +16,6 @@ from fabfile.chaos.runner.preflight import read_cluster_state
 from fabfile.cli.namespace import namespace
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
-from fabfile.ssh import fleet
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.refusals import refused
 
@@ -53,7 +52,7 @@ def run_cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
         monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state"))
-        monkeypatch.setattr(fleet, "Fleet", connect)
+        monkeypatch.setattr("fabfile.chaos.commands.Fleet", connect)
         yield run
 
 

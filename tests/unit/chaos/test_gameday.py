@@ -15,7 +15,6 @@ from fabfile.chaos import gameday
 from fabfile.chaos import operations as chaos_operations
 from fabfile.chaos.faults.schedule import select_drills
 from fabfile.chaos.report.files import save_gameday
-from fabfile.chaos.runner import preflight
 from fabfile.chaos.verdict.record import DrillRecord
 from fabfile.common.errors import HostError, LockBusyError
 from fabfile.health.history import LeadershipTerm, Trace
@@ -46,7 +45,7 @@ def run_gameday(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> RunGameday:
         plan = SimpleNamespace(unmanaged_containers=(), stopped_services=())
         monkeypatch.setattr(chaos_operations, "prepare_drill", lambda *_: SimpleNamespace(plan=plan))
         monkeypatch.setattr(chaos_operations, "run_prepared_drill", lambda *_: (pending.pop(0)(), tmp_path))
-        monkeypatch.setattr(preflight, "wait_until_settled", lambda *_: unsteady)
+        monkeypatch.setattr("fabfile.chaos.gameday.wait_until_settled", lambda *_: unsteady)
         cluster = replace(make_cluster(m1="manager"), state=tmp_path)
         fleet: Any = SimpleNamespace(cluster=cluster, reconnect_count=0)
         return gameday.run_gameday(fleet, THREE_DRILLS, True)[0]

@@ -374,7 +374,7 @@ def test_unlock_reports_which_hosts_it_checked(
 
     def run_unlock(facts: dict[str, Facts], before: list[HostError], after: list[HostError]) -> list[str]:
         monkeypatch.setattr(Fleet, "probe", lambda _: (facts, before))
-        monkeypatch.setattr("fabfile.consul_client.lock.release_lock", lambda *_: after)
+        monkeypatch.setattr("fabfile.deploy.commands.release_lock", lambda *_: after)
         if before or after:
             assert run_failing(deploy_commands.unlock, yes=True) == 1
         else:
@@ -427,7 +427,7 @@ def test_trust_continues_after_a_host_fails(
         if host.name == "w1":
             raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
 
-    monkeypatch.setattr("fabfile.hosts.trust.trust_host", pin)
+    monkeypatch.setattr("fabfile.hosts.commands.membership.trust_host", pin)
     assert run_failing(membership.trust) == 1
     assert attempted == ["m1", "w1", "w2"]
     assert capsys.readouterr().err.splitlines() == [

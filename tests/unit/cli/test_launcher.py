@@ -132,7 +132,7 @@ def plant_modules(directory: Path) -> Path:
 
 HOSTS = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n"
 SERVICES = "services: {web: {command: run, port: 8080}}\n"
-# Imports every module, including those that commands import lazily.
+# Imports every module, including the commands, which are loaded on demand.
 IMPORT_ALL = """
 import importlib, pkgutil, sys, fabfile, random, invoke
 for module in pkgutil.walk_packages(fabfile.__path__, "fabfile."):

@@ -97,7 +97,8 @@ def session(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setattr(program, "install_output_sanitizer", lambda: None)  # it would outlive the test
     Path("hosts.yml").write_text("cluster: prod\nhosts: {m1: {ssh: 198.18.0.1, roles: [manager, worker]}}\n")
     session = Session(capsys, monkeypatch)
-    session.stub("consul_client.secrets_version.check_vault_present", None)
+    for package in ("health", "services", "doctor"):
+        session.stub(f"{package}.commands.check_vault_present", None)
     return session
 
 
@@ -112,22 +113,22 @@ def sample_diagnostics() -> dict[str, Diagnostics]:
 
 def record_status(session: Session) -> None:
     routes = [Route(service="api", domain="shop.example.org", path="/api"), Route(service="web", domain="shop.example.org")]
-    session.stub("health.queries.fetch_routes", routes)
+    session.stub("health.commands.fetch_routes", routes)
     for case, diagnostics in sample_diagnostics().items():
-        session.stub("health.queries.fetch_cluster_health", diagnostics.health)
+        session.stub("health.commands.fetch_cluster_health", diagnostics.health)
         session.run("status", case)
     session.run("status --verbose", case)
 
 
 def record_service_list(session: Session) -> None:
     for case, diagnostics in sample_diagnostics().items():
-        session.stub("health.queries.fetch_services_health", diagnostics.health.consul.services_health)
+        session.stub("services.commands.fetch_services_health", diagnostics.health.consul.services_health)
         session.run("service.list", case)
 
 
 def record_doctor(session: Session) -> None:
     for case, diagnostics in sample_diagnostics().items():
-        session.stub("doctor.collect.collect_diagnostics", diagnostics)
+        session.stub("doctor.commands.collect_diagnostics", diagnostics)
         session.run("doctor", case)
 
 
@@ -141,11 +142,11 @@ def record_volume_list(session: Session) -> None:
     )
     degraded = replace(healthy, directories=(), free={"w2": 50 * GB}, unreachable={"w1": "no route to host"})
     for case, survey in (("healthy", healthy), ("w1 is unreachable", degraded)):
-        session.stub("volumes.store.survey_volumes", (survey, []))
+        session.stub("volumes.commands.survey_volumes", (survey, []))
         session.run("volume.list", case)
     Path("hosts.yml").write_text(Path("hosts.yml").read_text() + "backups: {nearby: {host: m1}}\n")
-    session.stub("volumes.store.survey_volumes", (replace(healthy, directories=(data,)), []))
-    session.stub("health.queries.fetch_backup_health", backup_health(failing_values(NOW), NOW))
+    session.stub("volumes.commands.survey_volumes", (replace(healthy, directories=(data,)), []))
+    session.stub("volumes.commands.fetch_backup_health", backup_health(failing_values(NOW), NOW))
     session.run("volume.list", "backups fail")
 
 

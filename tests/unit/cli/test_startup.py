@@ -1,4 +1,4 @@
-"""What a command loads before it connects to a host. Import time is most of a deploy that changes nothing."""
+"""Commands are loaded on demand."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ import pytest
 from fabfile.cli.namespace import namespace
 from fabfile.common.resources import RESOURCES_DIR
 
-# Runs tasks.py up to the first login, and reports the state of the interpreter.
-UNTIL_FIRST_LOGIN = """
-import json, os, runpy, sys, threading
-def report(_thread):
-    print(json.dumps({"modules": list(sys.modules), "caches_bytecode": not sys.dont_write_bytecode}), flush=True)
-    os._exit(0)
-threading.Thread.start = report
-runpy.run_path(sys.argv.pop(1), run_name="__main__")
+# Runs tasks.py, and reports the state of the interpreter on stderr.
+REPORT_AT_EXIT = """
+import json, runpy, sys
+try:
+    runpy.run_path(sys.argv.pop(1), run_name="__main__")
+finally:
+    json.dump({"modules": list(sys.modules), "caches_bytecode": not sys.dont_write_bytecode}, sys.stderr)
 """
 
 
-@pytest.fixture(scope="module", params=["plan", pytest.param("deploy", marks=pytest.mark.slow)])
-def startup(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
-    directory = tmp_path_factory.mktemp("project")
-    (directory / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 198.18.0.9, roles: [manager, worker]}}\n")
-    argv = [sys.executable, "-I", "-c", UNTIL_FIRST_LOGIN, RESOURCES_DIR / "tasks.py", request.param]
-    return json.loads(subprocess.check_output(argv, cwd=directory, env={"HOME": str(directory)}))
+def state_after(*arguments: str) -> Any:
+    argv = [sys.executable, "-I", "-c", REPORT_AT_EXIT, str(RESOURCES_DIR / "tasks.py"), *arguments]
+    return json.loads(subprocess.run(argv, capture_output=True, check=True).stderr)
 
 
-def test_heavy_modules_are_not_imported_before_connecting(startup: Any) -> None:
-    assert "fabfile.ssh.fleet" in startup["modules"]
-    assert not {"consul", "requests", "rich", "jinja2", "tests", "fabfile.deploy.plan.planner"} & {*startup["modules"]}
+def test_the_overview_loads_no_command() -> None:
+    assert not {"consul", "paramiko", "jinja2", "tests", "fabfile.console.command"} & {*state_after("--help")["modules"]}
 
 
-def test_late_imports_are_cached_as_bytecode(startup: Any) -> None:
-    assert startup["caches_bytecode"]
+def test_only_the_named_command_is_loaded() -> None:
+    modules = state_after("--help", "status")["modules"]
+    assert [name for name in modules if name.endswith(".commands")] == ["fabfile.health.commands"]
+
+
+def test_the_bytecode_cache_stays_enabled() -> None:
+    assert state_after("--help")["caches_bytecode"]
 
 
 def test_each_command_is_found_by_its_own_name() -> None:

@@ -12,17 +12,12 @@ from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.image import ImagePlan
-from fabfile.consul_client import secrets_version, snapshots
 from fabfile.deploy import operations as deploy_operations
-from fabfile.deploy import release_commands
 from fabfile.deploy.operations import _await_services
 from fabfile.deploy.plan import observe, planner
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.rollout import execute
-from fabfile.deploy.uploads import resolve_images
 from fabfile.deploy.views import plan_lines
-from fabfile.health import queries
-from fabfile.ssh import fleet
+from fabfile.services import commands as services_commands
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from tests.support.cli_types import RunCli
@@ -64,8 +59,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         ),
         **dict.fromkeys(("ReleaseCommandRetry", "_await_services"), Mock()),
     }
-    deploy_modules = (deploy_operations, planner, resolve_images, observe, execute, release_commands)
-    for module in (*deploy_modules, secrets_version, queries, snapshots, fleet):
+    for module in (deploy_operations, observe, services_commands):
         for name in fakes.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, fakes[name])
     return fake
@@ -104,7 +98,7 @@ def test_service_deploy_reports_success_only_after_the_wait(
     fake_cluster: Mock, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     fake_cluster.versions.return_value = {"m1": "1.21.0"}
-    monkeypatch.setattr("fabfile.deploy.wait.wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
+    monkeypatch.setattr("fabfile.services.commands.wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
 
@@ -119,10 +113,12 @@ def test_failed_version_is_retried_only_on_request(
         fake_cluster.plan, rollouts={"web": Rollout(revision="r2", state=RolloutState.REVERTED, previous=make_spec())}
     )
     assert "  > web (the deploy retries the reverted version r2)" in plan_lines(plan, diffs=False)
-    monkeypatch.setattr(planner, "plan_deploy", lambda *_, **__: plan if has_changes else replace(plan, host_plans={}))
-    monkeypatch.setattr(release_commands, "ReleaseCommandRetry", lambda *_: Mock(names=[], retry=lambda: False))
+    monkeypatch.setattr(
+        "fabfile.deploy.operations.plan_deploy", lambda *_, **__: plan if has_changes else replace(plan, host_plans={})
+    )
+    monkeypatch.setattr("fabfile.deploy.operations.ReleaseCommandRetry", lambda *_: Mock(names=[], retry=lambda: False))
     monkeypatch.setattr(deploy_operations, "_await_services", _await_services)
-    monkeypatch.setattr("fabfile.deploy.previous_versions.retry_rollouts", fake_cluster.retry)
+    monkeypatch.setattr("fabfile.deploy.operations.retry_rollouts", fake_cluster.retry)
     options = deploy_operations.DeployOptions("deploy", yes=True, wait=False, retry=retry, on_applied=fake_cluster.applied)
     deploy_operations.run_deploy(plan.cluster, plan.services, plan.cluster.hosts, options)
     assert [call.args[1] for call in fake_cluster.retry.call_args_list] == [{"web": "r2"}] * len(retry)

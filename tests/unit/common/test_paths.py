@@ -10,7 +10,6 @@ from invoke.exceptions import Exit
 
 from fabfile.artifacts.binaries import cache_dir
 from fabfile.chaos import commands as chaos_commands
-from fabfile.chaos import gameday
 from fabfile.chaos.verdict.record import DrillRecord
 from fabfile.cluster.commands import secrets
 from fabfile.common import paths
@@ -85,7 +84,7 @@ def test_result_is_printed_even_if_writing_it_fails(
         (directory / "out").rmdir()
         return [DrillRecord("kill-service", "PASS", 0.0)], directory / "page.html"
 
-    monkeypatch.setattr(gameday, "run_gameday", run_gameday)
+    monkeypatch.setattr("fabfile.chaos.commands.run_gameday", run_gameday)
     with pytest.raises(Exit):
         chaos_commands.gameday(Context(), only="kill-service", yes=True, junit="out/x.xml")
     output = capsys.readouterr()

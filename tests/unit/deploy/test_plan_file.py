@@ -22,7 +22,7 @@ from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Service, Services
 from fabfile.deploy import commands as deploy_commands
 from fabfile.deploy import plan_file
-from fabfile.deploy.operations import DeployOptions, run_deploy
+from fabfile.deploy.operations import DeployOptions
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.planner import DeployPlan
 from fabfile.deploy.progress_views import JsonProgress
@@ -181,7 +181,7 @@ def test_deploy_json_prints_one_object_per_line(run_cli: RunCli, tmp_path: Path,
         progress.step("m1", "put /etc/b")
         progress.failed("m1", "disk full")
 
-    monkeypatch.setattr(f"{run_deploy.__module__}.run_deploy", fake_deploy)
+    monkeypatch.setattr("fabfile.deploy.commands.run_deploy", fake_deploy)
     assert deploy_commands.deploy.name == "deploy"
     code, out, _ = run_cli("deploy", "--json")
     events = [json.loads(line) for line in out.splitlines()]

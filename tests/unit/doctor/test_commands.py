@@ -19,7 +19,7 @@ from fabfile.cli.namespace import namespace
 from fabfile.common.errors import HostError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console import output
-from fabfile.doctor import bundle, collect, fixes
+from fabfile.doctor import bundle
 from fabfile.doctor.commands import doctor
 from fabfile.doctor.diagnose import ALL_CHECKS, diagnose
 from fabfile.doctor.model import AutoFix, Diagnosis, Diagnostics, Finding, Severity
@@ -52,7 +52,8 @@ def run_doctor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[...,
         if readings:
             remaining = list(readings)
             monkeypatch.setattr(
-                collect, "collect_diagnostics", lambda *_: remaining.pop(0) if len(remaining) > 1 else remaining[0]
+                "fabfile.doctor.commands.collect_diagnostics",
+                lambda *_: remaining.pop(0) if len(remaining) > 1 else remaining[0],
             )
         try:
             doctor(Context(), **options)
@@ -117,8 +118,8 @@ def test_fix_requires_confirmation_and_diagnoses_again(
         started.extend(finding.line for finding in findings)
         return []
 
-    monkeypatch.setattr(fixes, "hold_cluster_lock", lambda *_: nullcontext())
-    monkeypatch.setattr(fixes, "start_units", start)
+    monkeypatch.setattr("fabfile.doctor.commands.hold_cluster_lock", lambda *_: nullcontext())
+    monkeypatch.setattr("fabfile.doctor.commands.start_units", start)
     monkeypatch.setattr("sys.stdin", open("/dev/null"))  # noqa: SIM115  closed with the test
     assert run_doctor(STOPPED, make_diagnostics(), fix=True) == 1
     assert "add --yes" in capsys.readouterr().err

@@ -13,10 +13,9 @@ from fabfile.common.errors import HostError, RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy import operations as deploy_operations
-from fabfile.health import queries
 from fabfile.health.maintenance import DrainedHost
 from fabfile.health.services import ServicesHealth
-from fabfile.hosts import add, trust
+from fabfile.hosts import add
 from tests.support.cli_types import RunCli
 
 HOSTS = "cluster: c\nhosts:\n  m1: {ssh: a, roles: [manager]}  # first\n  w1: {ssh: b, roles: [worker]}\n"
@@ -52,11 +51,11 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     (tmp_path / "hosts.yml").write_text(HOSTS)
-    monkeypatch.setattr(trust, "trust_host", lambda *_, **__: None)
-    monkeypatch.setattr(deploy_operations, "run_deploy", run_deploy)
+    monkeypatch.setattr("fabfile.hosts.add.trust_host", lambda *_, **__: None)
+    monkeypatch.setattr("fabfile.hosts.add.run_deploy", run_deploy)
     monkeypatch.setattr(add, "_has_joined", lambda *_: fake.joined)
     monkeypatch.setattr(add, "_has_mesh_key", lambda *_: False)
-    monkeypatch.setattr(queries, "fetch_services_health", lambda _: ServicesHealth(drained=fake.drained))
+    monkeypatch.setattr("fabfile.hosts.add.fetch_services_health", lambda _: ServicesHealth(drained=fake.drained))
     return fake
 
 

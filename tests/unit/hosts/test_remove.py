@@ -14,13 +14,11 @@ from invoke.exceptions import Exit
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.quorum import Quorum
-from fabfile.deploy import operations as deploy_operations
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.hosts import remove
 from fabfile.hosts.checks import Removal
 from fabfile.hosts.clean import CleanResult
 from fabfile.hosts.commands import membership
-from fabfile.ssh import fleet
 from nexus_agents.protocol.hosts import DrainPurpose
 from tests.support.cli_types import RunCli
 
@@ -77,8 +75,8 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     def plan_removal(fleet: FakeFleet, host: Host, dead: bool, leave: bool) -> Removal:
         return Removal(fleet.cluster, host, dead, leave_volumes=leave, quorum=Quorum(frozenset({"m1"}), {}))
 
-    monkeypatch.setattr(fleet, "Fleet", FakeFleet)
-    monkeypatch.setattr(remove, "plan_removal", plan_removal)
+    monkeypatch.setattr("fabfile.hosts.commands.membership.Fleet", FakeFleet)
+    monkeypatch.setattr("fabfile.hosts.commands.membership.plan_removal", plan_removal)
     monkeypatch.setattr(remove.hosts_drain, "drain_host", fake.step("drain"))
     monkeypatch.setattr(
         remove,
@@ -91,11 +89,12 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.setattr(remove, "undo_faults", lambda *_: None)
     monkeypatch.setattr(remove, "leave_consul", fake.step("leave"))
     monkeypatch.setattr(remove, "clean_host", fake.step("clean", CleanResult(True, ())))
-    monkeypatch.setattr(deploy_operations, "run_deploy", fake.step("deploy"))
+    monkeypatch.setattr("fabfile.hosts.commands.membership.run_deploy", fake.step("deploy"))
     monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
-    monkeypatch.setattr(remove, "purge_host", fake.step("forget"))
+    monkeypatch.setattr("fabfile.hosts.commands.membership.purge_host", fake.step("forget"))
     monkeypatch.setattr(
-        remove, "fetch_membership", lambda *_: (None, None if "forget" in fake.completed else DrainPurpose.REMOVE)
+        "fabfile.hosts.commands.membership.fetch_membership",
+        lambda *_: (None, None if "forget" in fake.completed else DrainPurpose.REMOVE),
     )
     return fake
 
@@ -188,7 +187,7 @@ def test_remove_of_host_known_only_to_consul(
     expected_steps: list[str],
 ) -> None:
     """Nothing changes in a dry run, without confirmation, or while the host is alive and not being removed."""
-    monkeypatch.setattr(remove, "fetch_membership", lambda *_: traces)
+    monkeypatch.setattr("fabfile.hosts.commands.membership.fetch_membership", lambda *_: traces)
     assert (run_cli("host.remove", "w9", *args.split())[0], steps.completed) == (code, expected_steps)
 
 

@@ -18,9 +18,8 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Host
 from fabfile.config.model.service import Services
 from fabfile.consul_client.quorum import Quorum
-from fabfile.deploy import operations as deploy_operations
 from fabfile.health.services import ServiceHealth, ServicesHealth
-from fabfile.hosts import lost_volumes, remove
+from fabfile.hosts import remove
 from fabfile.hosts import replace as hosts_replace
 from fabfile.hosts.checks import Removal
 from fabfile.hosts.clean import CleanResult
@@ -87,7 +86,7 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
         steps.step("drain")()
         fake.drained = replacement_address
 
-    monkeypatch.setattr(remove, "plan_removal", plan_removal)
+    monkeypatch.setattr("fabfile.hosts.commands.membership.plan_removal", plan_removal)
     monkeypatch.setattr(remove.hosts_drain, "drain_host", drain_host)
     monkeypatch.setattr(
         remove, "clean_host", step_with_effect("clean", lambda *_: fake.deployed.clear(), CleanResult(True, ()))
@@ -98,7 +97,7 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
         hosts_replace.drain, "undrain_host", step_with_effect("undrain", lambda *_: setattr(fake, "drained", ""))
     )
     monkeypatch.setattr(
-        deploy_operations, "run_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9"))
+        "fabfile.hosts.commands.membership.run_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9"))
     )
     monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
     monkeypatch.setattr(hosts_replace, "Fleet", FakeFleet)
@@ -222,8 +221,8 @@ def test_no_service_starts_on_an_empty_disk_before_its_restore(
         hosts.volume_dir("w1", "reattached/base").mkdir(parents=True)
         for name in volumes:
             hosts.consul.put(keys.volume_key(name), {"host": "w1", "hold": None})
-        monkeypatch.setattr(lost_volumes, "backed_up_volumes", lambda *_: volumes)
-        monkeypatch.setattr(deploy_operations, "run_deploy", lambda *args: args[3].on_confirmed(hosts.fleet))
+        monkeypatch.setattr("fabfile.hosts.commands.membership.backed_up_volumes", lambda *_: volumes)
+        monkeypatch.setattr("fabfile.hosts.commands.membership.run_deploy", lambda *args: args[3].on_confirmed(hosts.fleet))
         code, _, err = run_cli("host.replace", "w1", "192.0.2.9", "--leave-volumes", "--yes")
         assert code == 0, err
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]

@@ -15,7 +15,6 @@ import pytest
 
 from fabfile.config.model.cluster import Cluster
 from fabfile.monitoring import alerts
-from fabfile.ssh import fleet
 from nexus_agents.alerts.dispatcher import Dispatcher
 from nexus_agents.common.consul import Consul, ConsulError
 from nexus_agents.protocol import keys
@@ -65,7 +64,7 @@ def consul_port(consul: RealConsul, tmp_path: Path, receiver: ReceivedRequests, 
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state"))
-    monkeypatch.setattr(fleet, "Fleet", connect)
+    monkeypatch.setattr("fabfile.monitoring.commands.Fleet", connect)
     return consul.port
 
 

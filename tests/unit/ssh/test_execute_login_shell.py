@@ -15,6 +15,7 @@ import pytest
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import SshDefaults
 from fabfile.ssh import connect, execute, remote
+from fabfile.ssh.auth import KeyAuthStrategy
 from fabfile.ssh.connect import iter_hops, new_connection
 from fabfile.ssh.execute import CommandLimits
 from fabfile.ssh.fleet import probe_host
@@ -237,9 +238,9 @@ def test_login_timeout_names_the_step(
     cause: str,
 ) -> None:
     """The hint gives likely causes and the setting that raises the timeout."""
-    authenticate = connect._LazyAuthStrategy.authenticate
+    authenticate = KeyAuthStrategy.authenticate
 
-    def shorten_timeout_afterwards(login: connect._LazyAuthStrategy, transport: paramiko.Transport) -> None:
+    def shorten_timeout_afterwards(login: KeyAuthStrategy, transport: paramiko.Transport) -> None:
         authenticate(login, transport)
         transport.auth_timeout = 2.0  # also the timeout of the first session
 
@@ -247,7 +248,7 @@ def test_login_timeout_names_the_step(
     monkeypatch.setattr(
         connect, "_timeout_options", lambda _: {"banner_timeout": 30, "auth_timeout": 2.0 if auth_delay else 60}
     )
-    monkeypatch.setattr(connect._LazyAuthStrategy, "authenticate", shorten_timeout_afterwards)
+    monkeypatch.setattr(KeyAuthStrategy, "authenticate", shorten_timeout_afterwards)
     server.auth_delay, server.open_delay = auth_delay, open_delay
     with pytest.raises(HostError) as caught:
         remote.run(["true"])

@@ -122,7 +122,7 @@ def test_error_in_default_user_config_is_reported(tmp_path: Path, monkeypatch: p
 
 def test_fabric_config_error_is_not_attributed_to_ssh_config(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fabric also reads configuration files of its own."""
-    monkeypatch.setattr("fabric.Config", lambda **_: int("a broken ~/.fabric.yaml"))
+    monkeypatch.setattr("fabfile.ssh.connect.Config", lambda **_: int("a broken ~/.fabric.yaml"))
     fabric_config.cache_clear()
     with pytest.raises(InputError, match=r"Fabric's configuration cannot be read: .*fabric\.yaml"):
         fabric_config()

@@ -13,8 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.health import wait
-from fabfile.ssh import fleet
 from fabfile.volumes import backup_file
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
@@ -47,8 +45,10 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeHos
         (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n")
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
-        monkeypatch.setattr(fleet, "Fleet", lambda _: connect(hosts.fleet.cluster, hosts.consul))  # ignores hosts.yml
-        monkeypatch.setattr(wait, "wait_until_converged", lambda *_, **__: True)
+        monkeypatch.setattr(
+            "fabfile.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, hosts.consul)
+        )  # ignores hosts.yml
+        monkeypatch.setattr("fabfile.volumes.commands.wait_until_converged", lambda *_, **__: True)
         yield hosts
 
 
@@ -99,7 +99,7 @@ def test_move_that_clears_hold_waits_for_service(
     """A move to the volume's current host succeeds only once the service is running again."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": DB}})
     hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": {"reason": "volume.move data w2", "since": 1}})
-    monkeypatch.setattr(wait, "wait_until_converged", lambda *_, **__: False)
+    monkeypatch.setattr("fabfile.volumes.commands.wait_until_converged", lambda *_, **__: False)
     code, _, err = run_cli("volume.move", "data", "w1", "--yes")
     assert (code, "cleaned up" in err, "db did not become ready" in err) == (1, True, True)
 

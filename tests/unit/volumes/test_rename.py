@@ -15,7 +15,6 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.config.model.versions import build_rollback_spec
-from fabfile.ssh import fleet
 from fabfile.volumes import rename, repositories, store
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from fabfile.volumes.rename_plan import plan_backup_copies, plan_rename, renamed_records
@@ -144,7 +143,7 @@ def api(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         api: Any = Api(server)
         for key, value in encoded(deployed("data")).items():
             api.request("PUT", f"/v1/kv/{key}", value, {})
-        monkeypatch.setattr(fleet, "Fleet", lambda _: connect(hosts.fleet.cluster, api))
+        monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(hosts.fleet.cluster, api))
         monkeypatch.setattr(store, "member_liveness", lambda _: hosts.consul.members)
         yield api
 
@@ -189,7 +188,7 @@ def test_backups_follow_a_rename_and_its_reversal(
         return [backup["at"] for backup in json.loads(run_cli("volume.backups", name, "--json")[1])["backups"]]
 
     cluster = replace(hosts.fleet.cluster, backups={"nearby": BackupDestination(host="m1")})
-    monkeypatch.setattr(fleet, "Fleet", lambda _: connect(cluster, api))
+    monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(cluster, api))
     monkeypatch.setattr(rename, "load_keyring", repositories.load_keyring)
     back_up("first")
     back_up("second")

@@ -15,9 +15,7 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import BackupDestination
-from fabfile.health import wait
-from fabfile.ssh import fleet
-from fabfile.volumes import operations, repositories, restore, transfer
+from fabfile.volumes import commands, operations, repositories, restore, transfer
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
 from tests.support.cli_types import RunCli
@@ -39,8 +37,8 @@ def back_up(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     targets = {name: Destination(address="127.0.0.1", append_port=port, admin_port=port) for name, port in ports.items()}
     keyring = Keyring(master_key="key", destinations=targets)
     cluster = replace(hosts.fleet.cluster, backups=dict.fromkeys(ports, BackupDestination(host="m1")))
-    monkeypatch.setattr(fleet, "Fleet", lambda _: connect(cluster, hosts.consul))
-    for module in (repositories, restore):
+    monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(cluster, hosts.consul))
+    for module in (commands, repositories, restore):
         monkeypatch.setattr(module, "load_keyring", lambda _: keyring)
     shutil.copy(restic_binary(), tmp_path / "lib/nexus/restic")
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": test_commands.DB}})
@@ -115,7 +113,7 @@ def test_rerun_uses_the_same_backup_and_keeps_writes_after_the_commit(
     assert (hosts.names("w1"), hosts.placement("data")) == (["data"], {"host": "w1", "hold": None})
     back_up("newer")
     with monkeypatch.context() as patch:
-        patch.setattr(wait, "wait_until_converged", lambda *_: False)
+        patch.setattr("fabfile.volumes.commands.wait_until_converged", lambda *_: False)
         assert (run_cli(*arguments)[0], note.read_text()) == (1, "good")
     note.write_text("written after the commit")
     assert (run_cli(*arguments)[0], note.read_text()) == (0, "written after the commit")

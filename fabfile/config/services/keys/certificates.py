@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
 from ....common.errors import KeyPath
 from ....common.formatting import quote_value
 from ...model.cluster import Cluster
@@ -44,8 +47,6 @@ def parse_leaf_certificate(chain: str) -> LeafCertificate:
     Raises:
         ValueError: The text has no usable server certificate. The message is meant to follow the file name.
     """
-    from cryptography import x509  # imported lazily: it takes 50 ms, and most projects have no custom certificate
-
     if "PRIVATE KEY-----" in chain:
         raise ValueError("contains a private key; store the key in the vault: inv secrets.set NAME --file key.pem")
     try:
@@ -64,8 +65,6 @@ def parse_leaf_certificate(chain: str) -> LeafCertificate:
 
 def _private_key_error(leaf: LeafCertificate, key: str) -> str:
     """Return why `key` cannot be used with the certificate, or an empty string."""
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
     if "BEGIN OPENSSH" in key:
         return "is an SSH key; Caddy requires PKCS #8 or a traditional OpenSSL format"
     try:

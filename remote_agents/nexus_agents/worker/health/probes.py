@@ -201,7 +201,7 @@ def _until(sock: socket.socket, deadline: float) -> socket.socket:
 @functools.cache
 def _tls_context() -> ssl.SSLContext:
     """Return a context that accepts any certificate, because an instance's is usually self-signed."""
-    import ssl
+    import ssl  # noqa: PLC0415  takes 1.5 MB, and only HTTPS checks need it
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

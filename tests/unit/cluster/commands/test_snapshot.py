@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.health import queries, wait
 from fabfile.health.services import ServicesHealth
 from fabfile.ssh import fleet
 from fabfile.workspace.vault.store import Vault
@@ -43,9 +42,11 @@ def hosts(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         monkeypatch.chdir(tmp_path)
         monkeypatch.delenv("NEXUS_HOSTS", raising=False)
         monkeypatch.setenv("NEXUS_STATE", str(tmp_path / "state-root"))
-        monkeypatch.setattr(fleet, "Fleet", connect)  # ignores the hosts in hosts.yml
-        monkeypatch.setattr(queries, "fetch_services_health", lambda _: ServicesHealth(primary="m1", epoch=109))
-        monkeypatch.setattr(wait, "wait_until_converged", lambda *_: True)
+        monkeypatch.setattr("fabfile.cluster.commands.snapshot.Fleet", connect)  # ignores the hosts in hosts.yml
+        monkeypatch.setattr(
+            "fabfile.cluster.commands.snapshot.fetch_services_health", lambda _: ServicesHealth(primary="m1", epoch=109)
+        )
+        monkeypatch.setattr("fabfile.cluster.commands.snapshot.wait_until_converged", lambda *_: True)
         Vault(tmp_path / "state-root/c").ensure(started.fleet.cluster)
         yield started
 

@@ -14,7 +14,7 @@ from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import ServiceVersions, build_rollback_spec
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.uploads import images, registry_images
+from fabfile.deploy.uploads import registry_images
 from fabfile.deploy.uploads.registry_images import Lookup
 from fabfile.deploy.uploads.resolve_images import resolve_service_images
 from fabfile.deploy.uploads.variants import name_version, published_variants
@@ -73,7 +73,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     project = Project(tmp_path)
-    monkeypatch.setattr(images, "find_missing_images", project.missing)
+    monkeypatch.setattr("fabfile.deploy.uploads.resolve_images.find_missing_images", project.missing)
     return project
 
 

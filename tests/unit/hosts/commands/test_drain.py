@@ -7,11 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.health import queries
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.services import ServicesHealth
 from fabfile.hosts import drain
-from fabfile.ssh import fleet
 from tests.support.cli_types import RunCli
 from tests.unit.hosts.test_remove import HOSTS, FakeFleet
 
@@ -24,10 +22,12 @@ def test_drain_json_is_complete_with_and_without_wait(
 ) -> None:
     (tmp_path / "hosts.yml").write_text(HOSTS)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(fleet, "Fleet", FakeFleet)
-    monkeypatch.setattr(queries, "fetch_services_health", lambda _: ServicesHealth(drained=(MOVING,)))
+    monkeypatch.setattr("fabfile.hosts.commands.maintenance.Fleet", FakeFleet)
+    monkeypatch.setattr(
+        "fabfile.hosts.commands.maintenance.fetch_services_health", lambda _: ServicesHealth(drained=(MOVING,))
+    )
     monkeypatch.setattr(drain, "drain_host", lambda *_: None)
-    monkeypatch.setattr(drain, "evacuate", lambda *_: (DrainedHost("w1", acknowledged=True), ""))
+    monkeypatch.setattr("fabfile.hosts.commands.maintenance.evacuate", lambda *_: (DrainedHost("w1", acknowledged=True), ""))
     code, out, _ = run_cli("host.drain", "w1", "--yes", "--json", *args)
     assert code == 0
     result = json.loads(out)

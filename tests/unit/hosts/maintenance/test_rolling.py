@@ -24,7 +24,6 @@ from fabfile.health.services import ServicesHealth
 from fabfile.hosts.commands import maintenance
 from fabfile.hosts.maintenance import reboot, rolling, update
 from fabfile.hosts.maintenance.model import HostBaseline, PackageStatus, PackageUpdate, RollingState, parse_rolling_state
-from fabfile.ssh import fleet
 from nexus_agents.protocol.hosts import DrainPurpose
 
 HOSTS = """cluster: c
@@ -157,7 +156,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     def wait_step(name: str) -> Callable[..., None]:
         return lambda *args: fake.step(name, next(a.host.name for a in args if isinstance(a, FakeRemote)))
 
-    monkeypatch.setattr(fleet, "Fleet", FakeFleet)
+    monkeypatch.setattr("fabfile.hosts.commands.maintenance.Fleet", FakeFleet)
     monkeypatch.setattr(rolling, "fetch_cluster_health", fetch_health)
     monkeypatch.setattr(rolling, "fetch_services_health", lambda _: fake.health().consul.services_health)
     monkeypatch.setattr(rolling, "capture_baseline", capture_baseline)
