@@ -10,6 +10,7 @@ import pytest
 from fabfile.consul_client import secrets_version
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.facts import managers
+from fabfile.facts.cluster_format import CLUSTER_FORMAT
 from fabfile.facts.manifest import Directory, Manifest
 from fabfile.ssh import fleet
 from fabfile.workspace.vault.store import Vault
@@ -46,7 +47,7 @@ class Site:
         self.state.mkdir(parents=True, mode=0o700)
         (self.state / "cluster.json").write_text('{"id": "ab"}')
         for name, root in self.roots.items():
-            identity = json.dumps({"cluster": "shop", "id": "ab", "host": name}).encode()
+            identity = json.dumps({"cluster": "shop", "id": "ab", "host": name, "format": CLUSTER_FORMAT}).encode()
             manifest = Manifest(
                 directories=(Directory("/etc/nexus", "0755", USER, GROUP),),
                 files=(file("/etc/nexus/host.json", identity), file("/etc/managed", b"x")),

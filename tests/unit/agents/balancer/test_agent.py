@@ -152,13 +152,13 @@ def test_ports_are_mapped_for_each_endpoint(harness: BalancerHarness) -> None:
         harness.balancer.restore()
 
 
-def test_input_of_the_previous_release_is_served_until_there_is_a_table(harness: BalancerHarness) -> None:
-    saved = {"routes": [route_data(port=9000)], "upstreams": {"web": [["10.1.1.1", 8080]]}}
+def test_saved_input_is_served_until_there_is_a_table(harness: BalancerHarness) -> None:
+    saved = {"routes": [route_data()], "upstreams": {"web": [["10.1.1.1", 8080]]}}
     (harness.directory / "last.json").write_text(json.dumps(saved))
     harness.consul.overrides[keys.NETWORK_TABLE] = None
     harness.balancer.restore()
     harness.tick()
-    assert (harness.resolve(), harness.consul.confirmed) == ("10.1.1.1:9000", [])
+    assert (harness.resolve(), harness.consul.confirmed) == ("10.1.1.1:8080", [])
 
 
 def test_host_that_shuts_down_is_removed(harness: BalancerHarness) -> None:
