@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from fabfile.consul_client import secrets_version
 from fabfile.deploy.plan.diff import diff_host
@@ -47,7 +48,10 @@ class Site:
         self.state.mkdir(parents=True, mode=0o700)
         (self.state / "cluster.json").write_text('{"id": "ab"}')
         for name, root in self.roots.items():
-            identity = json.dumps({"cluster": "shop", "id": "ab", "host": name, "format": CLUSTER_FORMAT}).encode()
+            roles = yaml.safe_load(HOSTS)["hosts"][name]["roles"]
+            identity = json.dumps(
+                {"cluster": "shop", "id": "ab", "host": name, "roles": roles, "format": CLUSTER_FORMAT}
+            ).encode()
             manifest = Manifest(
                 directories=(Directory("/etc/nexus", "0755", USER, GROUP),),
                 files=(file("/etc/nexus/host.json", identity), file("/etc/managed", b"x")),
