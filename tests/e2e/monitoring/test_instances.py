@@ -34,7 +34,7 @@ def test_doctor_finds_a_frozen_dns_server_and_missing_rules(services_lab: Lab) -
         lab.run("w1", "systemctl kill --signal STOP nexus-dns")
         lab.run("w2", "systemctl stop nexus-router; nft flush table inet nexus-router")
         report = run_doctor(lab)
-        assert finding(report, "names", "w1"), report["findings"]
+        assert finding(report, "service DNS", "w1"), report["findings"]
         assert finding(report, "router rules", "w2"), report["findings"]
     finally:
         lab.run("w1", "systemctl kill --signal CONT nexus-dns")
