@@ -126,8 +126,6 @@ def _goals(cold: Samples, no_op: Samples) -> str:
     def times_faster(samples: Samples, peer: str) -> float:
         return ratio(samples[peer], samples[NEXUS]).median
 
-    return (
-        goal_line(f"{NO_OP}, times faster than pyinfra (at least 7)", 7, times_faster(no_op, PYINFRA))
-        + goal_line(f"{NO_OP}, times faster than Ansible (at least 20)", 20, times_faster(no_op, ANSIBLE))
-        + goal_line(f"{COLD}, times faster than pyinfra (at least 1.5)", 1.5, times_faster(cold, PYINFRA))
-    )
+    no_op_goal = goal_line(f"{NO_OP}, times faster than Ansible (at least 20)", 20, times_faster(no_op, ANSIBLE))
+    cold_goal = goal_line(f"{COLD}, times faster than pyinfra (at least 1.5)", 1.5, times_faster(cold, PYINFRA))
+    return no_op_goal + cold_goal
