@@ -105,7 +105,7 @@ def test_every_package_and_shipped_file_is_in_the_wheel(wheel: Path) -> None:
 def test_version_help_and_list_work_in_an_empty_directory(environment: Path, tmp_path: Path) -> None:
     assert nexus(environment, tmp_path, "--version").stdout == f"Nexus Ops {VERSION}\n"
     assert "Show what deploy would change" in nexus(environment, tmp_path, "plan", "--help").stdout
-    assert re.search(r"^  chaos\.kill-service ", nexus(environment, tmp_path).stdout, re.MULTILINE)
+    assert re.search(r"^  chaos\.kill-service ", nexus(environment, tmp_path, "--list").stdout, re.MULTILINE)
 
 
 @pytest.mark.slow
@@ -166,4 +166,4 @@ def test_a_host_is_rendered_from_the_installed_copy(environment: Path, tmp_path:
     argv = [str(environment / "bin/python"), "-I", "-c", RENDER, str(tmp_path)]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
     assert result.returncode == 0, result.stderr
-    assert re.fullmatch(rf"\d+ files, 12 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout
+    assert re.fullmatch(rf"\d+ files, 11 units, agents {re.escape(VERSION)}\+[0-9a-f]{{12}}\n", result.stdout), result.stdout
