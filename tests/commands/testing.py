@@ -47,6 +47,7 @@ _TEST_PROGRAMS = {
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }
+_DURATIONS = ("--durations=0", "--durations-min=3")  # list every test and fixture that takes 3 s or more
 _RESULTS_DIRECTORY = ".cache/full-tier"  # in the checkout; one file per finished part
 _SIMULATION_SECONDS = 1200
 _NO_TESTS_SELECTED = 5  # pytest's exit code
@@ -124,7 +125,7 @@ def full_steps(names: Sequence[str], only: str) -> list[Step]:
         EXTENDED: (*_UNIT_PATHS, *_PARALLEL, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
     }
     return [
-        _pytest(name, only, *without_lab.get(name, (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", "--durations=10")))
+        _pytest(name, only, *without_lab.get(name, (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", *_DURATIONS)))
         for name in dict.fromkeys(names)
     ]
 
