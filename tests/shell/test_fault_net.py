@@ -158,7 +158,7 @@ HEALTHY = {"tcp": True, "ssh": True, "other": True, "echo": True, "arrived": 1}
         (("partition", "out"), {"tcp": False, "echo": False, "arrived": 0}),
         (("partition", "udp"), {"tcp": True, "echo": False, "arrived": 0}),
         (("packet-loss", "100"), {"tcp": False, "echo": False, "arrived": 0}),
-        (("lose-volume-host", "cut"), {"tcp": False, "echo": False, "arrived": 0}),
+        (("lose-volume-host", "partition"), {"tcp": False, "echo": False, "arrived": 0}),
     ],
 )
 def test_fault_blocks_only_named_peer_and_spares_ssh(net: Net, args: tuple[str, str], changes: dict[str, object]) -> None:
@@ -241,7 +241,7 @@ except TimeoutError:
 """
 
 
-@pytest.mark.parametrize(("mode", "expected"), [("silent", "timeout"), ("nxdomain", "3")])
+@pytest.mark.parametrize(("mode", "expected"), [("drop", "timeout"), ("nxdomain", "3")])
 def test_break_dns_causes_timeout_or_nxdomain_until_reverted(net: Net, mode: str, expected: str) -> None:
     """NXDOMAIN is response code 3. Other traffic is unaffected."""
     outside = int(subprocess.run(["pgrep", "-f", str(net.counts)], capture_output=True, text=True).stdout.split()[0])
@@ -255,7 +255,7 @@ def test_break_dns_causes_timeout_or_nxdomain_until_reverted(net: Net, mode: str
 
         assert query() == "0"
         net.inject("break-dns", mode)
-        assert query(0.5 if mode == "silent" else 25) == expected
+        assert query(0.5 if mode == "drop" else 25) == expected
         net.assert_probes(HEALTHY)
         assert net.run("revert", net.host.id).lines == ("reverted",)
         assert query() == "0"
@@ -275,7 +275,7 @@ def test_break_dns_causes_timeout_or_nxdomain_until_reverted(net: Net, mode: str
 def test_lose_dependency_drops_responses_by_port_or_address(net: Net, target: str, changes: dict[str, object]) -> None:
     """Requests still arrive, and SSH is unaffected."""
     before = net.ruleset()
-    net.inject("lose-dependency", target, "cut")
+    net.inject("lose-dependency", target, "drop")
     assert net.run("observe", net.host.id).lines == ("present",)
     net.assert_probes({**HEALTHY, **changes})
     for _ in range(2):
@@ -300,7 +300,7 @@ def test_slow_dependency_is_rate_limited_but_reachable(net: Net) -> None:
     ],
 )
 def test_lose_dependency_refuses_protected_or_invalid_target(net: Net, target: str, reason: str) -> None:
-    [line] = net.run("arm", net.host.id, "lose-dependency", 60, target, "cut").lines
+    [line] = net.run("arm", net.host.id, "lose-dependency", 60, target, "drop").lines
     assert line.startswith("refused ")
     assert reason in line
     assert not net.host.fault_dir.exists()

@@ -42,7 +42,7 @@ TARGET_FORMS: Mapping[str, str] = {
     "service": "service:NAME[@HOST]",
 }
 # A host requirement. The fault script checks it before it changes anything.
-Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "way-back"]
+Capability: TypeAlias = Literal["nft", "netem", "docker", "fallocate", "python3", "clock", "reboot"]
 # How a drill detects that the fault took effect:
 #   instance_not_passing: the target instance is not reported as passing.
 #   member_failed: Consul reports every target host as failed.

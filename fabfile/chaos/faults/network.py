@@ -17,7 +17,7 @@ NETWORK_FAULTS = (
         default_target="minority",
         arguments=(
             FaultArgument(
-                "way",
+                "mode",
                 "both",
                 "traffic to drop: both directions, inbound, outbound, or only UDP (gossip)",
                 ("both", "in", "out", "udp"),
@@ -57,10 +57,10 @@ NETWORK_FAULTS = (
                 "steady_after",
             ),
             # Gossip falls back to TCP when UDP probes fail, so no member is marked as failed.
-            SpecialCase("udp", ("way", "udp"), "with --way udp", steady_after_undo(30), "none", "steady_after"),
+            SpecialCase("udp", ("mode", "udp"), "with --mode udp", steady_after_undo(30), "none", "steady_after"),
         ),
         gameday_position=170,
-        gameday_runs=(GamedayRun("one"), GamedayRun("one", {"way": "udp"}), GamedayRun("minority")),
+        gameday_runs=(GamedayRun("one"), GamedayRun("one", {"mode": "udp"}), GamedayRun("minority")),
     ),
     Fault(
         name="packet-loss",
@@ -113,7 +113,7 @@ NETWORK_FAULTS = (
                 pattern=_ENDPOINT_PATTERN,
                 pattern_description="a port, a name or address, or both, such as db.example.com:5432",
             ),
-            FaultArgument("how", "cut", "drop all responses, or allow a few packets per second", ("cut", "slow")),
+            FaultArgument("mode", "drop", "drop all responses, or allow a few packets per second", ("drop", "slow")),
         ),
         capabilities=("nft",),
         losses=frozenset({"quorum"}),
@@ -131,7 +131,7 @@ NETWORK_FAULTS = (
         measures="Whether services still find each other, and how quickly the cluster is steady once DNS works again.",
         target_kinds=ANY_TARGET,
         default_target="one",
-        arguments=(FaultArgument("how", "silent", "drop queries, or respond with NXDOMAIN", ("silent", "nxdomain")),),
+        arguments=(FaultArgument("mode", "drop", "drop queries, or respond with NXDOMAIN", ("drop", "nxdomain")),),
         capabilities=("nft",),
         losses=frozenset({"quorum"}),
         ttl=120,
@@ -140,6 +140,6 @@ NETWORK_FAULTS = (
         recovery="steady_after",
         guarantee=steady_after_undo(30),  # estimate
         gameday_position=124,
-        gameday_runs=(GamedayRun(), GamedayRun("", {"how": "nxdomain"})),
+        gameday_runs=(GamedayRun(), GamedayRun("", {"mode": "nxdomain"})),
     ),
 )

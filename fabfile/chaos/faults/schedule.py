@@ -21,7 +21,7 @@ class ScheduledDrill:
 
     @property
     def title(self) -> str:
-        """The name shown in progress output, such as `partition on one way udp`."""
+        """The name shown in progress output, such as `partition on one mode udp`."""
         target = [f"on {self.target}"] if self.target else []
         return " ".join([self.fault, *target, *(f"{name} {value}" for name, value in self.values.items())])
 

@@ -15,7 +15,7 @@ _NOTES = {
     "bad-release": "Jobs, stop-first services and those with `auto_revert: false` or a `ttl` check are not eligible.",
     "kill-balancer": "With a single load balancer, requests fail until it has restarted.",
     "kill-mesh": "A single host has no mesh, and refuses this drill.",
-    "stop-host": "Outside the lab, it requires `--way-back reboot`, which resets the host without a clean shutdown.",
+    "stop-host": "Outside the lab, it requires `--mode reboot`, which resets the host without a clean shutdown.",
     "lose-volume-host": "**The service is down during the drill.**",
     "latency": "It requires netem in the host's kernel. Otherwise, use `packet-loss`.",
     "fill-disk": "It is refused on hosts that are containers, as in the lab.",

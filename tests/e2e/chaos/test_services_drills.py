@@ -166,8 +166,8 @@ FAULT_CASES: tuple[tuple[str, dict[str, str], str, str], ...] = (
     ("kill-primary", {}, "m3", ""),
     ("freeze-primary", {}, "m2", "ps -o stat= -p $(systemctl show -P MainPID nexus-orchestrator) | grep -q ^T"),
     ("partition", {}, "w1", f"! {_CONNECT_TO_M1}"),
-    ("partition", {"way": "in"}, "w2", f"! {_CONNECT_TO_M1}"),
-    ("partition", {"way": "udp"}, "lb1", f"{_CONNECT_TO_M1} && nft list ruleset | grep -q 'table.*nexus_fault'"),
+    ("partition", {"mode": "in"}, "w2", f"! {_CONNECT_TO_M1}"),
+    ("partition", {"mode": "udp"}, "lb1", f"{_CONNECT_TO_M1} && nft list ruleset | grep -q 'table.*nexus_fault'"),
     ("burn-cpu", {"cores": "1"}, "w2", "ps -eo pcpu=,args= | awk '$1 > 5' | grep -q '[b]urn'"),
     ("eat-memory", {"mb": "100"}, "w1", "ps -eo rss=,args= | awk '$1 > 90000' | grep -q '[l]oad-of'"),
     ("packet-loss", {"percent": "100"}, "w1", f"! {_CONNECT_TO_M1}"),
@@ -255,8 +255,8 @@ def test_fault_takes_effect_and_is_undone_completely(case_errors: dict[str, Base
 @pytest.mark.parametrize(
     ("name", "arguments", "blocks"),
     [
-        ("partition", {"way": "in"}, True),
-        ("partition", {"way": "out"}, True),
+        ("partition", {"mode": "in"}, True),
+        ("partition", {"mode": "out"}, True),
         ("packet-loss", {"percent": "100"}, True),
         ("lose-dependency", {"to": "boxed:8081"}, True),
         ("lose-dependency", {"to": "8081"}, True),

@@ -177,13 +177,13 @@ def test_restore_returns_to_the_state_at_the_start_of_the_dump(ledger: Ledger, t
     assert stored_numbers(COUNTER).isdisjoint(later.acknowledged)
 
 
-@pytest.mark.parametrize("way", ["cut", "power"])
-def test_lose_volume_host_drill_passes_and_loses_no_write(ledger: Ledger, way: str) -> None:
+@pytest.mark.parametrize("mode", ["partition", "power-off"])
+def test_lose_volume_host_drill_passes_and_loses_no_write(ledger: Ledger, mode: str) -> None:
     """The plan names the service that will be down. It returns with its data within the guaranteed time."""
     data_host = ledger.move_off_managers()
     eventually(lambda: ledger.lab.inv("service.list").returncode == 0)
     # Other single-instance services may run on the same host, which requires --force.
-    options = ("--target", "service:db", "--way", way, "--force", "other services on the host may go down")
+    options = ("--target", "service:db", "--mode", mode, "--force", "other services on the host may go down")
     plan = json.loads(ledger.lab.inv_ok("chaos.lose-volume-host", *options, "--dry-run", "--json"))
     assert (plan["stopped_services"], plan["hosts"]) == (["db"], [data_host])
     with Writers(COUNTER) as writers:

@@ -1,11 +1,11 @@
 # Family host: reboot the machine immediately, without a clean shutdown.
-# faults: stop-host none|reboot
+# faults: stop-host power-off|reboot
 families="$families host"
 
 host_handles() { case "$fault" in stop-host) ;; *) return 1 ;; esac; }
 
 host_check() {
-  [ "${1:-}" = reboot ] || refuse "no recovery method is set for this host; if it boots automatically, use way-back=reboot"
+  [ "${1:-}" = reboot ] || refuse "no recovery method is set for this host; if it boots automatically, use --mode reboot"
   ! is_container || refuse "this host is a container: its container runtime must stop and start it"
   [ -w "$root/proc/sysrq-trigger" ] || refuse "/proc/sysrq-trigger is not writable on this host"
   for name in ssh.service sshd.service ssh.socket sshd.socket; do

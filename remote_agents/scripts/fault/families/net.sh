@@ -1,5 +1,5 @@
 # Family net: drop packets to and from the PEERs with a dedicated nftables table. SSH stays open.
-# faults: partition both|in|out|udp PEER...; packet-loss PERCENT PEER...; lose-volume-host cut|power PEER...
+# faults: partition both|in|out|udp PEER...; packet-loss PERCENT PEER...; lose-volume-host partition|power-off PEER...
 families="$families net"
 
 net_handles() { case "$fault" in partition | packet-loss | lose-volume-host) ;; *) return 1 ;; esac; }
@@ -32,8 +32,8 @@ net_rules() {
 
 net_check() {
   case "$fault" in
-    partition) is_in "${1:-}" ' both in out udp ' || refuse "way must be both, in, out or udp, not ${1:-empty}" ;;
-    lose-volume-host) [ "${1:-}" = cut ] || refuse "a host cannot power itself back on: use way=cut to partition it" ;;
+    partition) is_in "${1:-}" ' both in out udp ' || refuse "mode must be both, in, out or udp, not ${1:-empty}" ;;
+    lose-volume-host) [ "${1:-}" = partition ] || refuse "a host cannot power itself back on: use --mode partition" ;;
     *) require_range percent "${1:-}" 1 100 ;;
   esac
   has nft || refuse "nft is not installed (package nftables)"

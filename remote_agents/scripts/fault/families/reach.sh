@@ -1,6 +1,6 @@
 # Family reach: drop, throttle or falsify the responses from a dependency with a dedicated nftables table. Requests are still
 # sent, so programs wait as they would for an unreachable server. SSH stays open.
-# faults: lose-dependency [HOST:]PORT|HOST cut|slow; break-dns silent|nxdomain
+# faults: lose-dependency [HOST:]PORT|HOST drop|slow; break-dns drop|nxdomain
 families="$families reach"
 
 reach_handles() { case "$fault" in lose-dependency | break-dns) ;; *) return 1 ;; esac; }
@@ -8,10 +8,10 @@ reach_handles() { case "$fault" in lose-dependency | break-dns) ;; *) return 1 ;
 reach_check() {
   has nft || refuse "nft is not installed (package nftables)"
   if [ "$fault" = break-dns ]; then
-    is_in "${1:-}" ' silent nxdomain ' || refuse "way must be silent or nxdomain, not ${1:-empty}"
+    is_in "${1:-}" ' drop nxdomain ' || refuse "mode must be drop or nxdomain, not ${1:-empty}"
     reach_table "$(dns_rules "$1")" >"$fault_dir/rules"
   else
-    is_in "${2:-}" ' cut slow ' || refuse "way must be cut or slow, not ${2:-empty}"
+    is_in "${2:-}" ' drop slow ' || refuse "mode must be drop or slow, not ${2:-empty}"
     find_dependency "${1:-}"
     reach_table "$(dependency_rules "$2")" >"$fault_dir/rules"
   fi
@@ -59,7 +59,7 @@ reach_table() {
 # After DNAT, a response has the instance's address and port, and only connection tracking knows those of the service.
 dependency_rules() {
   from='' translated='ct status dnat ct direction reply' verdict=drop
-  [ "$1" = cut ] || verdict='limit rate over 8/second burst 4 packets drop'
+  [ "$1" = drop ] || verdict='limit rate over 8/second burst 4 packets drop'
   [ -z "$port" ] || from="meta l4proto { tcp, udp } th sport $port"
   [ -z "$port" ] || translated="$translated meta l4proto { tcp, udp } ct original proto-dst $port"
   [ -n "$addresses" ] || printf '%s %s\n' "$from" "$verdict"
@@ -75,7 +75,7 @@ dependency_rules() {
 dns_rules() {
   printf 'ct status dnat meta l4proto { tcp, udp } ct reply proto-src { 8304, 8305 } accept\n'
   printf 'tcp sport 53 drop\n'
-  if [ "$1" = silent ]; then
+  if [ "$1" = drop ]; then
     printf 'udp sport 53 drop\n'
   else
     printf 'meta nfproto ipv6 udp sport 53 drop\nudp sport 53 @th,80,16 set 0x8183 udp checksum set 0\n'

@@ -112,10 +112,10 @@ def test_unknown_fault_suggests_closest_name() -> None:
 
 def test_all_invalid_arguments_are_reported_together() -> None:
     with pytest.raises(InputError) as raised:
-        resolve_arguments(GAMEDAY_FAULTS["partition"], {"wey": "both", "way": "up"})
+        resolve_arguments(GAMEDAY_FAULTS["partition"], {"mdoe": "both", "mode": "up"})
     assert raised.value.problems == (
-        "wey: unknown argument for partition; did you mean way?",
-        "way: up is not one of both, in, out, udp",
+        "mdoe: unknown argument for partition; did you mean mode?",
+        "mode: up is not one of both, in, out, udp",
     )
     with pytest.raises(InputError, match="unknown argument for kill-consul; it takes no arguments"):
         resolve_arguments(GAMEDAY_FAULTS["kill-consul"], {"x": "1"})
@@ -127,8 +127,8 @@ def test_all_invalid_arguments_are_reported_together() -> None:
         ("packet-loss", "percent", ["1", "100"], ["0", "101", "-1", "1.5", "07", "1e2", "", "٣", "1 "]),
         ("burn-cpu", "cores", ["all", "1", "256"], ["0", "257", "ALL"]),
         ("skew-clock", "seconds", ["60", "-60", "86400", "-86400"], ["0", "-0", "86401", "+60", "--6"]),
-        ("stop-host", "way-back", ["none", "reboot"], ["1", "yes"]),
-        ("lose-volume-host", "way", ["cut", "power"], ["both", ""]),
+        ("stop-host", "mode", ["power-off", "reboot"], ["1", "yes"]),
+        ("lose-volume-host", "mode", ["partition", "power-off"], ["both", ""]),
     ],
 )
 def test_argument_accepts_only_choices_and_integers_in_range(
@@ -156,11 +156,11 @@ def test_argument_describes_expected_choices_range_and_unit() -> None:
 def test_script_arguments_unit_and_role_derive_from_values() -> None:
     service, agent, partition = (GAMEDAY_FAULTS[n] for n in ("kill-service", "kill-agent", "partition"))
     assert script_arguments(service, {}, "web") == ("web",)
-    assert script_arguments(partition, {"way": "in"}, None, ("10.0.0.1", "10.0.0.2")) == ("in", "10.0.0.1", "10.0.0.2")
-    assert script_arguments(partition, {"way": "in"}, "web", ("10.0.0.1",)) == ("in", "10.0.0.1")
+    assert script_arguments(partition, {"mode": "in"}, None, ("10.0.0.1", "10.0.0.2")) == ("in", "10.0.0.1", "10.0.0.2")
+    assert script_arguments(partition, {"mode": "in"}, "web", ("10.0.0.1",)) == ("in", "10.0.0.1")
     assert affected_unit(service, {}, "web") == "nexus-svc-web.service"
     assert affected_unit(agent, {"agent": "nexus-balancer"}) == "nexus-balancer.service"
-    assert affected_unit(partition, {"way": "in"}) is None
+    assert affected_unit(partition, {"mode": "in"}) is None
     assert required_role(agent, {"agent": "nexus-balancer"}) == "loadbalancer"
     assert required_role(GAMEDAY_FAULTS["stop-docker"], {}) == "worker"
 

@@ -120,10 +120,10 @@ def test_tighten_reports_all_errors_together() -> None:
 def test_udp_partition_has_its_own_guarantee() -> None:
     """Consul does not mark the host as failed, so the fault is held for a while and evaluated after the undo."""
     expectation = select_expectation(
-        GAMEDAY_FAULTS["partition"], Target(("m1",), None, ""), CLUSTER, "m1", values={"way": "udp"}
+        GAMEDAY_FAULTS["partition"], Target(("m1",), None, ""), CLUSTER, "m1", values={"mode": "udp"}
     )
     assert (expectation.key, expectation.detection, expectation.recovery) == ("partition-udp", "none", "steady_after")
     assert (
-        select_expectation(GAMEDAY_FAULTS["partition"], Target(("w1",), None, ""), CLUSTER, "m1", values={"way": "in"}).key
+        select_expectation(GAMEDAY_FAULTS["partition"], Target(("w1",), None, ""), CLUSTER, "m1", values={"mode": "in"}).key
         == "partition"
     )

@@ -305,8 +305,8 @@ def test_undetected_fault_fails_drill() -> None:
 def test_plan_cuts_power_only_for_power_off_faults() -> None:
     """A host that reboots automatically needs no power switch."""
     assert plan("stop-host", "w1").cuts_power
-    assert not plan("stop-host", "w1", values={"way-back": "reboot"}).cuts_power
-    assert plan("lose-volume-host", snapshot=WITH_VOLUMES, values={"way": "power"}).cuts_power
+    assert not plan("stop-host", "w1", values={"mode": "reboot"}).cuts_power
+    assert plan("lose-volume-host", snapshot=WITH_VOLUMES, values={"mode": "power-off"}).cuts_power
     assert not [name for name in GAMEDAY_FAULTS if name != "stop-host" and plan(name, snapshot=WITH_VOLUMES).cuts_power]
     assert all(fault.no_power_switch_hint for fault in GAMEDAY_FAULTS.values() if fault.power_off_when)
 
@@ -331,13 +331,13 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
         "latency",
         "lose-dependency",
         "break-dns",
-        "break-dns how nxdomain",
+        "break-dns mode nxdomain",
         "stop-docker",
         "stop-primary",
         "kill-primary",
         "freeze-primary",
         "partition on one",
-        "partition on one way udp",
+        "partition on one mode udp",
         "partition on minority",
         "lose-volume-host",
         "stop-host",
