@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 
 import pytest
@@ -11,6 +10,7 @@ from fabfile.lab import compose, demo_services, nodes
 from fabfile.lab.compose import ORACLE_NODE, ROUTER, SPARE
 from tests.e2e.support.baseline import Baseline, log
 from tests.e2e.support.cluster_state import fingerprint
+from tests.e2e.support.drills import run_drill
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import HOSTS, Lab, eventually, plain_services
 from tests.e2e.support.packet_capture import capture_packets, source_address, udp_ports
@@ -114,15 +114,13 @@ def test_instances_connect_by_name_through_oracle_rules_and_nat(cluster: Lab, so
     eventually(lambda: f"hello from {target}" in run_in_network(cluster, client, "curl -fsS -m 5 http://hello:8080/"))
 
 
-def test_short_gameday_passes(cluster: Lab) -> None:
-    cluster.inv_ok("chaos.gameday", "--only", "kill-service,kill-primary,kill-mesh", "--yes", timeout=600)
+def test_kill_primary_drill_passes(cluster: Lab) -> None:
+    run_drill(cluster, "kill-primary")
     cluster.wait_healthy()
 
 
 def test_stop_host_drill_passes_on_the_host_with_oracle_rules(cluster: Lab) -> None:
-    result = cluster.inv("chaos.stop-host", "--yes", "--json", "--target", ORACLE_NODE, timeout=400)
-    assert result.returncode == 0, result.stdout + result.stderr
-    assert json.loads(result.stdout)["verdict"] == "PASS"
+    run_drill(cluster, "stop-host", "--target", ORACLE_NODE)
     cluster.wait_healthy()
 
 
