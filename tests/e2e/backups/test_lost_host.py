@@ -7,9 +7,9 @@ import json
 import pytest
 
 from nexus_agents.protocol import keys
-from tests.e2e.failover.test_services import power_off
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.cluster_state import fingerprint
+from tests.e2e.support.drills import power_off
 from tests.e2e.support.lab import Lab, eventually, service_host
 from tests.e2e.support.volumes import volumes
 

@@ -11,8 +11,8 @@ import pytest
 
 from nexus_agents.backups.staging import sandbox_settings
 from nexus_agents.protocol import keys
-from tests.e2e.failover.test_services import power_off
 from tests.e2e.support.backups import postgres_service, sql, write_project
+from tests.e2e.support.drills import power_off
 from tests.e2e.support.lab import Lab, eventually, service_host
 
 VOLUMES = "/var/lib/nexus-volumes"

@@ -15,9 +15,8 @@ import pytest
 
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.lab import demo_services
-from tests.e2e.chaos.test_services_drills import run_drill
-from tests.e2e.failover.test_services import power_off
 from tests.e2e.support import database_image
+from tests.e2e.support.drills import power_off, run_drill
 from tests.e2e.support.lab import Lab, eventually, service_host, service_lines
 from tests.e2e.support.volumes import try_remove, volumes
 from tests.support import counter

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from fabfile.lab import demo_services
-from tests.e2e.failover.test_services import power_off
+from tests.e2e.support.drills import power_off
 from tests.e2e.support.lab import (
     Lab,
     eventually,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.chaos.test_services_drills import run_drill
+from tests.e2e.support.drills import run_drill
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.volumes import NAME, SERVICE, VOLUME_DIR, fill, tree, try_remove, volume_host, volumes
 
