@@ -18,6 +18,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
@@ -109,18 +110,18 @@ def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> No
     """Wait for the workers to report their instances to new managers, or the load balancers would have no upstreams."""
     hosts = read_disk_states(fleet)
     orphaned = find_orphaned_workers(read_service_keys(servers), hosts)
-    if orphaned:  # left alone, the workers would retry their old servers only twice a minute
-        addresses = StateDirectory(fleet.cluster.state).addresses()
-        _join_members(servers[:1], [address.cluster for address in addresses.values()])
-        # The workers still gossip that managers with these names are dead. Each manager must hear that and refute it.
-        # Otherwise the other members would send it nothing for up to a minute, even if it is the leader.
-        _join_members(servers, [addresses[s.host.name].cluster for s in servers if s.host.name in addresses])
-    deadline = time.monotonic() + REPORT_TIMEOUT
-    while orphaned and (missing := set(orphaned) - query_first_server(servers, _reporting_workers)):
-        if time.monotonic() > deadline:
-            log(f"warning: Consul has no health report from {', '.join(sorted(missing))}")
+    if not orphaned:
+        return
+    # Left alone, the workers would retry their old servers only twice a minute.
+    addresses = StateDirectory(fleet.cluster.state).addresses()
+    _join_members(servers[:1], [address.cluster for address in addresses.values()])
+    # The workers still gossip that managers with these names are dead. Each manager must hear that and refute it.
+    # Otherwise the other members would send it nothing for up to a minute, even if it is the leader.
+    _join_members(servers, [addresses[s.host.name].cluster for s in servers if s.host.name in addresses])
+    for _ in Attempts(REPORT_TIMEOUT, 0.5):
+        if not (missing := set(orphaned) - query_first_server(servers, _reporting_workers)):
             return
-        time.sleep(0.5)
+    log(f"warning: Consul has no health report from {', '.join(sorted(missing))}")
 
 
 def _reporting_workers(consul: Consul) -> set[str]:

@@ -6,13 +6,13 @@ again resumes it. A rotation of the mesh keys starts over instead.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError, parsing_host_data
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
@@ -199,11 +199,10 @@ def _with_new_mesh_key(current: Secrets, name: str, is_new_serial: bool) -> Secr
 
 def _wait_until_settled(fleet: Fleet) -> None:
     """Wait until the cluster has recovered from a key change. Raises NexusError after SETTLE_TIMEOUT."""
-    deadline = time.monotonic() + SETTLE_TIMEOUT
-    while reason := _unsettled_reason(fleet):
-        if time.monotonic() > deadline:
-            raise NexusError(f"the rotation cannot continue: {reason}", "inv doctor; then run the same command again")
-        time.sleep(1)
+    for _ in Attempts(SETTLE_TIMEOUT, 1):
+        if not (reason := _unsettled_reason(fleet)):
+            return
+    raise NexusError(f"the rotation cannot continue: {reason}", "inv doctor; then run the same command again")
 
 
 def _unsettled_reason(fleet: Fleet) -> str:
@@ -237,20 +236,16 @@ def _reachable_manager(fleet: Fleet) -> Remote:
 
 def _require_all_alive(fleet: Fleet, consul: Consul) -> None:
     """Raise RefusedError if an agent is down. It would miss the new key and be unable to rejoin."""
-    deadline = time.monotonic() + GOSSIP_TIMEOUT
-    while True:
+    for _ in Attempts(GOSSIP_TIMEOUT, 1):
         alive = member_liveness(consul)
         absent = [h.name for h in fleet.cluster.hosts if not alive.get(h.name)]
         if not absent:
             return
-        if time.monotonic() < deadline:
-            time.sleep(1)
-            continue
-        raise RefusedError(
-            Refusal.CLUSTER_UNHEALTHY,
-            f"{', '.join(absent)} would be locked out: not alive in Consul",
-            "bring them back up (inv status), or remove them from hosts.yml",
-        )
+    raise RefusedError(
+        Refusal.CLUSTER_UNHEALTHY,
+        f"{', '.join(absent)} would be locked out: not alive in Consul",
+        "bring them back up (inv status), or remove them from hosts.yml",
+    )
 
 
 def _keyring_request(consul: Consul, method: str = "GET", key: str = "") -> list[dict[str, Any]]:
@@ -259,8 +254,7 @@ def _keyring_request(consul: Consul, method: str = "GET", key: str = "") -> list
     Operations travel by gossip, where a healthy agent's response can get lost (`5/6 nodes reported success`). They are
     idempotent, so the request is retried until all agents respond. Raises NexusError after GOSSIP_TIMEOUT.
     """
-    deadline = time.monotonic() + GOSSIP_TIMEOUT
-    while True:
+    for _ in Attempts(GOSSIP_TIMEOUT, 1):
         try:
             if method != "GET":
                 consul.request(method, _KEYRING_PATH, {"Key": key})
@@ -271,9 +265,7 @@ def _keyring_request(consul: Consul, method: str = "GET", key: str = "") -> list
             problem = "not all agents have installed the new gossip key"
         except ConsulApiError as error:
             problem = f"not all agents responded: {error}"
-        if time.monotonic() > deadline:
-            raise NexusError(problem, "run the same command again; inv status shows which agents are down")
-        time.sleep(1)
+    raise NexusError(problem, "run the same command again; inv status shows which agents are down")
 
 
 def _renew_management_token(server: Remote, vault: Vault, retired: tuple[str, ...], log: Log) -> None:

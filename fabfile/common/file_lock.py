@@ -5,13 +5,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from .errors import LockBusyError, NexusError
 from .paths import display_path
+from .polling import Attempts
 
 LOCK_TIMEOUT = 10.0  # seconds; a lock is held for milliseconds unless its holder is suspended (Ctrl-Z)
 _POLL_INTERVAL = 0.02
@@ -30,8 +30,7 @@ def lock_file(path: Path, create: bool = True) -> Iterator[None]:
     Raises:
         LockBusyError: The lock was not acquired within `LOCK_TIMEOUT` seconds.
     """
-    deadline = time.monotonic() + LOCK_TIMEOUT
-    while True:
+    for _ in Attempts(LOCK_TIMEOUT, _POLL_INTERVAL):
         fd = _open_lock_file(path, os.O_CREAT if create else 0)
         try:
             if _try_lock(fd, path) and _is_same_file(fd, path):
@@ -39,10 +38,8 @@ def lock_file(path: Path, create: bool = True) -> Iterator[None]:
                 return
         finally:
             os.close(fd)
-        if time.monotonic() > deadline:
-            hint = "if another command is suspended (Ctrl-Z), stop it, then run this again"
-            raise LockBusyError(f"{display_path(path)}: locked by another process for more than {LOCK_TIMEOUT:.0f} s", hint)
-        time.sleep(_POLL_INTERVAL)
+    hint = "if another command is suspended (Ctrl-Z), stop it, then run this again"
+    raise LockBusyError(f"{display_path(path)}: locked by another process for more than {LOCK_TIMEOUT:.0f} s", hint)
 
 
 def _open_lock_file(path: Path, extra_flags: int) -> int:

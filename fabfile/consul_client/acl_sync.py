@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -12,8 +11,8 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol.ownership import OwnershipState
 
-from ..common.deadline import ProgressDeadline
 from ..common.errors import ApplyError, NexusError, parsing_host_data
+from ..common.polling import Attempts
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..ssh.remote import Remote
@@ -189,17 +188,15 @@ def _retry_until_ready(servers: Sequence[Remote], attempt: Callable[[Remote], T]
     Raises:
         ApplyError: No new kind of failure appeared within the timeout. The message has the last one.
     """
-    deadline = ProgressDeadline(ACL_READY_TIMEOUT, time.monotonic())
-    for server in cycle(servers):
+    attempts = Attempts(ACL_READY_TIMEOUT, 0.3)
+    for _, server in zip(attempts, cycle(servers), strict=False):
         try:
             return attempt(server)
         except NexusError as error:
-            reason = error.body if isinstance(error, ConsulApiError) else str(error)
-            if deadline.has_expired(reason, time.monotonic()):
-                raise ApplyError(
-                    server.host.name,
-                    f"Consul's ACL system is not ready: {reason.strip()}",
-                    "run inv deploy again; on the host: journalctl -u consul",
-                ) from error
-            time.sleep(0.3)
-    raise AssertionError("servers must not be empty")
+            failure, reason = error, error.body if isinstance(error, ConsulApiError) else str(error)
+            attempts.observe(reason)
+    raise ApplyError(
+        server.host.name,
+        f"Consul's ACL system is not ready: {reason.strip()}",
+        "run inv deploy again; on the host: journalctl -u consul",
+    ) from failure

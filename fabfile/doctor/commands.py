@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 
 from invoke.context import Context
@@ -13,6 +12,7 @@ from ..artifacts.binaries import load_pins
 from ..chaos.runner.drivers import revert_leftover_faults
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.paths import validate_output_path
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
@@ -155,12 +155,12 @@ def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, y
 
 def _recheck(fleet: Fleet, files: OperatorFiles, fixed: tuple[Finding, ...]) -> tuple[Diagnostics, Diagnosis]:
     """Repeat the diagnosis until the fixed findings are gone and the result is stable, or `_SETTLE_TIMEOUT` expires."""
-    deadline, fixed_lines, previous = time.monotonic() + _SETTLE_TIMEOUT, {finding.line for finding in fixed}, None
-    while True:
+    fixed_lines, previous = {finding.line for finding in fixed}, None
+    for _ in Attempts(_SETTLE_TIMEOUT, 1):
         diagnostics = collect_diagnostics(fleet, files)
         diagnosis = diagnose(diagnostics)
         remaining = {finding.line for finding in diagnosis.problems}
-        if time.monotonic() > deadline or not remaining or (remaining == previous and not remaining & fixed_lines):
-            return diagnostics, diagnosis
+        if not remaining or (remaining == previous and not remaining & fixed_lines):
+            break
         previous = remaining
-        time.sleep(1)
+    return diagnostics, diagnosis

@@ -11,6 +11,7 @@ from nexus_agents.protocol.keys import PRIMARY_LOCK
 from nexus_agents.protocol.leadership import EventKind, PromotionRequest
 
 from ..common.errors import HostError, RefusedError, parsing_host_data
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
 from ..ssh.fleet import Fleet
@@ -50,7 +51,7 @@ def _promote(fleet: Fleet, host: str, may_repeat: bool) -> tuple[int, float]:
     consul = _consul_with_leader(servers)
     started_at = time.monotonic()
     consul.request("PUT", f"/v1/kv/{keys.PROMOTION}", to_data(PromotionRequest(host=host)))
-    while time.monotonic() - started_at < HANDOVER_TIMEOUT:
+    for _ in Attempts(HANDOVER_TIMEOUT, 0.1):
         # Read this before the health: the manager deletes the key after it has taken over or declined.
         is_handled = consul.kv.get(keys.PROMOTION)[1] is None
         health = fetch_services_health(servers)
@@ -58,7 +59,6 @@ def _promote(fleet: Fleet, host: str, may_repeat: bool) -> tuple[int, float]:
             return health.epoch, time.monotonic() - started_at
         if is_handled:
             break
-        time.sleep(0.1)
     consul.request("DELETE", f"/v1/kv/{keys.PROMOTION}")
     # A Raft election, as follows a healed partition, can outlast the time for which the others leave the lock to `host`.
     if may_repeat and health.epoch > before.epoch:

@@ -17,6 +17,7 @@ from nexus_agents.protocol.routes import RouteTable
 
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import pluralize
+from ..common.polling import Attempts
 from ..common.scripts import load_shell_script
 from ..consul_client.api import Consul, query_first_server
 from ..facts.paths import ROUTER_UNIT
@@ -284,25 +285,17 @@ def _check_service_registration(managers: Sequence[Remote]) -> tuple[bool, str]:
     registration = {"Name": name, "Port": 8600, "Check": {"TCP": "127.0.0.1:8600", "Interval": "1s", "Timeout": "1s"}}
     try:
         registrar.request("PUT", "/v1/agent/service/register", registration)
-        passed = _wait_until(lambda: bool(manager.request("GET", f"/v1/health/service/{name}?passing")))
+        passed = any(
+            manager.request("GET", f"/v1/health/service/{name}?passing") for _ in Attempts(_REGISTRATION_TIMEOUT, 0.2)
+        )
     finally:
         registrar.agent.service.deregister(name)
-    removed = _wait_until(lambda: not manager.request("GET", f"/v1/health/service/{name}"))
+    removed = any(not manager.request("GET", f"/v1/health/service/{name}") for _ in Attempts(_REGISTRATION_TIMEOUT, 0.2))
     summary = f"on {managers[-1].host.name}, seen from {managers[0].host.name}, took {time.monotonic() - started_at:.1f} s"
     return (
         passed and removed,
         summary if passed and removed else "its check never passed" if not passed else "still listed after its removal",
     )
-
-
-def _wait_until(condition: Callable[[], bool]) -> bool:
-    """Return whether the condition becomes true within `_REGISTRATION_TIMEOUT`."""
-    deadline = time.monotonic() + _REGISTRATION_TIMEOUT
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.2)
-    return True
 
 
 @dataclass(frozen=True, slots=True)

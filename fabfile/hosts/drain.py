@@ -16,6 +16,7 @@ from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus, 
 
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.operator_name import operator_name
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.yaml.schema import did_you_mean
@@ -192,16 +193,15 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
     value = Pause(since=round(started_at), until=round(started_at + seconds), requested_by=operator, reason=reason)
     previous = fetch_services_health(servers).paused.get(target)
     query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{keys.pause_key(target)}", to_data(value)))
-    deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
-    while (description := (health := fetch_services_health(servers)).paused.get(target)) in (None, previous):
-        if time.monotonic() > deadline:
-            resume_placement(fleet, target)
-            cause = f"the primary, {health.primary}, does not support pauses" if health.primary else "there is no primary"
-            raise RefusedError(
-                Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status; inv deploy --hosts all upgrades the agents"
-            )
-        time.sleep(0.3)
-    return description
+    for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3):
+        health = fetch_services_health(servers)
+        if target in health.paused and health.paused[target] != previous:
+            return health.paused[target]
+    resume_placement(fleet, target)
+    cause = f"the primary, {health.primary}, does not support pauses" if health.primary else "there is no primary"
+    raise RefusedError(
+        Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status; inv deploy --hosts all upgrades the agents"
+    )
 
 
 def resume_placement(fleet: Fleet, target: str) -> None:
@@ -240,11 +240,8 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
 
     try:
         extend()
-        deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
-        while keys.ALL_HOSTS not in fetch_services_health(servers).paused:
-            if time.monotonic() > deadline:
-                raise RefusedError(Refusal.TIMED_OUT, "no primary acknowledged the pause of placement", "inv status")
-            time.sleep(0.3)
+        if not any(keys.ALL_HOSTS in fetch_services_health(servers).paused for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3)):
+            raise RefusedError(Refusal.TIMED_OUT, "no primary acknowledged the pause of placement", "inv status")
         yield extend
     finally:
         try:

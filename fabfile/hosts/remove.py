@@ -5,7 +5,6 @@ Every step is safe to repeat, so an interrupted removal can be resumed.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -16,6 +15,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 
 from ..common.errors import HostError, HostKeyError, RefusedError
 from ..common.formatting import Reporter
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Host
 from ..config.model.service import Published
@@ -243,9 +243,9 @@ def transfer_leadership(remote: Remote, others: Sequence[Remote], report: Report
         if not query_first_server(others, is_leader):
             return
         Consul(remote).request("POST", "/v1/operator/raft/transfer-leader")
-        deadline = time.monotonic() + _LEADER_TRANSFER_TIMEOUT
-        while query_first_server(others, is_leader) and time.monotonic() < deadline:
-            time.sleep(0.2)
+        for _ in Attempts(_LEADER_TRANSFER_TIMEOUT, 0.2):
+            if not query_first_server(others, is_leader):
+                break
         report("Raft leadership transferred")
 
 
@@ -288,13 +288,12 @@ def wait_until_removed(name: str, others: Sequence[Remote]) -> None:
 
     The host is also deregistered here: a server whose agent was already stopped cannot leave, and would remain a peer.
     """
-    deadline = time.monotonic() + gates.HEALTHY_TIMEOUT
-    while reason := _removal_pending_reason(name, others):
-        if time.monotonic() > deadline:
-            raise HostError(name, f"{reason} after {gates.HEALTHY_TIMEOUT:.0f} s", "inv status; then run the command again")
+    for _ in Attempts(gates.HEALTHY_TIMEOUT, 0.3):
+        if not (reason := _removal_pending_reason(name, others)):
+            return
         with suppress(HostError):  # a leader election is in progress
             _deregister(name, (), others)
-        time.sleep(0.3)
+    raise HostError(name, f"{reason} after {gates.HEALTHY_TIMEOUT:.0f} s", "inv status; then run the command again")
 
 
 def _removal_pending_reason(name: str, others: Sequence[Remote]) -> str:

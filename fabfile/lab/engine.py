@@ -15,7 +15,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +22,7 @@ from pathlib import Path
 from ..artifacts import debian
 from ..common.errors import ArtifactError, NexusError
 from ..common.paths import home_directory
+from ..common.polling import Attempts
 from . import apt
 from .apt import Log
 
@@ -202,14 +202,13 @@ def start_daemon(root: Path, log: Log, is_ready: Callable[[], bool]) -> None:
     elif managed_daemon_pid(root) is None:
         log("starting the Docker engine")
         _spawn_daemon(root)
-    started = time.monotonic()
-    while not is_ready():
-        waited = time.monotonic() - started
+    for waited in Attempts(_START_TIMEOUT, 0.1):
+        if is_ready():
+            return
         # dockerd writes its PID file immediately, so a missing file after two seconds means that it exited.
-        dead = waited > 2 and not Path("/run/systemd/system").is_dir() and managed_daemon_pid(root) is None
-        if dead or waited > _START_TIMEOUT:
-            raise NexusError(f"Docker failed to start: {_last_log_line(root)}", f"read {daemon_log_file(root)}")
-        time.sleep(0.1)
+        if waited > 2 and not Path("/run/systemd/system").is_dir() and managed_daemon_pid(root) is None:
+            break
+    raise NexusError(f"Docker failed to start: {_last_log_line(root)}", f"read {daemon_log_file(root)}")
 
 
 def stop_daemon(root: Path, log: Log) -> None:
@@ -219,11 +218,8 @@ def stop_daemon(root: Path, log: Log) -> None:
         return
     log("stopping the Docker engine that lab.up started")
     os.kill(pid, signal.SIGTERM)
-    deadline = time.monotonic() + _STOP_TIMEOUT
-    while managed_daemon_pid(root) is not None:
-        if time.monotonic() > deadline:
-            raise NexusError(f"dockerd ({pid}) did not stop within {_STOP_TIMEOUT:.0f} s", f"read {daemon_log_file(root)}")
-        time.sleep(0.05)
+    if not any(managed_daemon_pid(root) is None for _ in Attempts(_STOP_TIMEOUT, 0.05)):
+        raise NexusError(f"dockerd ({pid}) did not stop within {_STOP_TIMEOUT:.0f} s", f"read {daemon_log_file(root)}")
     _pid_file(root).unlink(missing_ok=True)
 
 

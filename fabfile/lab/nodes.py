@@ -5,15 +5,15 @@ from __future__ import annotations
 import errno
 import json
 import socket
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from ..common.errors import NexusError
 from ..common.file_lock import wait_for_lock
+from ..common.polling import Attempts
 from . import compose, engine, keys, node_image
 from .apt import Log
 from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, ROUTER, Node
@@ -185,20 +185,14 @@ def _wait_and_authorize(docker: Engine, key: str, log: Log) -> dict[str, str]:
 
 def wait_for_ssh(node: Node) -> None:
     """Wait for sshd's banner. Raises NexusError on timeout."""
-    deadline = time.monotonic() + _SSH_TIMEOUT
-    while True:
-        try:
-            with socket.create_connection((node.ssh, 22), timeout=2) as connection:
-                if connection.recv(4) == b"SSH-":
-                    return
-        except OSError:
-            pass
-        if time.monotonic() > deadline:
-            raise NexusError(
-                f"lab node {node.name} is running, but there is no SSH server at {node.ssh}:22",
-                "check whether another program listens there: ss -ltnp",
-            )
-        time.sleep(0.05)
+    for _ in Attempts(_SSH_TIMEOUT, 0.05):
+        with suppress(OSError), socket.create_connection((node.ssh, 22), timeout=2) as connection:
+            if connection.recv(4) == b"SSH-":
+                return
+    raise NexusError(
+        f"lab node {node.name} is running, but there is no SSH server at {node.ssh}:22",
+        "check whether another program listens there: ss -ltnp",
+    )
 
 
 def _check_addresses(states: dict[str, str]) -> None:

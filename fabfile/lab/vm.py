@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..common.errors import NexusError, RefusedError
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from . import apt, keys, nodes, vm_image
 from .apt import Log
@@ -113,11 +114,8 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
 def _kill(pid: int, root: Path) -> None:
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
-    deadline = time.monotonic() + _STOP_TIMEOUT
-    while running_pid(root) is not None:
-        if time.monotonic() > deadline:
-            raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
-        time.sleep(0.05)
+    if not any(running_pid(root) is None for _ in Attempts(_STOP_TIMEOUT, 0.05)):
+        raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
 
 
 def status(root: Path = STATE_DIRECTORY) -> NodeStatus | None:
@@ -216,12 +214,7 @@ def _start(image: Path, root: Path, log: Log) -> None:
 
 
 def _prints_to_console(root: Path) -> bool:
-    deadline = time.monotonic() + _KVM_OUTPUT_TIMEOUT
-    while not console_log(root).stat().st_size:
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.1)
-    return True
+    return any(console_log(root).stat().st_size for _ in Attempts(_KVM_OUTPUT_TIMEOUT, 0.1))
 
 
 def _wait_for_ssh(root: Path) -> None:

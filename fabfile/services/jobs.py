@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from nexus_agents.protocol import keys
 
 from ..common.errors import HostError, InputError, RefusedError
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
 from ..health.primary import fetch_events
@@ -35,9 +36,8 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
         raise RefusedError(
             Refusal.ALREADY_RUNNING, f"{name} is already running on {before.running_on}", f"inv service.logs {name}"
         )
-    started = time.monotonic()
     _access_start_request(fleet, "PUT", name)
-    while time.monotonic() - started < RESPONSE_TIMEOUT:
+    for _ in Attempts(RESPONSE_TIMEOUT, POLL_INTERVAL):
         is_answered = _access_start_request(fleet, "GET", name) is None
         job = _read_job(fleet, name)  # read after the request: the primary updates both in one transaction
         if job.running_on and job.since is not None:
@@ -47,7 +47,6 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
         if is_answered:
             events = [logged.event.text for logged in fetch_events(fleet, False) if logged.event.service == name]
             raise RefusedError(Refusal.REQUEST_DECLINED, events[-1] if events else f"{name} was not run", "inv service.list")
-        time.sleep(POLL_INTERVAL)
     _access_start_request(fleet, "DELETE", name)
     raise HostError("cluster", f"no primary responded within {RESPONSE_TIMEOUT:.0f} s", "inv status")
 

@@ -7,13 +7,13 @@ the command on the hosts.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from threading import Event
 
 from nexus_agents.protocol.frames import END, STDERR, STDIN, FrameDecoder, encode_frame
 
 from ..common.errors import HostError
+from ..common.polling import Attempts
 from ..common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
 from .execute import INTERACTIVE_LIMITS, CommandResult
 from .fleet import for_each_host
@@ -60,9 +60,9 @@ class ParallelCommand:
         self._ended = True
         for stop in [*self._running.values()]:
             stop.set()
-        deadline = time.monotonic() + timeout
-        while self._running and time.monotonic() < deadline:
-            time.sleep(0.05)
+        for _ in Attempts(timeout, 0.05):
+            if not self._running:
+                break
         return sorted(self._running)
 
     def _run_on_host(self, remote: Remote) -> int:

@@ -16,6 +16,7 @@ from nexus_agents.protocol import keys
 
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
+from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.service import Services
 from ..consul_client import lock
@@ -287,15 +288,14 @@ def release_hold(store: PlacementStore, name: str) -> bool:
 def wait_until_unused(remote: Remote, name: str, users: VolumeUsers, report: Callable[[str], None]) -> None:
     """Wait until nothing on the host uses the volume, or would after a reboot. Raises HostError on timeout."""
     timeout, reported = users.stop_timeout + STOP_GRACE_PERIOD, ""
-    deadline = time.monotonic() + timeout
-    while usage := find_volume_users(remote, name, users.services):
+    for _ in Attempts(timeout, _POLL_INTERVAL):
+        if not (usage := find_volume_users(remote, name, users.services)):
+            return
         if usage != reported:
             report(f"{remote.host.name}: {usage}")
             reported = usage
-        if time.monotonic() > deadline:
-            hint = "check that there is a primary and that the host's worker agent is running: inv status"
-            raise HostError(remote.host.name, f"{name} is still in use after {timeout:.0f} s: {usage}", hint)
-        time.sleep(_POLL_INTERVAL)
+    hint = "check that there is a primary and that the host's worker agent is running: inv status"
+    raise HostError(remote.host.name, f"{name} is still in use after {timeout:.0f} s: {usage}", hint)
 
 
 def find_volume_users(remote: Remote, name: str, services: Sequence[str]) -> str:

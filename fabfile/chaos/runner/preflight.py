@@ -12,6 +12,7 @@ from nexus_agents.protocol.keys import INSTANCE_PREFIX
 from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import HostError, RefusedError
+from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...consul_client.api import Consul
 from ...facts.addresses import resolve_addresses
@@ -67,12 +68,10 @@ def wait_until_settled(fleet: Fleet, timeout: float) -> tuple[str, ...]:
     Returns:
         The problems that remain after `timeout` seconds, or an empty tuple.
     """
-    deadline = time.monotonic() + timeout
-    while True:
-        problems = _settling_problems(fleet)
-        if not problems or time.monotonic() > deadline:
-            return problems
-        time.sleep(_POLL_INTERVAL)
+    for _ in Attempts(timeout, _POLL_INTERVAL):
+        if not (problems := _settling_problems(fleet)):
+            break
+    return problems
 
 
 def _settling_problems(fleet: Fleet) -> tuple[str, ...]:

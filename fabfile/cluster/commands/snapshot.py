@@ -16,6 +16,7 @@ from ...common.atomic_write import write_atomically
 from ...common.errors import InputError, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
+from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
@@ -269,10 +270,10 @@ def _format_age(seconds: float) -> str:
 
 def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool = True) -> None:
     """Wait for a primary and, with `services`, until all are ready. Exit with code 1 and a hint on timeout."""
-    deadline = time.monotonic() + PRIMARY_TIMEOUT
-    while not (health := fetch_services_health(managers)).primary and time.monotonic() < deadline:
-        time.sleep(0.5)
-    if not health.primary:
+    for _ in Attempts(PRIMARY_TIMEOUT, 0.5):
+        if (health := fetch_services_health(managers)).primary:
+            break
+    else:
         print_message("error: no orchestrator is primary yet")
         print_message("hint: inv status")
         raise Exit(code=1)

@@ -17,6 +17,7 @@ from threading import Event, Thread
 
 from ...artifacts.zstd import prefer_zstd
 from ...common.errors import ApplyError, HostError
+from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
 from ...facts.manifest import File
@@ -209,8 +210,7 @@ def disarm_firewall_undo(cluster: Cluster, remote: Remote, plan: HostPlan) -> No
     """
     if not any(u.name == _FIREWALL_UNIT and u.action is not UnitAction.STOP for u in plan.units):
         return
-    deadline = time.monotonic() + DISARM_TIMEOUT
-    while True:
+    for _ in Attempts(DISARM_TIMEOUT, 1):
         new_connection = Remote(cluster, remote.host)
         try:
             # The script is idempotent, so it can be repeated if the connection is lost.
@@ -219,16 +219,16 @@ def disarm_firewall_undo(cluster: Cluster, remote: Remote, plan: HostPlan) -> No
                 raise HostError(remote.host.name, result.stderr)
             break
         except HostError as error:
-            if time.monotonic() > deadline:
-                raise ApplyError(
-                    remote.host.name,
-                    "the new firewall rules block new SSH connections; the host reverts them within 45 s",
-                    "check admin_from and the SSH port in hosts.yml, then deploy again",
-                    str(error),
-                ) from error
-            time.sleep(1)
+            failure = error
         finally:
             new_connection.close()
+    else:
+        raise ApplyError(
+            remote.host.name,
+            "the new firewall rules block new SSH connections; the host reverts them within 45 s",
+            "check admin_from and the SSH port in hosts.yml, then deploy again",
+            str(failure),
+        ) from failure
     if result.code:
         raise ApplyError(
             remote.host.name,

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
-from ...common.deadline import ProgressDeadline
 from ...common.errors import ApplyError, HostError, MultipleErrors, NexusError, parsing_host_data
+from ...common.polling import Attempts
 from ...config.model.cluster import Cluster, Host
 from ...consul_client.acl_policies import clients_without_acls
 from ...consul_client.api import Consul, ConsulApiError, member_liveness
@@ -46,8 +46,8 @@ def wait_for_unit(
     Raises:
         ApplyError: The wait timed out. The error includes the unit's last log lines.
     """
-    deadline = ProgressDeadline(timeout, time.monotonic())
-    while True:
+    attempts = Attempts(timeout, _POLL_INTERVAL)
+    for _ in attempts:
         try:
             with parsing_host_data(host, "Consul's answer"):
                 problem = find_problem()
@@ -55,14 +55,13 @@ def wait_for_unit(
             problem = error.first_line
         if not problem:
             return
-        if deadline.has_expired(problem, time.monotonic()):
-            raise ApplyError(
-                host,
-                f"{unit} is still unhealthy after {timeout:.0f} s: {problem}",
-                hint or f"fix the cause and deploy again, or roll back: inv rollback --hosts {host}",
-                fetch_unit_log(remote, unit),
-            )
-        time.sleep(_POLL_INTERVAL)
+        attempts.observe(problem)
+    raise ApplyError(
+        host,
+        f"{unit} is still unhealthy after {timeout:.0f} s: {problem}",
+        hint or f"fix the cause and deploy again, or roll back: inv rollback --hosts {host}",
+        fetch_unit_log(remote, unit),
+    )
 
 
 def fetch_unit_log(remote: Remote, unit: str, lines: int = 15) -> str:
@@ -112,15 +111,12 @@ def wait_for_quorum(remote: Remote, names: Collection[str], timeout: float = HEA
 
 def has_leader(servers: Collection[Remote], timeout: float | None = None) -> bool:
     """Return whether any server reports a Raft leader within `timeout` seconds. The default allows for an election."""
-    deadline = time.monotonic() + (NEW_LEADER_TIMEOUT if timeout is None else timeout)
-    while True:
+    for _ in Attempts(NEW_LEADER_TIMEOUT if timeout is None else timeout, _POLL_INTERVAL):
         for remote in servers:
             with suppress(HostError):
                 if Consul(remote).status.leader():
                     return True
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(_POLL_INTERVAL)
+    return False
 
 
 def has_never_started(servers: Iterable[Remote]) -> bool:
@@ -325,11 +321,11 @@ class WaveGates:
 
 def _restart_clients_without_acls(fleet: Fleet, server: Remote, progress: ProgressListener) -> None:
     """On a first start, restart the Consul clients that would otherwise take up to 30 s to detect the ACLs."""
-    deadline = time.monotonic() + _ACL_PROPAGATION_TIMEOUT
     consul = Consul(server)
     with parsing_host_data(server.host.name, "Consul's list of members"):
-        while (late := clients_without_acls(consul.agent.members()) & fleet.remotes.keys()) and time.monotonic() < deadline:
-            time.sleep(0.2)
+        for _ in Attempts(_ACL_PROPAGATION_TIMEOUT, 0.2):
+            if not (late := clients_without_acls(consul.agent.members()) & fleet.remotes.keys()):
+                break
     for name in sorted(late):
         progress.step(name, "restart consul.service: to enable ACLs without delay")
     restart = ["systemctl", "restart", "consul.service"]

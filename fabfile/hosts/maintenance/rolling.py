@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 
-from ...common.deadline import ProgressDeadline
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import Reporter, format_local_time
 from ...common.operator_name import operator_name
+from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
@@ -292,21 +292,19 @@ def wait_for_spare_capacity(fleet: Fleet, name: str, report: Reporter) -> None:
     Raises:
         RefusedError: There was no progress for `CLUSTER_READY_TIMEOUT`.
     """
-    deadline, reported = ProgressDeadline(CLUSTER_READY_TIMEOUT, time.monotonic()), ""
-    while True:
+    attempts, reported = Attempts(CLUSTER_READY_TIMEOUT, _POLL_INTERVAL), ""
+    for _ in attempts:
         blockers, states = fetch_blockers(fleet, name)
         if not blockers:
             return
-        text = "; ".join(blockers)
-        if deadline.has_expired((text, states), time.monotonic()):
-            summary = f"{name} cannot go down now" if name else "the cluster has not recovered"
-            raise RefusedError(
-                Refusal.TIMED_OUT, f"{summary}: {text}", "inv doctor suggests fixes; then run the command again to resume"
-            )
-        if text != reported:
+        attempts.observe((blockers, states))
+        if (text := "; ".join(blockers)) != reported:
             report(f"waiting: {text}")
             reported = text
-        time.sleep(_POLL_INTERVAL)
+    summary = f"{name} cannot go down now" if name else "the cluster has not recovered"
+    raise RefusedError(
+        Refusal.TIMED_OUT, f"{summary}: {text}", "inv doctor suggests fixes; then run the command again to resume"
+    )
 
 
 def wait_for_host_ready(fleet: Fleet, remote: Remote, baseline: HostBaseline, report: Reporter) -> None:
@@ -316,15 +314,16 @@ def wait_for_host_ready(fleet: Fleet, remote: Remote, baseline: HostBaseline, re
         HostError: There was no progress for `HOST_READY_TIMEOUT`. The host stays drained, so no service depends on it.
     """
     name, reported = remote.host.name, ""
-    deadline = ProgressDeadline(HOST_READY_TIMEOUT, time.monotonic())
-    while problem := _not_ready_reason(fleet, remote, baseline):
-        if deadline.has_expired(problem, time.monotonic()):
-            hint = f"fix it and run the command again; {name} stays drained until then, or run inv host.undrain {name}"
-            raise HostError(name, f"up, but not healthy after {HOST_READY_TIMEOUT:.0f} s: {problem}", hint)
+    attempts = Attempts(HOST_READY_TIMEOUT, _POLL_INTERVAL)
+    for _ in attempts:
+        if not (problem := _not_ready_reason(fleet, remote, baseline)):
+            return
+        attempts.observe(problem)
         if problem != reported:
             report(f"{name}: not healthy yet: {problem}")
             reported = problem
-        time.sleep(_POLL_INTERVAL)
+    hint = f"fix it and run the command again; {name} stays drained until then, or run inv host.undrain {name}"
+    raise HostError(name, f"up, but not healthy after {HOST_READY_TIMEOUT:.0f} s: {problem}", hint)
 
 
 def _not_ready_reason(fleet: Fleet, remote: Remote, baseline: HostBaseline) -> str:

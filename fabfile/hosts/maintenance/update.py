@@ -5,10 +5,10 @@ The upgrade runs in a systemd unit on the host, so it survives a lost connection
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Mapping
 
 from ...common.errors import ApplyError, HostError, InputError
+from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...console.output import print_message
@@ -95,16 +95,17 @@ def upgrade_packages(remote: Remote, report: Callable[[str], None]) -> None:
         started = remote.run(["sh", "-c", script], [load_shell_script("update").encode()])
         if started.code:
             raise command_error(remote.host, started)
-    started_at, reported_at, reported = time.monotonic(), time.monotonic(), ""
-    while (state := _fetch_unit_state(remote)).sub == "running":
-        if time.monotonic() - reported_at > _PROGRESS_INTERVAL:
-            reported_at = time.monotonic()
+    reported_at, reported = 0.0, ""
+    for waited in Attempts(UPGRADE_TIMEOUT, _POLL_INTERVAL):
+        if (state := _fetch_unit_state(remote)).sub != "running":
+            break
+        if waited - reported_at > _PROGRESS_INTERVAL:
+            reported_at = waited
             if (line := gates.fetch_unit_log(remote, UPDATE_UNIT, 1)) != reported:
                 reported = line
                 report(line)
-        if time.monotonic() - started_at > UPGRADE_TIMEOUT:
-            raise _upgrade_error(remote, f"the upgrade is still running after {UPGRADE_TIMEOUT / 3600:.0f} hours")
-        time.sleep(_POLL_INTERVAL)
+    else:
+        raise _upgrade_error(remote, f"the upgrade is still running after {UPGRADE_TIMEOUT / 3600:.0f} hours")
     if state.sub != "exited":
         raise _upgrade_error(remote, "the package upgrade failed")
     remote.run(["systemctl", "stop", UPDATE_UNIT])
@@ -112,14 +113,12 @@ def upgrade_packages(remote: Remote, report: Callable[[str], None]) -> None:
 
 def _fetch_unit_state(remote: Remote) -> UnitFact:
     """Query the upgrade unit, with retries: an upgrade can restart systemd or drop the network connection."""
-    deadline = time.monotonic() + _SYSTEMD_TIMEOUT
-    while True:
+    for _ in Attempts(_SYSTEMD_TIMEOUT, _POLL_INTERVAL):
         try:
             return query_unit(remote, UPDATE_UNIT)[1]
-        except HostError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(_POLL_INTERVAL)
+        except HostError as error:
+            failure = error
+    raise failure
 
 
 def _upgrade_error(remote: Remote, message: str) -> ApplyError:

@@ -10,6 +10,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from fabfile.common import polling
 from fabfile.common.errors import ApplyError, HostError
 from fabfile.deploy.plan.diff import HostPlan, diff_host
 from fabfile.deploy.rollout import apply, execute
@@ -37,7 +38,7 @@ def disarm(monkeypatch: pytest.MonkeyPatch, *outcomes: CommandResult | HostError
         return outcome
 
     monkeypatch.setattr(apply, "Remote", lambda *_: SimpleNamespace(run=run, close=lambda: None))
-    monkeypatch.setattr(apply.time, "sleep", lambda _: None)
+    monkeypatch.setattr(polling.time, "sleep", lambda _: None)
     remote: Any = SimpleNamespace(host=CLUSTER.host("w1"))
     apply.disarm_firewall_undo(CLUSTER, remote, plan)
     return len(outcomes) - len(remaining)

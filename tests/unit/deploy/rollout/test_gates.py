@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common import polling
 from fabfile.common.errors import ApplyError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.deploy.plan.diff import HostPlan, diff_host
@@ -263,7 +264,7 @@ def test_gate_waits_while_host_makes_progress(
     def sleep(_: float) -> None:
         now[0] += 50
 
-    monkeypatch.setattr(gates, "time", SimpleNamespace(monotonic=lambda: now[0], sleep=sleep))
+    monkeypatch.setattr(polling, "time", SimpleNamespace(monotonic=lambda: now[0], sleep=sleep))
     failed_at = None
     try:
         gates.wait_for_unit(lambda: states[now[0] // 50], "m1", "consul.service", server("m1", {}))

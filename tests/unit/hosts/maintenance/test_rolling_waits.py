@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common import polling
 from fabfile.common.errors import NexusError
 from fabfile.hosts.maintenance import rolling
 
@@ -20,7 +21,7 @@ def run_wait(wait: str, states: Iterable[str], monkeypatch: pytest.MonkeyPatch) 
     """Run the wait with a fake clock. Each poll observes the next state; an empty one means ready."""
     remaining, sleeps = iter(states), []
     clock = SimpleNamespace(monotonic=lambda: len(sleeps) * SECONDS_PER_POLL, sleep=sleeps.append)
-    monkeypatch.setattr(rolling, "time", clock)
+    monkeypatch.setattr(polling, "time", clock)
     monkeypatch.setattr(rolling, "fetch_blockers", lambda *_: (tuple(next(remaining).split()), ()))
     monkeypatch.setattr(rolling, "_not_ready_reason", lambda *_: next(remaining))
     stub: Any = SimpleNamespace(host=SimpleNamespace(name="w1"))
