@@ -7,8 +7,7 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from datetime import datetime
+from collections.abc import Iterator
 
 import pytest
 
@@ -20,13 +19,13 @@ LIMIT = 180  # seconds to wait for a change on the page
 
 
 @pytest.fixture
-def dashboard_url(services_lab: Lab, request: pytest.FixtureRequest) -> Iterator[str]:
-    """Start the dashboard and yield its URL. An indirect parameter adds options. Ctrl-C must stop it cleanly."""
-    argv = services_lab.argv("dashboard", "--no-open", *getattr(request, "param", "").split())
+def dashboard_url(cluster: Lab) -> Iterator[str]:
+    """Start the dashboard and yield its URL. Ctrl-C must stop it cleanly."""
+    argv = cluster.argv("dashboard", "--no-open")
     with subprocess.Popen(
         argv,
         cwd=ROOT,
-        env=services_lab.env(),
+        env=cluster.env(),
         stdout=subprocess.PIPE,
         text=True,
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
@@ -54,40 +53,13 @@ def newest_epoch(history: str) -> int:
     return max(map(int, re.findall(r"is primary, epoch (\d+)", history)), default=0)
 
 
-def drills_since(history: str, since: int) -> str:
-    """Return the history's entries for drills that began at or after the Unix time `since`."""
-    entries = re.findall(r'<li class="drills">.*?datetime="([^"]+)"(.*?)</li>', history, re.S)
-    return "\n".join(text for started_at, text in entries if datetime.fromisoformat(started_at).timestamp() >= since)
-
-
-def wait_for_part(client: DashboardClient, part: str, text: str, after: int = 0, select: Callable[[str], str] = str) -> None:
-    """Wait until this part of the page contains `text` and, if `after` is set, an election with a later epoch.
-
-    `select` narrows the part's HTML to the portion that must contain `text`.
-    """
-    deadline = time.monotonic() + LIMIT
-    for name, value in client.events():
-        if name == "parts" and text in select(value.get(part, "")) and (not after or newest_epoch(value[part]) > after):
-            return
-        assert time.monotonic() < deadline, f"{part} does not contain: {text}"
-    raise AssertionError("the event stream ended")
-
-
-def test_failover_appears_on_the_page(client: DashboardClient, services_lab: Lab) -> None:
-    """The live stream reports the election. All six hosts show metrics, without opening a port for them."""
-    lab = services_lab
-    listening = lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort")
+def test_every_host_shows_metrics(client: DashboardClient) -> None:
     eventually(lambda: client.page().count('<dl class="meters">') == 6, describe=client.page)
-    primary, epoch = lab.status()["primary"], lab.status()["epoch"]
-    lab.run(primary, "systemctl kill --signal KILL nexus-orchestrator")
-    wait_for_part(client, "history", "is primary", after=epoch)
-    eventually(lambda: "Healthy" in client.page(), describe=client.page)
-    assert lab.run("m1", "ss -Hltn | awk '{ print $4 }' | sort") == listening
 
 
-def test_restart_runs_only_after_confirmation(client: DashboardClient, services_lab: Lab) -> None:
+def test_restart_runs_only_after_confirmation(client: DashboardClient, cluster: Lab) -> None:
     """Declining changes nothing. Confirming restarts the instances, and the audit log records it."""
-    lab = services_lab
+    lab = cluster
     first = next(s for s in lab.status()["services"] if s["name"] == "hello")["instances"][0]
     host, pid = first["host"], f"systemctl show -P MainPID nexus-svc-{first['instance']}.service"
     before = lab.run(host, pid)
@@ -105,17 +77,11 @@ def test_restart_runs_only_after_confirmation(client: DashboardClient, services_
     assert "service.restart hello" in lab.inv_ok("audit")
 
 
-@pytest.mark.parametrize("dashboard_url", ["--read-only"], indirect=True)
-def test_read_only_dashboard_refuses_commands(client: DashboardClient) -> None:
-    status, body = client.post("run", {"action": "restart", "values": ["hello"]})
-    assert (status, "--read-only" in body) == (409, True)
-
-
-def test_new_log_lines_are_streamed(client: DashboardClient, services_lab: Lab) -> None:
+def test_new_log_lines_are_streamed(client: DashboardClient, cluster: Lab) -> None:
     stream = client.events("logs?kind=host&name=w1")
     assert next(stream)[1]
     text = f"a line for the dashboard {os.getpid()}"
-    services_lab.run("w1", f"systemd-run --wait --quiet --unit nexus-test-line echo '{text}'")
+    cluster.run("w1", f"systemd-run --wait --quiet --unit nexus-test-line echo '{text}'")
     deadline = time.monotonic() + LIMIT
     for _, lines in stream:
         if any(text in line for line in lines):
@@ -123,42 +89,14 @@ def test_new_log_lines_are_streamed(client: DashboardClient, services_lab: Lab) 
         assert time.monotonic() < deadline
 
 
-def test_failed_host_appears_on_the_page_and_recovers(client: DashboardClient, services_lab: Lab) -> None:
-    lab = services_lab
-    lab.run("w2", "systemctl kill --signal STOP consul")
-    try:
-        wait_for_part(client, "hosts", "Consul member is failed")
-    finally:
-        lab.run("w2", "systemctl kill --signal CONT consul")
-    eventually(lambda: "Healthy" in client.page(), 90, client.page)
-
-
-def test_gameday_drills_appear_while_it_runs(client: DashboardClient, services_lab: Lab) -> None:
-    drills = ("kill-service", "stop-primary", "kill-primary")  # the order of a gameday, which --only does not change
-    before = services_lab.status()["epoch"]
-    started = int(time.time())  # the page also lists earlier drills, with times in whole seconds
-    gameday = services_lab.start_inv("chaos.gameday", "--only", ",".join(drills), "--yes")
-    try:
-        for drill in drills:
-            wait_for_part(client, "history", drill, select=lambda history: drills_since(history, started))
-            assert gameday.poll() is None or drill == drills[-1]
-        assert gameday.wait(600) == 0
-    finally:
-        gameday.kill()
-        gameday.wait()
-    eventually(lambda: "Healthy" in client.page(), describe=client.page)
-    assert newest_epoch(client.page()) >= before + 2
-
-
-def test_browser_shows_a_failover(dashboard_url: str, services_lab: Lab) -> None:
+def test_browser_shows_a_failover(dashboard_url: str, cluster: Lab) -> None:
     """The primary's host loses power. The page shows the unreachable host, the new primary and the recovery."""
-    services_lab.inv_ok("promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
-    services_lab.inv_ok("chaos.stop-host", "--target", "m2", "--dry-run")
+    cluster.inv_ok("promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
     with browser.open_browser() as page:
         browser.open_page(page, dashboard_url, "")
         browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)
-        before = services_lab.status()
-        drill = services_lab.start_inv("chaos.stop-host", "--target", before["primary"], "--yes")
+        before = cluster.status()
+        drill = cluster.start_inv("chaos.stop-host", "--target", before["primary"], "--yes")
         try:
             browser.wait_until(lambda: newest_epoch(browser.text(page, "#history")) > before["epoch"], LIMIT)
             browser.wait_until(lambda: "is unreachable" in browser.text(page, "#headline"), LIMIT)

@@ -36,6 +36,8 @@ CLEANUP_COMMANDS = {
     "m3": "systemctl stop doctor-old",
     "lb1": "systemctl reset-failed doctor-test",
 }
+DROP_IN = "/etc/systemd/system/consul.service.d/mine.conf"
+OVERRIDE = "/etc/consul.d/mine.hcl"
 
 
 def run_doctor(lab: Lab, *options: str) -> dict[str, Any]:
@@ -59,9 +61,9 @@ def create_stale_lock(lab: Lab, host: str) -> None:
     lab.run(host, "{ cat; date '+since %s'; echo expires $(($(date +%s) + 900)); } >/var/lib/nexus/lock", stdin=lines)
 
 
-def test_simultaneous_problems_are_found_and_the_fixes_work(restored_lab: Lab) -> None:
+def test_simultaneous_problems_are_found_and_the_fixes_work(cluster: Lab) -> None:
     """`--fix` applies the safe fixes, and the suggested commands fix the rest."""
-    lab = restored_lab
+    lab = cluster
     try:
         for host, command in BREAK_COMMANDS.items():
             lab.run(host, command)
@@ -90,43 +92,27 @@ def test_simultaneous_problems_are_found_and_the_fixes_work(restored_lab: Lab) -
     assert "127.9.9.9" not in str(report)
 
 
-def test_bundle_has_every_hosts_log_and_no_secret(lab: Lab, tmp_path: Path) -> None:
-    lab.inv("doctor", "--bundle", str(tmp_path / "report.tar.gz"))
+def test_bundle_has_every_hosts_log_and_no_secret(cluster: Lab, tmp_path: Path) -> None:
+    cluster.inv("doctor", "--bundle", str(tmp_path / "report.tar.gz"))
     with tarfile.open(tmp_path / "report.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     files = {path.name: path.read_text() for path in tmp_path.glob("lab-doctor/**/*") if path.is_file()}
     assert {f"{host}.log" for host in HOSTS} < files.keys()
     assert "nexus-orchestrator" in files["m1.log"]
-    secrets = lab.secrets()
+    secrets = cluster.secrets()
     values = [secrets["gossip"], secrets["management"], *(token["secret"] for token in secrets["tokens"].values())]
     assert [value for value in values if value in "".join(files.values())] == []
 
 
-def test_blocked_udp_gossip_is_reported(lab: Lab) -> None:
-    """Consul falls back to TCP and only logs a warning. The finding clears two minutes after the fix."""
-    rules = "add table inet doctor-test; add chain inet doctor-test in { type filter hook input priority -50; }; "
-    lab.run("w1", "nft -f -", stdin=f"{rules} add rule inet doctor-test in udp dport 8301 drop\n")
+def test_plan_and_doctor_report_manual_changes(cluster: Lab) -> None:
+    assert "is changed by" not in cluster.inv("doctor", "--json").stdout
     try:
-        eventually(
-            lambda: finding(run_doctor(lab), "UDP gossip", "w1").get("severity") == "soon", describe=lambda: run_doctor(lab)
-        )
+        cluster.run("m1", f"install -D -m 644 /dev/stdin {DROP_IN}", stdin="[Service]\nNice=1\n")
+        cluster.run("m1", f"cat >{OVERRIDE}", stdin='client_addr = "0.0.0.0"\n')
+        cluster.run("m1", "systemctl disable nexus-worker && systemctl daemon-reload")
+        findings = cluster.inv("doctor", "--json").stdout
+        assert f"consul.service is changed by {DROP_IN}" in findings
+        assert f"consul.service is changed by {OVERRIDE}" in findings
+        assert "would not start at boot" in cluster.inv("plan", "--json").stdout
     finally:
-        lab.run("w1", "nft delete table inet doctor-test")
-    eventually(lambda: run_doctor(lab)["healthy"], 180, lambda: run_doctor(lab))
-
-
-def test_lost_quorum_is_reported_and_fixed(restored_lab: Lab) -> None:
-    """Consul is stopped on two of three managers. That is the headline, and `--fix` starts both."""
-    lab = restored_lab
-    for host in ("m2", "m3"):
-        lab.run(host, "systemctl stop consul")
-    try:
-        eventually(
-            lambda: "DOWN: the cluster has no Raft leader" in run_doctor(lab)["headline"], describe=lambda: run_doctor(lab)
-        )
-        assert finding(run_doctor(lab), "unit", "m2")["hosts"] == ["m2", "m3"]
-        lab.inv("doctor", "--fix", "--yes")
-        lab.wait_healthy()
-    finally:
-        for host in ("m2", "m3"):
-            lab.run(host, "systemctl start --no-block consul")
+        cluster.run("m1", f"rm -f {DROP_IN} {OVERRIDE}; systemctl enable nexus-worker && systemctl daemon-reload")

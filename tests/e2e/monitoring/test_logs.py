@@ -10,22 +10,22 @@ from pathlib import Path
 from tests.e2e.support.lab import ROOT, Lab, eventually
 
 
-def test_logs_are_merged_by_time_and_filtered_by_service(services_lab: Lab) -> None:
-    lines = [json.loads(line) for line in services_lab.inv_ok("logs", "--json", "--since", "1d").splitlines()]
+def test_logs_are_merged_by_time_and_filtered_by_service(cluster: Lab) -> None:
+    lines = [json.loads(line) for line in cluster.inv_ok("logs", "--json", "--since", "1d").splitlines()]
     assert [line["at"] for line in lines] == sorted(line["at"] for line in lines)
     units = {line["unit"].partition(".")[0] for line in lines}
     assert {"consul", "caddy", "nexus-worker", "nexus-balancer", "nexus-orchestrator", "nexus-svc-hello"} <= units
     assert {"nexus-router", "nexus-dns"} <= units
-    service_lines = services_lab.inv_ok("logs", "--service", "hello", "--json", "--since", "1d").splitlines()
+    service_lines = cluster.inv_ok("logs", "--service", "hello", "--json", "--since", "1d").splitlines()
     assert {json.loads(line)["unit"].partition(".")[0] for line in service_lines} <= {
         "nexus-svc-hello",
         "nexus-release-hello",
     }
 
 
-def test_follow_survives_a_lost_connection_and_sees_new_units(services_lab: Lab, tmp_path: Path) -> None:
+def test_follow_survives_a_lost_connection_and_sees_new_units(cluster: Lab, tmp_path: Path) -> None:
     """No line is lost or duplicated across the reconnect."""
-    lab, output_file = services_lab, tmp_path / "shown"
+    lab, output_file = cluster, tmp_path / "shown"
 
     def log_line(text: str) -> None:
         lab.run("w1", f"systemd-run --quiet --wait --collect --unit nexus-logtest sh -c 'echo {text}'")

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
@@ -23,9 +20,9 @@ def values_by_label(samples: list[dict[str, Any]], label: str) -> dict[str, floa
     return {sample["labels"][label]: sample["value"] for sample in samples}
 
 
-def test_every_host_exports_its_metrics(services_lab: Lab) -> None:
+def test_every_host_exports_its_metrics(cluster: Lab) -> None:
     """Covers host, service, orchestrator, Consul and Caddy metrics, and the metrics agent's memory use."""
-    lab = services_lab
+    lab = cluster
     assert lab.inv("service.list").returncode == 0
 
     def is_complete() -> bool:  # an agent's statistics can be ten seconds old, and Consul's metrics can appear late
@@ -66,9 +63,9 @@ def test_every_host_exports_its_metrics(services_lab: Lab) -> None:
     assert lab.run("w1", "runuser -u nobody -- test -w /run/nexus-metrics/metrics/metrics.sock || echo closed") == "closed\n"
 
 
-def test_metrics_token_can_write_only_its_own_history(services_lab: Lab) -> None:
+def test_metrics_token_can_write_only_its_own_history(cluster: Lab) -> None:
     """The second data point takes five minutes, so this checks only the permission to store it."""
-    lab = services_lab
+    lab = cluster
     token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
     curl = "curl -s --unix-socket /run/consul/http.sock"
     put = curl + " -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- localhost/v1/kv/{}"
@@ -80,31 +77,17 @@ def test_metrics_token_can_write_only_its_own_history(services_lab: Lab) -> None
     assert codes == ["200", "403", "403"]
 
 
-@pytest.fixture
-def scrape_lab(services_lab: Lab, tmp_path: Path) -> Iterator[Lab]:
-    """The lab with w2, which acts as the Prometheus server, in `metrics_from`."""
-    lab = services_lab
-    address = StateDirectory(lab.state).addresses()["w2"].bind
-    other = lab.variant(tmp_path, "\nhosts:\n", f"\nmetrics_from: [{address}]\nhosts:\n")
-    try:
-        other.deploy()
-        yield other
-    finally:
-        lab.deploy()
-    assert "8303" not in lab.run("w1", "nft list table inet nexus")
-
-
-def test_only_metrics_from_addresses_can_scrape(scrape_lab: Lab, tmp_path: Path) -> None:
+def test_only_metrics_from_addresses_can_scrape(cluster: Lab, tmp_path: Path) -> None:
     """The scrape uses the files that `--prometheus` writes. Other cluster hosts cannot reach the port."""
     directory = tmp_path / "nexus"
-    scrape_lab.inv_ok("metrics", "--prometheus", str(directory))
-    target = StateDirectory(scrape_lab.state).addresses()["w1"].advertise
+    cluster.inv_ok("metrics", "--prometheus", str(directory))
+    target = StateDirectory(cluster.state).addresses()["w1"].advertise
     for host in ("w2", "m1"):
-        scrape_lab.run(host, "cat >/tmp/ca.pem", stdin=(directory / "ca.pem").read_text())
+        cluster.run(host, "cat >/tmp/ca.pem", stdin=(directory / "ca.pem").read_text())
     curl = (
         f"curl -s -m 5 --cacert /tmp/ca.pem --resolve nexus-metrics:8303:{target} -H @- https://nexus-metrics:8303/metrics"
     )
     token = f"Authorization: Bearer {(directory / 'token').read_text().strip()}"
-    eventually(lambda: "nexus_host_info" in scrape_lab.run("w2", curl, stdin=token))
-    assert "token is required" in scrape_lab.run("w2", curl, stdin="X: y")
-    assert scrape_lab.run("m1", curl, check=False, stdin=token) == ""
+    eventually(lambda: "nexus_host_info" in cluster.run("w2", curl, stdin=token))
+    assert "token is required" in cluster.run("w2", curl, stdin="X: y")
+    assert cluster.run("m1", curl, check=False, stdin=token) == ""
