@@ -8,7 +8,7 @@ from itertools import product
 
 from .scheduler import Machine, Scheduler
 
-FAILURE_DETECTION_TIME = (2.0, 3.5)  # seconds until an unreachable node is declared dead; see e2e test_services_drills.py
+FAILURE_DETECTION_TIME = (2.0, 3.5)  # seconds until an unreachable node is declared dead; as measured in the lab
 RESPONSE_LOSS_RATE = 0.002  # probability of losing the response to a committed write, until the last fault ends
 RECOVERY_DETECTION_TIME = (0.2, 1.0)  # seconds until a recovered node is declared alive
 

@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from tests.e2e.chaos.test_services_drills import run_drill, steady_lab
 from tests.e2e.support.cluster_state import voters
+from tests.e2e.support.drills import run_drill
 from tests.e2e.support.lab import MANAGERS, Lab
 
-__all__ = ["steady_lab"]
 
-
-def test_reboot_host_drill_fails_no_request(steady_lab: Lab) -> None:
-    record = run_drill(steady_lab, "reboot-host", "--target", "w1")
+def test_reboot_host_drill_fails_no_request(services_lab: Lab) -> None:
+    record = run_drill(services_lab, "reboot-host", "--target", "w1")
     assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record
 
 
-def test_lose_manager_drill_restores_all_voters(steady_lab: Lab) -> None:
-    record = run_drill(steady_lab, "lose-manager-for-good", "--target", "m3")
+def test_lose_manager_drill_restores_all_voters(services_lab: Lab) -> None:
+    record = run_drill(services_lab, "lose-manager-for-good", "--target", "m3")
     assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record
-    assert voters(steady_lab) == set(MANAGERS)
+    assert voters(services_lab) == set(MANAGERS)
 
 
-def test_lose_all_managers_drill_restores_the_cluster(steady_lab: Lab) -> None:
-    record = run_drill(steady_lab, "lose-all-managers", "--force", "disaster recovery test")
+def test_lose_all_managers_drill_restores_the_cluster(services_lab: Lab) -> None:
+    record = run_drill(services_lab, "lose-all-managers", "--force", "disaster recovery test")
     assert record["verdict"] == "PASS", record
-    assert voters(steady_lab) == set(MANAGERS)
-    assert steady_lab.inv("plan").returncode == 0, steady_lab.inv("plan").stdout
+    assert voters(services_lab) == set(MANAGERS)
+    assert services_lab.inv("plan").returncode == 0, services_lab.inv("plan").stdout

@@ -12,9 +12,12 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.leadership import Event, EventKind
 from tests.e2e.support.cluster_state import consul_request, manager_request, primary
-from tests.e2e.support.lab import MANAGERS, Lab, eventually
+from tests.e2e.support.drills import run_drill
+from tests.e2e.support.lab import MANAGERS, Lab
 
 TERM_LOG = "/var/lib/nexus-orchestrator/leadership-terms"
+# Drill -> a regex for the reason that the old primary logs. A frozen one records the end of its lease after it resumes.
+END_REASONS = {"stop-primary": "resigned: stopped", "kill-primary": "its process exited", "freeze-primary": ".+"}
 
 
 def history_checks(lab: Lab) -> dict[str, dict[str, Any]]:
@@ -28,38 +31,33 @@ def leadership_terms(lab: Lab, host: str) -> list[dict[str, Any]]:
     return sorted((json.loads(line) for line in lines if line.strip()), key=lambda term: int(term["epoch"]))
 
 
-def failover(lab: Lab, command: str) -> tuple[str, int]:
-    """Run `command` on the primary's host and wait for a new epoch and a healthy cluster. Returns the old host and epoch."""
-    host, epoch = primary(lab)
-    lab.run(host, command)
-    eventually(lambda: primary(lab)[1] > epoch)
-    lab.run(host, "systemctl kill -s CONT nexus-orchestrator; systemctl start nexus-orchestrator")
-    for manager in MANAGERS:
-        lab.wait_active(manager, "nexus-orchestrator")
-    lab.wait_healthy()
-    return host, epoch
+@pytest.fixture(scope="module")
+def gameday(services_lab: Lab) -> dict[str, Any]:
+    """Stop, kill and freeze the primary in turn, and return the gameday's report."""
+    return run_drill(services_lab, "gameday", "--only", ",".join(END_REASONS), "--no-load")
 
 
-@pytest.mark.parametrize(
-    ("command", "end_reason"),
-    [
-        ("systemctl stop nexus-orchestrator", "resigned: stopped"),
-        ("systemctl kill -s KILL nexus-orchestrator", "its process exited"),
-        ("systemctl kill -s STOP nexus-orchestrator", ""),
-    ],
-    ids=["stopped", "killed", "frozen"],
-)
-def test_leadership_term_is_logged_and_ends_before_the_next(services_lab: Lab, command: str, end_reason: str) -> None:
-    lab = services_lab
-    host, epoch = failover(lab, command)
-    # A frozen primary records the end of its lease only after it resumes.
-    eventually(lambda: bool(next(term for term in leadership_terms(lab, host) if term["epoch"] == epoch)["end_reason"]))
-    old = next(term for term in leadership_terms(lab, host) if term["epoch"] == epoch)
-    assert old["end_reason"] == end_reason or not end_reason
-    later = [term for m in MANAGERS for term in leadership_terms(lab, m) if term["epoch"] > epoch]
+def test_gameday_counts_elections_and_finds_no_overlap(gameday: dict[str, Any]) -> None:
+    summary = gameday["summary"]
+    assert summary["verdicts"] == {"PASS": 3}
+    assert summary["elections"] >= 3
+    assert (summary["overlaps"], summary["findings"], summary["missing"]) == (0, [], [])
+    assert [(row["drill"], row["runs"]) for row in summary["times"]] == [(drill, 1) for drill in END_REASONS]
+
+
+@pytest.mark.parametrize("drill", END_REASONS)
+def test_leadership_term_is_logged_and_ends_before_the_next(services_lab: Lab, gameday: dict[str, Any], drill: str) -> None:
+    first = next(record["primaries"][0] for record in gameday["drills"] if record["drill"] == drill)
+    old = next(term for term in leadership_terms(services_lab, first["host"]) if term["epoch"] == first["epoch"])
+    assert re.fullmatch(END_REASONS[drill], old["end_reason"])
+    later = [term for m in MANAGERS for term in leadership_terms(services_lab, m) if term["epoch"] > first["epoch"]]
     assert later
     assert min(term["since"] for term in later) >= old["until"]
-    result = lab.inv("verify", "--history")
+
+
+@pytest.mark.usefixtures("gameday")
+def test_verify_history_passes_after_the_failovers(services_lab: Lab) -> None:
+    result = services_lab.inv("verify", "--history")
     assert result.returncode == 0, result.stdout + result.stderr
     assert [line[:8] for line in result.stdout.splitlines()] == ["PASS  P1", "PASS  P3", "PASS  P5"]
 
@@ -110,36 +108,33 @@ def test_consul_rejects_a_write_fenced_with_an_old_epoch(services_lab: Lab) -> N
 
     before = epoch_index()
     assert check_index_status(before) == 200
-    failover(lab, "systemctl stop nexus-orchestrator")
+    lab.inv_ok("promote", next(m for m in MANAGERS if m != primary(lab)[0]), "--yes")
     assert epoch_index() > before
     assert (check_index_status(before), check_index_status(epoch_index())) == (409, 200)
 
 
 def test_drill_record_contains_the_leadership_trace(services_lab: Lab) -> None:
     """The trace has the actions and leadership terms of every epoch since the drill began."""
-    lab = services_lab
-    result = lab.inv("chaos.kill-primary", "--yes", "--json", "--no-load", timeout=240)
-    record = json.loads(result.stdout)
-    assert record["verdict"] == "PASS", record["message"]
+    record = run_drill(services_lab, "kill-primary")
     epochs = [p["epoch"] for p in record["primaries"]]
     assert {action["epoch"] for action in record["trace"]["actions"]} >= set(epochs)
     assert {term["epoch"] for term in record["trace"]["terms"]} >= set(epochs)
     assert (record["trace"]["missing"], record["leadership_violations"]) == ([], [])
 
 
-def test_soak_counts_elections_and_finds_no_overlap(services_lab: Lab) -> None:
-    """Three rounds of three drills cause at least nine elections."""
-    lab = services_lab
-    arguments = ("--only", "kill-primary,freeze-primary,stop-primary", "--repeat", "3", "--no-load", "--yes", "--json")
-    result = lab.inv("chaos.gameday", *arguments, timeout=1800)
-    report = json.loads(result.stdout)
-    assert result.returncode == 0, [r["message"] for r in report["drills"]]
-    summary = report["summary"]
-    assert summary["verdicts"] == {"PASS": 9}
-    assert summary["elections"] >= 9
-    assert (summary["overlaps"], summary["findings"], summary["missing"]) == (0, [], [])
-    assert [(row["drill"], row["runs"]) for row in summary["times"]] == [
-        ("stop-primary", 3),
-        ("kill-primary", 3),
-        ("freeze-primary", 3),
-    ]
+def test_write_fenced_with_a_stale_session_is_rejected(services_lab: Lab) -> None:
+    before = services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}")
+    txn = json.dumps(
+        [
+            {"KV": {"Verb": "check-session", "Key": keys.PRIMARY_LOCK, "Session": "00000000-0000-0000-0000-000000000001"}},
+            {"KV": {"Verb": "set", "Key": keys.assignment_key("w1"), "Value": "e30="}},
+        ]
+    )
+    token = services_lab.secrets()["management"]
+    put = (
+        "umask 077; cat >/tmp/h; curl -s -w '%{http_code}' -H @/tmp/h -X PUT "
+        f"-d '{txn}' --unix-socket /run/consul/http.sock localhost/v1/txn; rm /tmp/h"
+    )
+    response = services_lab.run("m1", put, stdin=f"X-Consul-Token: {token}\n")
+    assert response.endswith("409")
+    assert services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}") == before

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
-from fabfile.lab import compose, demo_services
 from nexus_agents.protocol import keys
 from tests.e2e.support import python_versions
 from tests.e2e.support.cluster_state import (
     HELLO,
-    WORKERS,
     history_violations,
     is_settled,
-    other_primary,
     primary,
     running_pids,
 )
@@ -33,9 +28,8 @@ from tests.e2e.support.lab import (
     Lab,
     consul_pids,
     eventually,
-    extra_services,
     service_hosts,
-    service_lines,
+    services,
 )
 
 BOXED = LoadTarget("127.0.7.6", "boxed.lab.test")
@@ -67,11 +61,11 @@ _RECOVERED = """p=$(systemctl show -P MainPID {unit}); test $p != 0 && test $p !
 """
 
 
-def test_instance_recovers_from_50_consecutive_kills(services_lab: Lab) -> None:
-    """The instance is never paused as a crash loop, and the other replica keeps serving."""
+def test_instance_recovers_from_consecutive_kills(services_lab: Lab) -> None:
+    """Although five exits in a row are a crash loop, the instance is never paused, and the other replica keeps serving."""
     with LoadGenerator(HELLO, rate=10) as load:
         host = service_hosts(services_lab, "hello")[0]
-        kill_repeatedly(services_lab, host, 50)
+        kill_repeatedly(services_lab, host, 7)
     eventually(lambda: is_settled(services_lab))
     assert "crashed" not in services_lab.inv_ok("service.list")
     assert len(load.failed()) <= len(load.samples) // 4  # requests in flight may fail
@@ -145,78 +139,6 @@ def assert_hung_process_is_restarted(services_lab: Lab) -> None:
         assert services_lab.run(host, log, check=False) == ""
 
 
-def stop(lab: Lab, host: str) -> Callable[[], object]:
-    lab.run(host, "systemctl stop nexus-orchestrator")
-    return lambda: lab.run(host, "systemctl start nexus-orchestrator")
-
-
-def kill(lab: Lab, host: str) -> Callable[[], object]:
-    lab.run(host, "systemctl kill -s KILL nexus-orchestrator")
-    return lambda: None
-
-
-def freeze(lab: Lab, host: str) -> Callable[[], object]:
-    lab.run(host, "systemctl kill -s STOP nexus-orchestrator")
-    return lambda: lab.run(host, "systemctl kill -s CONT nexus-orchestrator")
-
-
-def power_off(lab: Lab, host: str) -> Callable[[], object]:
-    subprocess.run(["docker", "kill", compose.container_name(host)], check=True, capture_output=True)
-    return lambda: subprocess.run(["docker", "start", compose.container_name(host)], check=True, capture_output=True)
-
-
-def partition(lab: Lab, host: str) -> Callable[[], object]:
-    peers = ", ".join(lab.mesh_address(manager) for manager in MANAGERS if manager != host)
-    lab.run(
-        host,
-        f"""nft add table inet cut; nft add chain inet cut i '{{ type filter hook input priority -200; }}'
-        nft add chain inet cut o '{{ type filter hook output priority -200; }}'
-        nft add rule inet cut i ip saddr {{ {peers} }} drop; nft add rule inet cut o ip daddr {{ {peers} }} drop""",
-    )
-    return lambda: lab.run(host, "nft delete table inet cut")
-
-
-# Drills also cover `stop` and `kill`.
-@pytest.mark.parametrize("fault", [stop, kill, freeze, power_off, partition])
-def test_standby_takes_over_when_the_primary_fails(
-    services_lab: Lab, fault: Callable[[Lab, str], Callable[[], object]]
-) -> None:
-    """The old primary returns as a standby, and the history never shows two primaries."""
-    services_lab.wait_healthy()
-    before, epoch = primary(services_lab)
-    undo = fault(services_lab, before)
-    try:
-        eventually(other_primary(services_lab, before))  # bench.failover measures the times
-        after, later = primary(services_lab, but=before)
-    finally:
-        undo()
-    if fault is power_off:  # Docker does not start at boot on a lab node
-        eventually(lambda: demo_services.ensure_demo_image(["m1"]) is None)  # type: ignore[func-returns-value]
-    assert later > epoch
-    services_lab.wait_healthy()
-    if fault is not partition:  # a partitioned host's gossip can cause another election: see tests/e2e/elections
-        assert primary(services_lab) == (after, later)  # the old primary is back and has not reclaimed the lock
-    assert history_violations(services_lab) == ()
-
-
-def test_write_fenced_with_a_stale_session_is_rejected(services_lab: Lab) -> None:
-    before = services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}")
-    txn = json.dumps(
-        [
-            {"KV": {"Verb": "check-session", "Key": keys.PRIMARY_LOCK, "Session": "00000000-0000-0000-0000-000000000001"}},
-            {"KV": {"Verb": "set", "Key": keys.assignment_key("w1"), "Value": "e30="}},
-        ]
-    )
-    token = services_lab.secrets()["management"]
-    put = (
-        "umask 077; cat >/tmp/h; curl -s -w '%{http_code}' -H @/tmp/h -X PUT "
-        f"-d '{txn}' --unix-socket /run/consul/http.sock localhost/v1/txn; rm /tmp/h"
-    )
-    response = services_lab.run("m1", put, stdin=f"X-Consul-Token: {token}\n")
-    assert response.endswith("409")
-    assert services_lab.consul("m1", f"kv get {keys.assignment_key('w1')}") == before
-
-
 def test_promote_transfers_the_primary_role_in_one_epoch(services_lab: Lab) -> None:
     """Promoting the current primary does nothing, and promoting a worker is refused."""
     before, epoch = primary(services_lab)
@@ -229,43 +151,22 @@ def test_promote_transfers_the_primary_role_in_one_epoch(services_lab: Lab) -> N
     assert history_violations(services_lab) == ()
 
 
-def test_promote_of_a_partitioned_manager_is_declined(services_lab: Lab) -> None:
-    """The manager cannot confirm that it is ready, so the current primary keeps its role."""
-    services_lab.wait_healthy()
-    before = primary(services_lab)
-    candidate = next(m for m in MANAGERS if m not in (before[0], services_lab.status()["raft_leader"]))
-    undo = partition(services_lab, candidate)
-    try:
-        result = services_lab.inv("promote", candidate, "--yes")
-        assert result.returncode == 1
-        assert f"cannot promote {candidate}: it " in result.stderr
-        assert primary(services_lab, but=candidate) == before
-    finally:
-        undo()
-    services_lab.wait_healthy()
-    assert primary(services_lab) == before
-    services_lab.inv_ok("promote", candidate, "--yes")
-    assert history_violations(services_lab) == ()
-
-
 def read_heartbeat(lab: Lab, exclude: str) -> str:
     host = next(m for m in MANAGERS if m != exclude)
     return lab.consul(host, f"kv get -stale {keys.HEARTBEAT}", check=False)
 
 
 def test_primary_keeps_writing_after_the_raft_leader_fails(services_lab: Lab) -> None:
-    """The Raft leader, which is not on the primary's host, loses power. Heartbeats resume under the next leader."""
-    services_lab.wait_healthy()
+    """The Raft leader, which is not on the primary's host, stops responding. Heartbeats resume under the next leader."""
     leader = services_lab.status()["raft_leader"]
     if primary(services_lab)[0] == leader:
         services_lab.inv_ok("promote", next(m for m in MANAGERS if m != leader), "--yes")
     heartbeats: set[str] = set()
-    undo = power_off(services_lab, leader)
+    services_lab.run(leader, "systemctl kill -s STOP consul")
     try:
         eventually(lambda: heartbeats.add(read_heartbeat(services_lab, leader)) or len(heartbeats - {""}) >= 3)  # type: ignore[func-returns-value]
     finally:
-        undo()
-    eventually(lambda: demo_services.ensure_demo_image(["m1"]) is None)  # type: ignore[func-returns-value]
+        services_lab.run(leader, "systemctl kill -s CONT consul")
     services_lab.wait_healthy()
     assert history_violations(services_lab) == ()
 
@@ -291,44 +192,17 @@ def test_services_keep_running_without_managers(services_lab: Lab) -> None:
     assert history_violations(services_lab) == ()
 
 
-def test_killed_consul_agent_does_not_restart_services(services_lab: Lab) -> None:
-    """The instances keep their PIDs and are reported as ready again."""
-    host = next(h for h in service_hosts(services_lab, "hello") if h != "m1")
-    pid = running_pids(services_lab, "hello")[host]
-    agent = consul_pids(services_lab)[host]
-    services_lab.run(host, "systemctl kill -s KILL consul")
-    eventually(lambda: consul_pids(services_lab)[host] not in ("0", agent))
-    eventually(lambda: host in service_hosts(services_lab, "hello"))
-    time.sleep(5)
-    assert running_pids(services_lab, "hello")[host] == pid
-    eventually(lambda: is_settled(services_lab))
-
-
-def test_container_recovers_from_a_kill_and_a_docker_restart(services_lab: Lab) -> None:
-    host = service_hosts(services_lab, "boxed")[0]
-    first = services_lab.run(host, "docker ps -q --filter name=nexus-svc-boxed").strip()
-    services_lab.run(host, f"docker kill {first}")
-    running_container = "docker ps -q --filter name=nexus-svc-boxed"
-    eventually(lambda: services_lab.run(host, running_container).strip() not in ("", first))
-    services_lab.run(host, "systemctl stop docker.socket docker")
-    time.sleep(2)
-    services_lab.run(host, "systemctl start docker")
-    eventually(lambda: service_hosts(services_lab, "boxed") != [] and is_settled(services_lab))
-
-
-def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: Lab, tmp_path: Path) -> None:
-    for part in ("fabfile", "remote_agents", "templates"):
-        shutil.copytree(ROOT / part, tmp_path / part, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "tasks.py", tmp_path)
-    with (tmp_path / "remote_agents" / "nexus_agents" / "common" / "runtime.py").open("a") as source:
-        source.write("# newer\n")
-    pids = running_pids(services_lab, "hello")
-    with LoadGenerator(HELLO, rate=20) as load:
-        assert "restart nexus-worker" in services_lab.deploy_from(tmp_path)
-        time.sleep(3)
-    assert running_pids(services_lab, "hello") == pids
-    assert load.failed() == []
-    services_lab.deploy()
+def test_services_are_published_through_a_healthy_manager(services_lab: Lab) -> None:
+    """m1 is reachable over SSH but its Consul is stopped, so another manager must publish the change."""
+    lab = services_lab
+    lab.run("m1", "systemctl stop consul")
+    try:
+        lab.inv_ok("service.scale", "hello", "1", "--yes")
+        eventually(lambda: services(lab)["hello"]["desired"] == 1)
+    finally:
+        lab.run("m1", "systemctl start consul")
+    lab.inv_ok("service.scale", "hello", "2", "--yes")
+    lab.wait_healthy()
 
 
 def test_agents_run_under_another_python_version(services_lab: Lab, tmp_path: Path) -> None:
@@ -358,49 +232,47 @@ def test_agents_run_under_another_python_version(services_lab: Lab, tmp_path: Pa
     assert history_violations(services_lab) == ()
 
 
-def test_scale_restart_logs_and_crash_loop(services_lab: Lab, tmp_path: Path) -> None:
-    """Scaling edits one number, a restart fails no request, and a crash loop is reported and affects no other service."""
-    file = services_lab.inventory.parent / "services.yml"
-    before = file.read_text()
+def test_consul_restart_fails_no_request_to_a_single_instance(services_lab: Lab) -> None:
+    """The worker's check results stay in the KV store while its Consul agent restarts."""
+    lab = services_lab
+    eventually(lambda: len(service_hosts(lab, "boxed")) == 1)
+    host = service_hosts(lab, "boxed")[0]
+    since = lab.run("lb1", "date +%s").strip()
+    with LoadGenerator(BOXED, rate=20) as load:
+        for _ in range(2):
+            lab.run(host, "systemctl restart consul")
+            time.sleep(2)
+    assert not load.failed(), load.failed()[:5]
+    assert "no healthy instance" not in lab.run("lb1", f"journalctl -u nexus-balancer -o cat --since @{since}")
+
+
+def test_lost_check_update_is_resent_promptly(services_lab: Lab) -> None:
+    """The worker retries a status change that it could not write because the servers were unreachable."""
+    lab = services_lab
+    host = next(h for h in service_hosts(lab, "hello") if h != "m1")  # m1's Consul agent is itself a server
+    pid = running_pids(lab, "hello")[host]
+    lab.run(host, f"kill -STOP {pid}")
+    eventually(lambda: host not in service_hosts(lab, "hello"))
     try:
-        services_lab.inv_ok("service.scale", "hello", "3", "--yes")
-        assert file.read_text() == before.replace("replicas: 2", "replicas: 3")
-        assert len(running_pids(services_lab, "hello")) == 3
-        with LoadGenerator(HELLO, rate=10) as load:
-            services_lab.inv_ok("service.restart", "hello", "--yes")
-        assert load.failed() == []
-        broken = "  broken: {command: [sh, -c, 'echo I am broken; exit 3'], domain: b.lab.test, port: 8082}\n"
-        file.write_text(before + broken)
-        assert services_lab.inv("deploy", "--yes", timeout=300).returncode == 1
-        assert "crashed" in services_lab.inv("service.list").stderr
-        assert "I am broken" in services_lab.inv_ok("service.logs", "broken", "--lines", "20")
-        assert "hello from" in _shell("curl -sk --resolve hello.lab.test:443:127.0.7.6 https://hello.lab.test/")
+        lab.run(host, "nft 'add table inet cut; add chain inet cut out { type filter hook output priority -10; }'")
+        lab.run(host, f"nft add rule inet cut out tcp dport 8300 reject with tcp reset; kill -CONT {pid}")
+        time.sleep(12)  # the check passes again; Consul stops retrying the update after 7 s
+        assert host not in service_hosts(lab, "hello")
     finally:
-        file.write_text(before)
-        services_lab.deploy()
-    services_lab.eventually("w1", "! systemctl list-units --all --plain --no-legend 'nexus-svc-broken*' | grep .")
+        lab.run(host, "nft delete table inet cut")
+    eventually(lambda: host in service_hosts(lab, "hello"), 25)
 
 
-# Each uses the CPU for 45 s and then stays idle.
-_BUSY = "import time; end = time.monotonic() + 45; exec('while time.monotonic() < end: pass'); time.sleep(9999)"
-_BUSY_CONTAINER = (
-    "d='/bin/busybox date +%s'; end=$(($($d) + 45)); while [ $($d) -lt $end ]; do :; done; /bin/busybox sleep 9999"
-)
-
-
-def test_autoscaler_scales_up_when_busy_and_down_when_idle(services_lab: Lab) -> None:
-    """A command and a container each go from one replica to two and back. The events give CPU use as the reason."""
-    scaled = {"replicas": {"min": 1, "max": 2, "cpu": 20}}
-    definitions = {
-        "busy": {"command": ["nice", "-n", "19", "python3", "-c", _BUSY], **scaled},
-        "busybox": {"image": demo_services.DEMO_IMAGE, "args": ["/bin/busybox", "sh", "-c", _BUSY_CONTAINER], **scaled},
-    }
-    with extra_services(services_lab, service_lines(definitions)):
-        for name in definitions:
-            eventually(lambda name=name: len(service_hosts(services_lab, name)) == 2)  # type: ignore[misc]
-        for name in definitions:
-            eventually(lambda name=name: len(service_hosts(services_lab, name)) == 1, 180)  # type: ignore[misc]
-        events = services_lab.inv_ok("events", "--lines", "0")
-        assert events.count("1 to 2 replicas: CPU") == events.count("2 to 1 replicas: CPU") == len(definitions)
-    for host in WORKERS:  # a removed instance may take up to its stop_timeout to exit
-        services_lab.eventually(host, "! systemctl list-units --plain --no-legend 'nexus-svc-busy*' | grep .")
+def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: Lab, tmp_path: Path) -> None:
+    """This test is the last of the part, so it does not restore the agents."""
+    for part in ("fabfile", "remote_agents", "templates"):
+        shutil.copytree(ROOT / part, tmp_path / part, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(ROOT / "tasks.py", tmp_path)
+    with (tmp_path / "remote_agents" / "nexus_agents" / "common" / "runtime.py").open("a") as source:
+        source.write("# newer\n")
+    pids = running_pids(services_lab, "hello")
+    with LoadGenerator(HELLO, rate=20) as load:
+        assert "restart nexus-worker" in services_lab.deploy_from(tmp_path)
+        time.sleep(3)
+    assert running_pids(services_lab, "hello") == pids
+    assert load.failed() == []

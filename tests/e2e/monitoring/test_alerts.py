@@ -88,9 +88,8 @@ def test_primary_host_failure_is_reported_once(cluster: Lab, inbox: Inbox) -> No
     primary, unsent = cluster.status()["primary"], "the firewall rules on w2 are inactive"
     texts = (unsent, f"{primary} is down", f"took over as primary after {primary}")
     try:
-        cluster.run(
-            "w2", "nft delete table inet nexus; systemctl start nexus-firewall-check; systemctl restart nexus-alerts"
-        )
+        cluster.run("w2", "nft delete table inet nexus")
+        publish_host_facts(cluster, "w2")
         cluster.run(primary, "nft -f -", stdin=BLOCK_RECEIVERS)  # the power-off removes these rules
         eventually(lambda: is_sending(inbox, primary, unsent), 90, lambda: inbox.posted.json("/hook"))
         assert not inbox.matching(unsent)

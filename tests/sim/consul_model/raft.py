@@ -7,7 +7,7 @@ elected. It does include these behaviors:
 - An entry that reached only one follower may or may not be committed later.
 - A lagging follower serves stale state, and a server that has just started has empty state.
 
-tests/e2e/failover/test_services.py checks election time and the loss of a leader on real servers.
+tests/e2e/failover/test_services.py checks the loss of a leader on real servers.
 """
 
 from __future__ import annotations

@@ -1,0 +1,30 @@
+"""A single host grows into a cluster of three managers."""
+
+from __future__ import annotations
+
+from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from tests.e2e.support.cluster_state import voters
+from tests.e2e.support.interruptions import kill_at_each
+from tests.e2e.support.lab import MANAGERS, Lab, eventually, plain_services
+
+ONE_HOST = "hosts:\n  m1: {ssh: 127.0.7.1, roles: [manager, worker, loadbalancer]}\n"
+MORE_MANAGERS = "  m2: {ssh: 127.0.7.2, roles: [manager]}\n  m3: {ssh: 127.0.7.3, roles: [manager]}\n"
+
+
+def test_interrupted_growth_to_three_managers_is_resumed_and_fails_no_request(fresh_lab: Lab) -> None:
+    """The deploy is killed twice, each time at a later step, and then runs to completion."""
+    lab = fresh_lab
+    single = lab.inventory.read_text().partition("\nhosts:")[0] + f"\n{ONE_HOST}"
+    lab.inventory.write_text(single)
+    lab.inventory.with_name("services.yml").write_text(plain_services().partition("\n  boxed:")[0] + "\n")
+    lab.deploy()
+    lab.eventually("m1", "curl -fk --resolve hello.lab.test:443:127.0.0.1 https://hello.lab.test/")
+    lab.inventory.write_text(single + MORE_MANAGERS)
+    with LoadGenerator(LoadTarget("198.18.7.11", "hello.lab.test"), rate=10) as load:
+        kill_at_each(lab, ("m2 +placing files", "m3 +placing files"), "deploy", "--hosts", "all", "--yes")
+        lab.deploy()
+        eventually(lambda: voters(lab) == set(MANAGERS))  # the last deploy does not wait if it had nothing to do
+        lab.wait_healthy()
+    assert "MinQuorum = 3" in lab.consul("m1", "operator autopilot get-config")
+    assert len(load.samples) > 50
+    assert not load.failed(), load.failed()[:5]
