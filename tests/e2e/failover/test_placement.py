@@ -1,4 +1,4 @@
-"""Placement by memory, after a port conflict and by CPU use. There is one large worker, and two have 1 GB."""
+"""Placement by memory, after a port conflict and by CPU use. There are one large and two small workers."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from fabfile.lab import compose, demo_services
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines, services
 
-SIZES = {"w1": "3g", "w2": "1g", "m1": "1g"}
+SIZES = {"w1": "5g", "w2": "1400m", "m1": "1400m"}
 BUSY_SECONDS = 50  # covers the deploy, and the 20 s that the autoscaler needs to scale up
 SERVICES = {
-    "medium": {"command": ["sleep", "infinity"], "memory": "360M", "replicas": 3},  # a small worker can run one
-    "large": {"command": ["sleep", "infinity"], "memory": "1500M"},  # only w1 can run it
+    "medium": {"command": ["sleep", "infinity"], "memory": "560M", "replicas": 3},  # a small worker can run one
+    "large": {"command": ["sleep", "infinity"], "memory": "2400M"},  # only w1 can run it
     "direct": {
         "command": ["python3", "-m", "http.server", "8093"],
         "port": 8093,
@@ -82,18 +82,18 @@ def test_plan_and_doctor_predict_what_the_primary_does(cluster: Lab) -> None:
     original = file.read_text()
     assert (service_hosts(lab, "medium"), service_hosts(lab, "large")) == (["m1", "w1", "w2"], ["w1"])
 
-    file.write_text(original.replace("1500M", "200G"))
+    file.write_text(original.replace("2400M", "200G"))
     result = lab.inv("plan")
     assert result.returncode != 0
     assert "204800 MiB" in result.stderr
 
-    file.write_text(original.replace("1500M", "1600M"))
+    file.write_text(original.replace("2400M", "2500M"))
     assert "large is updated stop-first" in lab.deploy()
     for command in (("service.scale", "large", "2", "--yes"), ("host.remove", "w1", "--dry-run")):
         result = lab.inv(*command)
         assert result.returncode != 0
-        assert "1600 MiB" in result.stderr
-    assert file.read_text() == original.replace("1500M", "1600M")
+        assert "2500 MiB" in result.stderr
+    assert file.read_text() == original.replace("2400M", "2500M")
 
     predicted = json.loads(lab.inv("doctor", "--json").stdout)["failovers"]
     assert {host: sorted(names) for host, names in predicted.items()} == {"m1": [], "w1": ["large", "medium"], "w2": []}
@@ -104,7 +104,7 @@ def test_plan_and_doctor_predict_what_the_primary_does(cluster: Lab) -> None:
             describe=lambda: (services(lab), predicted),
         )
         assert service_hosts(lab, "medium") == ["m1", "w2"]
-        assert "needs 1600 MiB" in " ".join(lab.inv("status").stdout.split())
+        assert "needs 2500 MiB" in " ".join(lab.inv("status").stdout.split())
     finally:
         lab.run("w1", "systemctl start consul")
     lab.wait_healthy()
