@@ -203,7 +203,7 @@ def store_snapshot(managers: Sequence[Remote], secrets: Secrets, reason: str, ar
     name = f"{format_file_timestamp(time.time())}-{reason}{SNAPSHOT_SUFFIX}"
     encrypted = encrypt_snapshot(secrets, archive)
     save_local_snapshot(managers[0].cluster.state, name, encrypted)
-    argv = _script_argv("keep", name, str(MAX_SNAPSHOTS_PER_REASON), str(len(encrypted)))
+    argv = _script_argv("store", name, str(MAX_SNAPSHOTS_PER_REASON), str(len(encrypted)))
 
     def send(remote: Remote) -> None:
         result = remote.run(argv, [load_shell_script("snapshot").encode(), encrypted], limit=_TRANSFER_LIMITS)

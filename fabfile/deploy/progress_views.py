@@ -138,7 +138,7 @@ class SummaryProgress(ConsoleProgress):
 
     def notice(self, host: str, text: str) -> None:
         verb, _, path = text.partition(" ")
-        print_message(f"! {host}: saved a copy as {path}" if verb == "keep" else f"! {host}: {text}")
+        print_message(f"! {host}: saved a copy as {path}" if verb == "save" else f"! {host}: {text}")
 
     def done(self, host: str, text: str) -> None:  # noqa: ARG002  the plan has already shown it
         with self._lock:

@@ -34,7 +34,7 @@ FIREWALL_UNIT_FILE = SYSTEMD_DIRECTORY + FIREWALL_UNIT
 FIREWALL_SCRIPT = "/usr/local/lib/nexus/firewall.sh"
 FIREWALL_RULES_FILE = "/etc/nexus/firewall.nft"
 FIREWALL_UFW_FILE = "/etc/nexus/firewall.ufw"
-FIREWALL_COEXIST_FILE = "/etc/nexus/firewall.others"  # accept rules to insert into an unmanaged firewall
+FIREWALL_COEXIST_FILE = "/etc/nexus/firewall.coexist"  # accept rules to insert into an unmanaged firewall
 FIREWALLD_UNIT = "firewalld.service"
 # nftables.service and these units flush the managed rules when they load their own. The drop-ins restore them.
 XTABLES_UNITS = ("netfilter-persistent.service", "iptables.service")

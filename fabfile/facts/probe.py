@@ -50,8 +50,8 @@ def parse_lock(fields: Mapping[str, str]) -> LockFact:
     """
     return LockFact(
         fields.get("id", "?"),
-        fields.get("who", "?"),
-        fields.get("what", "?"),
+        fields.get("operator", "?"),
+        fields.get("command", "?"),
         fields.get("origin", ""),
         _parse_lock_time(fields.get("since", "")),
         _parse_lock_time(fields.get("expires", "")),
@@ -105,9 +105,9 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         legacy_ufw="ufw-legacy" in values,
         users=frozenset(values.get("users", "").split()),
         files=_parse_files(lines, contents),
-        not_regular=frozenset(row[0] for row in _rows("odd", lines)),
+        not_regular=frozenset(row[0] for row in _rows("not-regular", lines)),
         units=units,
-        status_texts={row[0]: " ".join(row[1:]) for row in _rows("said", lines)},
+        status_texts={row[0]: " ".join(row[1:]) for row in _rows("status", lines)},
         status_errnos={unit: int(number) for unit, number in _rows("errno", lines)},
         stamps={row[0]: " ".join(row[1:]) for row in _rows("stamp", lines)},
         store=frozenset(values.get("store", "").split()),
@@ -119,7 +119,7 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         docker=_DOCKER_STATES.get(values.get("docker", ""), "none"),
         noexec={row[0]: " ".join(row[1:]) for row in _rows("noexec", lines)},
         rules=_parse_firewall_rules("rules", lines),
-        coexist_rules=_parse_firewall_rules("others", lines),
+        coexist_rules=_parse_firewall_rules("coexist", lines),
         faults=parse_leftover_faults(lines),
         unmanaged_firewalls=detect_unmanaged_firewalls(lines, "ufw" in values, firewalld),
         unmanaged_chains=find_default_deny_chains(lines),
@@ -200,8 +200,8 @@ def _extract_manifest(prefix: str, lines: Iterable[str], contents: Mapping[str, 
 
 def _parse_files(lines: list[str], contents: Mapping[str, bytes]) -> dict[str, FileFact]:
     """Parse the file lines. A freshly computed checksum overrides the one that the host recorded for the file."""
-    computed = {row[0]: row[1] for row in _rows("sum", lines)}
-    modified = _parse_mtimes("written", lines)
+    computed = {row[0]: row[1] for row in _rows("checksum", lines)}
+    modified = _parse_mtimes("modified", lines)
     return {
         path: FileFact(
             computed.get(path, recorded),
@@ -224,7 +224,7 @@ def _parse_mtimes(key: str, lines: Iterable[str]) -> dict[str, float]:
 def _parse_units(lines: Sequence[str]) -> Iterator[tuple[str, UnitFact]]:
     """Yield the installed units. systemd lists only loaded units, so any other one is inactive."""
     listed = {match[1]: (match[2], match[3], match[4]) for line in lines if (match := _UNIT.match(line))}
-    outdated, times = _units_needing_reload(lines), _parse_mtimes("turned", lines)
+    outdated, times = _units_needing_reload(lines), _parse_mtimes("started", lines)
     for name, enablement in _rows("unit", lines):
         state = listed.get(name, ("loaded", "inactive", "dead"))
         started = times.get(f"invocation:{name}")
@@ -248,7 +248,7 @@ def _units_needing_reload(lines: Iterable[str]) -> set[str]:
 
 
 def _parse_firewall_rules(prefix: str, lines: Sequence[str]) -> FirewallRulesFact | None:
-    active = [row[0] for row in _rows(f"{prefix}-now", lines)]
+    active = [row[0] for row in _rows(f"{prefix}-active", lines)]
     if not active:
         return None
     recorded = [row[0] for row in _rows(f"{prefix}-loaded", lines)]

@@ -55,7 +55,7 @@ def parse_footprint(lines: Iterable[str]) -> Footprint:
         size, _, path = rest.partition(" ")
         if kind in sizes and size.isdecimal():
             sizes[kind].append((path, int(size)))
-        elif kind == "back":
+        elif kind == "restore":
             restored.append(rest)
         else:
             flags.add(line)

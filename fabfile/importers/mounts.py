@@ -252,17 +252,17 @@ def _add_directory_files(
 
 
 def _classify_path(path: str, project_files: ProjectFiles) -> str:
-    """Return `file`, `large`, `folder`, `refused` or `absent`. An unreadable path counts as `folder`."""
+    """Return `file`, `large`, `directory`, `refused` or `absent`. An unreadable path counts as `directory`."""
     try:
         return "file" if len(project_files.read(path)) <= MAX_FILE_BYTES else "large"
     except PathRefusedError:
         return "refused"
     except IsADirectoryError:
-        return "folder"
+        return "directory"
     except FileNotFoundError:
         return "absent"
     except OSError:
-        return "folder"
+        return "directory"
 
 
 def _file_entry(path: str, target: str, project_files: ProjectFiles) -> str:

@@ -116,7 +116,7 @@ def request(
     write_message(context.servers, key, sent)
     checked_at, deadline = None, 0.0
     try:
-        while (status := fetch_status(context, name, destination)).answered != sent.id:
+        while (status := fetch_status(context, name, destination)).last_request_id != sent.id:
             if status.checked_at != checked_at:
                 checked_at, deadline = status.checked_at, time.monotonic() + _IDLE_TIMEOUT
             if read_message(context.servers, key, RepositoryRequest) != sent:

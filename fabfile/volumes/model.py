@@ -214,7 +214,7 @@ def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[Vol
     for kind, *fields in (line.split(" ") for line in lines):
         if kind == "free":
             free = int(fields[0])
-        elif kind == "folder" and VOLUME_NAME.fullmatch(fields[3]):
+        elif kind == "volume" and VOLUME_NAME.fullmatch(fields[3]):
             disk_free = int(fields[4]) if fields[4:] else 0
             directories.append(
                 VolumeDirectory(

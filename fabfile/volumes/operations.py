@@ -228,7 +228,7 @@ def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remot
             context.report(f"renaming the old copy failed ({error.message}); volume.list shows it")
             continue
         for line in lines:
-            copy = line.removeprefix("kept ")
+            copy = line.removeprefix("saved ")
             context.report(f"{remote.host.name}: the old copy is saved as {copy}; inv volume.remove {copy} deletes it")
 
 

@@ -202,7 +202,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -
         elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
             current = context.placements.write(current, current.host, COMMITTING_RESTORE)
         for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
-            copy = line.removeprefix("kept ")
+            copy = line.removeprefix("saved ")
             context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())

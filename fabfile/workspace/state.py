@@ -42,7 +42,7 @@ RECOVERY_HINTS: Mapping[str, str] = {
     "addresses.json": _REGENERATE_HINT,
     "acl.json": _REGENERATE_HINT,
     "verified.json": _REGENERATE_HINT,
-    "upkeep.json": _REGENERATE_HINT,
+    "maintenance.json": _REGENERATE_HINT,
     "unrecorded.json": "delete it; its records will be missing from inv audit",
     "lineage.json": "delete it, then run inv secrets.sync",
     "synced.json": _REGENERATE_HINT,
@@ -153,10 +153,10 @@ class StateDirectory:
 
     def maintenance_history(self) -> dict[str, Any]:
         """Return the raw records of the `maintenance_history` module: Unix seconds by name, and a checksum in `copy`."""
-        return self.read("upkeep.json")
+        return self.read("maintenance.json")
 
     def save_maintenance_history(self, value: Mapping[str, float | str]) -> None:
-        self._merge("upkeep.json", value)
+        self._merge("maintenance.json", value)
 
     def lineage(self) -> tuple[str, ...]:
         """Return the IDs of earlier versions of the secrets, oldest first (see `vault.merge`)."""
@@ -219,7 +219,7 @@ _FIELD_CHECKS: Mapping[str, Callable[[str, Any], str]] = {
     "addresses.json": _check_addresses,
     "acl.json": lambda key, value: _check_string(value) if key == "digest" else "",
     "verified.json": lambda key, value: _check_timestamp(value) if key == "at" else "",
-    "upkeep.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),
+    "maintenance.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),
     "unrecorded.json": lambda _, value: "" if isinstance(value, dict) else "must be a JSON object",
     "lineage.json": lambda key, value: _check_string_list(value) if key == "ids" else "",
     "synced.json": lambda _, value: _check_string(value),

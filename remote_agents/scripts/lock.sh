@@ -1,7 +1,7 @@
 #!/bin/sh
 # Take or release the cluster lock, a file on each manager that allows one deploy or drill at a time.
 #
-# usage: lock.sh ROOT take ID SECONDS ORIGIN WHO WHAT
+# usage: lock.sh ROOT take ID SECONDS ORIGIN OPERATOR COMMAND
 #        lock.sh ROOT release ID        (also removes another holder's lock, given its ID)
 # ORIGIN is the holder's machine:boot:pid, which lets a process on that machine detect that the holder has died.
 # Prints `taken ID`, `released ID`, or the lines of the existing lock, each prefixed with `held `.
@@ -25,7 +25,7 @@ take() {
     return
   fi
   now=$(date +%s)
-  printf 'id %s\norigin %s\nwho %s\nwhat %s\nsince %s\nexpires %s\n' \
+  printf 'id %s\norigin %s\noperator %s\ncommand %s\nsince %s\nexpires %s\n' \
     "$1" "$3" "$4" "$5" "$now" $((now + $2)) >"$lock.new" 2>/dev/null || {
     rm -f "$lock.new"
     printf 'not enough disk space for the lock in %s; nothing was changed\n' "$state" >&2

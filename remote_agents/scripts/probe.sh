@@ -77,7 +77,7 @@ network() {
 # Read `path|inode|size|mtime|ctime|mode|owner|group` lines and print `checksum|path|size|mode|owner|group`. The checksum is
 # `-` if the ledger (`path|inode|size|mtime|ctime|checksum`) has no matching entry. A shell loop would take 0.25 s.
 with_checksums() {
-  awk -F '|' -v root="$root" -v ledger="$state/sums" '
+  awk -F '|' -v root="$root" -v ledger="$state/checksums" '
     BEGIN {
       while ((getline line < ledger) > 0) { split(line, f, "|"); checksums[f[1] "|" f[2] "|" f[3] "|" f[4] "|" f[5]] = f[6] }
     }
@@ -89,7 +89,7 @@ with_checksums() {
 files() {
   unhashed=
   for path in "$@"; do
-    [ -f "$root$path" ] || [ ! -e "$root$path" ] || say "odd $path"
+    [ -f "$root$path" ] || [ ! -e "$root$path" ] || say "not-regular $path"
     [ -f "$root$path" ] && set -- "$@" "$root$path"
     shift
   done
@@ -108,10 +108,10 @@ $entries
 EOF
   IFS=$oldifs
   [ -z "$unhashed" ] || printf '%s\n' "${unhashed#?}" | xargs sha256sum -- | while read -r checksum path; do
-    say "sum ${path#"$root"} $checksum"
+    say "checksum ${path#"$root"} $checksum"
   done
   [ -z "$unhashed" ] || printf '%s\n' "${unhashed#?}" | xargs stat -L -c '%.9Y %n' -- | while read -r seconds path; do
-    say "written ${path#"$root"} $seconds"
+    say "modified ${path#"$root"} $seconds"
   done
 }
 
@@ -170,12 +170,12 @@ firewall() {
   else
     rules=$(nft list table inet nexus 2>/dev/null) || rules=
   fi
-  if [ -z "$rules" ]; then say "rules-now -"; else say "rules-now $(printf '%s\n' "$rules" | sha256sum)"; fi
-  [ -f "$root/etc/nexus/firewall.others" ] || return 0
-  if [ -f "$root/run/nexus-firewall.others" ]; then
-    while read -r checksum _; do say "others-loaded $checksum"; done <"$root/run/nexus-firewall.others"
+  if [ -z "$rules" ]; then say "rules-active -"; else say "rules-active $(printf '%s\n' "$rules" | sha256sum)"; fi
+  [ -f "$root/etc/nexus/firewall.coexist" ] || return 0
+  if [ -f "$root/run/nexus-firewall.coexist" ]; then
+    while read -r checksum _; do say "coexist-loaded $checksum"; done <"$root/run/nexus-firewall.coexist"
   fi
-  say "others-now $(timeout 20 /bin/sh "$root/usr/local/lib/nexus/firewall.sh" others "$root" 2>/dev/null </dev/null | sha256sum)"
+  say "coexist-active $(timeout 20 /bin/sh "$root/usr/local/lib/nexus/firewall.sh" list-coexist "$root" 2>/dev/null </dev/null | sha256sum)"
 }
 
 # Print the input filters of other firewalls: the chains and verdicts of each nft table (including iptables-nft) that hooks
@@ -205,7 +205,7 @@ other_firewalls() {
   done
 }
 
-# Prints `Id=UNIT` and `NeedDaemonReload=...` for each unit. For the agents, it adds their status: `said UNIT TEXT`, and
+# Prints `Id=UNIT` and `NeedDaemonReload=...` for each unit. For the agents, it adds their status: `status UNIT TEXT`, and
 # `errno UNIT NUMBER` if one is failing. One call, because systemd sends all properties of a unit whichever are requested.
 unit_properties() {
   systemctl show --property=Id,NeedDaemonReload,StatusText,StatusErrno -- "$@" 2>/dev/null | awk '
@@ -213,7 +213,7 @@ unit_properties() {
       if (unit != "") print "Id=" unit
       if (reload != "") print reload
       if (unit ~ /^nexus-(orchestrator|worker|balancer|router|metrics|alerts)[.]service$/) {
-        if (text != "") print "said", unit, text
+        if (text != "") print "status", unit, text
         if (code) print "errno", unit, code
       }
       unit = reload = text = ""; code = 0
@@ -245,15 +245,15 @@ deploy_state() {
   fi
 }
 
-# Print when a deploy last started or reloaded each unit (`turned UNIT SECONDS`, from its stamp), and when it last started for
-# any reason (`turned invocation:UNIT SECONDS`, from a symlink that systemd creates). Both are comparable with file mtimes.
+# Print when a deploy last started or reloaded each unit (`started UNIT SECONDS`, from its stamp), and when it last started for
+# any reason (`started invocation:UNIT SECONDS`, from a symlink that systemd creates). Both are comparable with file mtimes.
 start_times() {
   set --
   for stamp in "$state"/stamps/*.service; do
     link=$root/run/systemd/units/invocation:${stamp##*/}
     if [ -L "$link" ]; then set -- "$@" "$stamp" "$link"; fi
   done
-  [ $# -eq 0 ] || find "$@" -maxdepth 0 -printf 'turned %f %T@\n' 2>/dev/null || :
+  [ $# -eq 0 ] || find "$@" -maxdepth 0 -printf 'started %f %T@\n' 2>/dev/null || :
 }
 
 # List leftover faults from drills with their own copy of fault.sh: `left ID FAULT STAGE SECONDS`.

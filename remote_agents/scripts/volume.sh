@@ -1,7 +1,7 @@
 #!/bin/sh
 # Manage the named volumes of services on this host. Each volume is a directory in /var/lib/nexus-volumes.
 #
-# usage: volume.sh ROOT list [NAME...]   print `free BYTES`, then `folder BYTES MTIME mount|- NAME` for each volume, with
+# usage: volume.sh ROOT list [NAME...]   print `free BYTES`, then `volume BYTES MTIME mount|- NAME` for each volume, with
 #                                        MTIME in Unix time; a mount point has its disk's free bytes as an extra field
 #        volume.sh ROOT layout NAME      print `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`,
 #                                        `linked PATH` or `overlap PATH` lines
@@ -11,7 +11,7 @@
 #        volume.sh ROOT checksum NAME [ID]  print a checksum of the names, types, modes, owners, times and contents of the
 #                                        volume, or of the incoming copy ID
 #        volume.sh ROOT commit NAME ID OLD   replace the volume with the incoming copy; save the old content as NAME.OLD
-#        volume.sh ROOT retire NAME OLD  rename the volume to NAME.OLD; like commit, print `kept NAME.OLD` unless it was empty
+#        volume.sh ROOT retire NAME OLD  rename the volume to NAME.OLD; like commit, print `saved NAME.OLD` unless it was empty
 #        volume.sh ROOT rename NAME NEW  rename the volume, unless that has been done; never replaces NEW
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
@@ -197,7 +197,7 @@ measure() {
   find "$1" -path "$1$STORE" -prune -o -printf '%n %D:%i %b %Ts\n' 2>/dev/null | awk -v rest="$2" '
     $4 > changed { changed = $4 }
     $1 == 1 || !seen[$2]++ { blocks += $3 }
-    END { printf "folder %.0f %.0f %s\n", blocks * 512, changed, rest }'
+    END { printf "volume %.0f %.0f %s\n", blocks * 512, changed, rest }'
 }
 
 # Print how a bind mount of the volume appears in mountinfo: `DEVICE PATH/`, with PATH relative to its file system.
@@ -281,7 +281,7 @@ activate() {
     journal "$1" out "$2"
     finish "$1"
     evict "$1" "$1.$2"
-    printf 'kept %s\n' "$1.$2"
+    printf 'saved %s\n' "$1.$2"
   else
     retire "$1" "$2" >.said
     finish "$1"
@@ -340,7 +340,7 @@ retire() {
   if ! rmdir "$1" 2>/dev/null; then # an empty directory is not worth saving
     [ ! -e "$1.$2" ] || fail "$volumes/$1.$2 already exists"
     mv -T "$1" "$1.$2"
-    printf 'kept %s\n' "$1.$2"
+    printf 'saved %s\n' "$1.$2"
   fi
 }
 

@@ -192,7 +192,7 @@ def test_third_deploy_prunes_oldest_generation_and_its_blobs(
 @pytest.mark.parametrize("shell", SHELLS)
 def test_deploy_writes_checksum_ledger_that_probe_trusts(shell: str, root: Path, old: Manifest, tmp_path: Path) -> None:
     deploy(shell, root, old, tmp_path / "in")
-    ledger = state_dir(root) / "sums"
+    ledger = state_dir(root) / "checksums"
     ledger.write_text(ledger.read_text().replace(old.files[0].sha256, "f" * 64))
     assert ledger.read_text().count("\n") == len(old.files)
     assert probe(shell, root, PROGRAM).files[PROGRAM].sha256 == "f" * 64
@@ -216,7 +216,7 @@ def test_unmanaged_file_is_backed_up_before_it_is_replaced(shell: str, root: Pat
     result = deploy(shell, root, old, tmp_path / "in")
     assert result.code == 0
     assert_generation(shell, root, old)
-    [copy] = result.lines_with_prefix("step keep")
+    [copy] = result.lines_with_prefix("step save")
     assert Path(copy).read_bytes() == b"unmanaged\n"
 
 

@@ -326,7 +326,7 @@ def test_without_state_directory_caddy_is_removed_only_from_balancer(shell: str,
 
 
 def test_only_backup_of_replaced_file_is_preserved(shell: str, root: Path, tmp_path: Path) -> None:
-    """An earlier version added a role and recorded only the backup. Backups of edited managed files are discarded."""
+    """A role was added, and then the records were lost. Backups of edited managed files are discarded."""
     deploy(shell, root, without_caddy(generation(1)), tmp_path / "in1")
     (root / CONFIG[1:]).write_text("edited\n")
     deploy(shell, root, generation(2), tmp_path / "in2")
@@ -490,9 +490,9 @@ def test_containerd_remains_if_preexisting_or_in_use(shell: str, origin: str, ro
     (root / "var/lib/containerd").mkdir()
     (root / "var/lib/docker").mkdir()
     (root / "etc/docker").mkdir()
-    records = "package docker.io\nfolder /var/lib/docker\n"
+    records = "package docker.io\ndirectory /var/lib/docker\n"
     if origin != "preexisting":
-        records += "package containerd\nfolder /var/lib/containerd\nfolder /etc/docker\n"
+        records += "package containerd\ndirectory /var/lib/containerd\ndirectory /etc/docker\n"
     (state_dir(root) / "engine").write_text(records)
     docker = DOCKER.format(others=":").replace("nexus-db\\nnexus-own\\nmine\\n", "")
     docker = docker.replace('case "$*" in', 'case "$*" in\n  "ps --all --quiet") ;;')

@@ -100,7 +100,7 @@ def test_new_packages_and_directories_are_recorded_before_install(shell: str, tm
     prepare(tmp_path)
     records = tmp_path / "root/var/lib/nexus/engine"
     assert install(shell, tmp_path, apt_get=apt(tmp_path, code=100)).returncode == 100
-    new = ["folder /var/lib/containerd", "folder /var/lib/docker", "group docker", "package docker.io", "package runc"]
+    new = ["directory /var/lib/containerd", "directory /var/lib/docker", "group docker", "package docker.io", "package runc"]
     assert sorted(records.read_text().splitlines()) == new
     (tmp_path / "root/etc/group").write_text("docker:x:109:\n")
     (tmp_path / "root/var/lib/docker").mkdir()

@@ -38,7 +38,7 @@ def test_lock_file_records_owner_operation_and_expiry(shell: str, tmp_path: Path
     since = int(held.pop("since"))
     assert before <= since <= int(time.time())
     assert int(held.pop("expires")) == since + 60
-    assert held == {"id": "a", "origin": "laptop:boot:7", "who": "ann@laptop", "what": "deploy --hosts all"}
+    assert held == {"id": "a", "origin": "laptop:boot:7", "operator": "ann@laptop", "command": "deploy --hosts all"}
 
 
 def test_held_lock_is_refused_with_its_details(shell: str, tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_corrupt_lock_file_does_not_block(shell: str, text: str, tmp_path: Path)
 @pytest.mark.parametrize("operation", ["$(touch x) `y`", '50% of \\n it\'s "all"', "-n", "tab\tin", "* ?"])
 def test_operation_with_shell_metacharacters_is_stored_verbatim(shell: str, operation: str, tmp_path: Path) -> None:
     take(shell, tmp_path, "a", 60, operation)
-    assert f"held what {operation}" in take(shell, tmp_path, "b").lines
+    assert f"held command {operation}" in take(shell, tmp_path, "b").lines
 
 
 def test_exactly_one_concurrent_caller_gets_lock(shell: str, tmp_path: Path) -> None:

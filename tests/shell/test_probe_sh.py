@@ -50,7 +50,7 @@ def add_ledger_entry(root: Path, path: str, checksum: str) -> None:
     """Record `checksum` for the file in its current state, in the format of apply.sh."""
     metadata = subprocess.check_output(["stat", "-c", "%i|%s|%y|%z", root / path.lstrip("/")], text=True).strip()
     state_dir(root).mkdir(parents=True, exist_ok=True)
-    with (state_dir(root) / "sums").open("a") as out:
+    with (state_dir(root) / "checksums").open("a") as out:
         out.write(f"{path}|{metadata}|{checksum}\n")
 
 
@@ -173,7 +173,7 @@ def test_edit_with_same_size_and_mtime_is_detected_despite_ledger(shell: str, ro
 def test_corrupt_ledger_is_ignored(shell: str, root: Path, text: str) -> None:
     put(root, HCL, b"x = 1\n")
     state_dir(root).mkdir(parents=True)
-    (state_dir(root) / "sums").write_text(text)
+    (state_dir(root) / "checksums").write_text(text)
     assert probe(shell, root, HCL).files[HCL].sha256 == sha256_hex(b"x = 1\n")
 
 

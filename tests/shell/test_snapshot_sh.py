@@ -59,8 +59,8 @@ def test_snapshot_is_stored_privately_and_can_be_listed_and_read(shell: str, roo
 
 def test_oldest_snapshots_are_pruned_per_kind(shell: str, root: Path) -> None:
     for number in range(5):
-        assert run(shell, root, "keep", f"2026010{number}T000000Z-deploy.snap", "2", "1", stdin=b"x").returncode == 0
-    assert run(shell, root, "keep", "20250101T000000Z-restore.snap", "2", "1", stdin=b"x").returncode == 0
+        assert run(shell, root, "store", f"2026010{number}T000000Z-deploy.snap", "2", "1", stdin=b"x").returncode == 0
+    assert run(shell, root, "store", "20250101T000000Z-restore.snap", "2", "1", stdin=b"x").returncode == 0
     assert snapshot_names(root) == [
         "20250101T000000Z-restore.snap",
         "20260103T000000Z-deploy.snap",
@@ -86,7 +86,7 @@ def test_snapshot_is_stored_unencrypted_if_age_fails(shell: str, root: Path, tmp
 
 
 def test_incomplete_or_refused_snapshot_is_not_stored(shell: str, root: Path) -> None:
-    broken = run(shell, root, "keep", "20260101T000000Z-deploy.snap", "2", "10", stdin=b"x")
+    broken = run(shell, root, "store", "20260101T000000Z-deploy.snap", "2", "10", stdin=b"x")
     assert (broken.returncode, broken.stderr) == (3, b"the snapshot upload is incomplete\n")
     (root / "etc/nexus/secret-snapshot-token").write_text("another\n")
     refused = run(shell, root, "take", "scheduled", "3")

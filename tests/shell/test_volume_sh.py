@@ -78,7 +78,7 @@ def test_commit_replaces_volume_and_retains_old_copy(shell: str, tmp_path: Path)
     (volumes(tmp_path) / "data").mkdir()
     (volumes(tmp_path) / "data/old").write_text("old")
     create_incoming_copy(tmp_path)
-    assert run(shell, tmp_path, "commit", "data", "x", "moved-1").lines == ("kept data.moved-1",)
+    assert run(shell, tmp_path, "commit", "data", "x", "moved-1").lines == ("saved data.moved-1",)
     assert names(tmp_path) == ["data", "data.moved-1"]
     assert (volumes(tmp_path) / "data/new").is_file()
     assert (volumes(tmp_path) / "data.moved-1/old").is_file()
@@ -124,7 +124,7 @@ def test_list_reports_size_mtime_and_free_space(shell: str, tmp_path: Path) -> N
     (volumes(tmp_path) / ".incoming-data-x").mkdir()
     _, line = run(shell, tmp_path, "list").lines
     kind, size, changed, mount, name = line.split(" ")
-    assert (kind, changed, mount, name) == ("folder", "1700000000", "-", "data")
+    assert (kind, changed, mount, name) == ("volume", "1700000000", "-", "data")
     assert 1_000_000 <= int(size) < 1_100_000
     assert len(run(shell, tmp_path, "list", "other").lines) == 1
 
@@ -133,11 +133,11 @@ def test_empty_mount_point_of_missing_disk_is_not_a_volume(shell: str, tmp_path:
     """If it contains files, the data was moved there and it counts as a volume again."""
     (volumes(tmp_path) / "data/lost+found").mkdir(parents=True)
     (volumes(tmp_path) / ".disk-data").touch()
-    assert run(shell, tmp_path, "list").lines_with_prefix("folder") == []
+    assert run(shell, tmp_path, "list").lines_with_prefix("volume") == []
     refused = run(shell, tmp_path, "pack", "data")
     assert (refused.code, refused.lines, "is no longer mounted" in refused.err) == (3, (), True)
     (volumes(tmp_path) / "data/file").touch()
-    assert len(run(shell, tmp_path, "list").lines_with_prefix("folder")) == 1
+    assert len(run(shell, tmp_path, "list").lines_with_prefix("volume")) == 1
 
 
 def test_users_lists_assignments_units_and_processes_with_bind_mount(shell: str, tmp_path: Path) -> None:

@@ -212,7 +212,7 @@ def _unit_change(unit: Unit, actual: UnitFact | None, stamp: str | None) -> Unit
 
 def render_actions(plan: HostPlan, actor: str) -> str:
     """Render the plan as the action list that apply.sh executes. `actor` is recorded in the host's history."""
-    rows = [("base", plan.base), ("id", plan.desired.id), ("who", " ".join(actor.split()))]
+    rows = [("base", plan.base), ("id", plan.desired.id), ("operator", " ".join(actor.split()))]
     puts = {c.path for c in plan.files if c.desired}
     rows += [("put", c.path) for c in plan.files if c.desired]
     rows += [("drop", c.path) for c in plan.files if c.desired is None]

@@ -72,7 +72,7 @@ from .new_managers import require_no_orphaned_workers, seed_epoch
 DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a slow link, or waiting for apt's lock
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
-_NOTICE_VERBS = ("keep", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
+_NOTICE_VERBS = ("save", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
 _ORCHESTRATOR_UNIT, _ORCHESTRATOR_SERVICE = "nexus-orchestrator.service", "nexus-orchestrator"
 
 

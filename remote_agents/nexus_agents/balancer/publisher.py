@@ -134,7 +134,7 @@ class Publisher:
     """The owner of Caddy's running configuration.
 
     Args:
-        settings: The settings of `build_config`, except "certificates". Optional: "certificate_folder" (the directory
+        settings: The settings of `build_config`, except "certificates". Optional: "certificate_directory" (the directory
             of custom certificates), "static_brought" (the directory of static file versions) and "handover" (whether to
             use `listener_handover`).
     """
@@ -142,7 +142,7 @@ class Publisher:
     def __init__(self, caddy: CaddyAdmin, settings: Mapping[str, Any]) -> None:
         self._caddy, self._settings = caddy, settings
         self._drain = ConnectionDrain(Path(settings["runtime"]) if settings.get("runtime") else None)
-        self._certificates = Path(settings.get("certificate_folder") or CERTIFICATE_DIR)
+        self._certificates = Path(settings.get("certificate_directory") or CERTIFICATE_DIR)
         self._static = StaticFiles(
             Path(settings.get("static") or STATIC_LINKS_DIR), Path(settings.get("static_brought") or VERSIONS_DIR)
         )

@@ -396,7 +396,7 @@ class RepositoryStatus:
     findings: tuple[Finding, ...] = field(default=(), metadata=OPTIONAL)  # at most one of each kind
     incomplete: int = field(default=0, metadata=OPTIONAL)  # how many of the backups
     size_baseline: float = field(default=0, metadata=OPTIONAL)  # for `find_shrinks`
-    answered: str = field(default="", metadata=OPTIONAL)  # the ID of the last finished `RepositoryRequest`
+    last_request_id: str = field(default="", metadata=OPTIONAL)  # the ID of the last finished `RepositoryRequest`
     request_failure: Failure | None = field(default=None, metadata=OPTIONAL)
 
     def finding(self, kind: FindingKind) -> Finding | None:

@@ -47,7 +47,7 @@ commit() {
   prune
   write_ledger
   rm -f "$state/pending"
-  printf '%s %s %s\n' "$(date -u +%Y-%m-%dT%H:%M:%SZ)" "$id" "$(rows who "$generation/actions" | head -n 1)" \
+  printf '%s %s %s\n' "$(date -u +%Y-%m-%dT%H:%M:%SZ)" "$id" "$(rows operator "$generation/actions" | head -n 1)" \
     >>"$state/history"
   [ -z "$failed_units" ] || fail "not running after the change:$failed_units"
   say "done $id"

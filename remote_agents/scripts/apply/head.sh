@@ -14,7 +14,7 @@
 #
 # manifest (TAB-separated): user NAME HOME | dir PATH MODE OWNER GROUP | file PATH MODE OWNER GROUP SHA256
 #                           | unit NAME ENABLED ACTIVE RESTART_STAMP RELOAD_STAMP
-# actions  (TAB-separated): base ID | id ID | who TEXT | put PATH | drop PATH | check KIND PATH
+# actions  (TAB-separated): base ID | id ID | operator TEXT | put PATH | drop PATH | check KIND PATH
 #                           | unit NAME start|restart|reload|stop | end
 # Prints `step WORD ITEM` for each step and `done ID` at the end. On error, prints `log LINE` lines and `failed TEXT`, and
 # exits with code 3.

@@ -1,9 +1,9 @@
 # Record which items of the manifest existed before Nexus Ops managed them. clean.sh uses this to restore the host.
 #
 # $state/origin/list has one TAB-separated line for each account, directory, file and unit of every manifest so far:
-#   KIND NAME made              it did not exist
+#   KIND NAME created           it did not exist
 #   KIND NAME found [STATE...]  it existed; STATE is MODE UID GID for a directory, and ENABLED ACTIVE for a unit
-#   KIND NAME unknown           it was deployed by an earlier version, which did not record this
+#   KIND NAME unknown           it was already deployed when the list was found missing
 # Items inside a managed directory need no line. Existing files are saved in origin/files, and ufw's rules in origin/ufw.
 
 # `unrecorded_items LIST MANIFEST`: print `KIND NAME` for each item that is not in the list yet.
@@ -73,7 +73,7 @@ record_origin() {
   [ -n "$new" ] || return 0
   cp "$origin/list" "$origin/list.new"
   while IFS=$tab read -r kind name; do
-    prior_state=made
+    prior_state=created
     "inspect_$kind" "$name"
     printf '%s\t%s\t%s\n' "$kind" "$name" "$prior_state"
   done >>"$origin/list.new" <<EOF

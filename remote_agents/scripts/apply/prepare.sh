@@ -10,7 +10,7 @@ back_up_displaced() {
   if grep -qsF "file$tab$1$tab" "$state/current/manifest"; then copy=$copy.edited; fi
   mkdir -p "${copy%/*}"
   cp --preserve=ownership,timestamps "$root$1" "$copy"   # the umask sets the mode to 0600
-  say "step keep $copy"
+  say "step save $copy"
 }
 
 # Stage each file as PATH.nexus-new-ID. Every write that can fill the disk happens here. Large files are hard links into the

@@ -13,7 +13,7 @@ remove_accounts() {
       continue
     fi
     case "$prior_state:$entry" in
-      made:* | unknown:nexus-*) ;;
+      created:* | unknown:nexus-*) ;;
       unknown:*::"$home":/usr/sbin/nologin) ;; # matches accounts created by apply/accounts.sh, but none from a package
       unknown:*)
         say "left the account $name: it may have existed before the first deploy"

@@ -54,7 +54,7 @@ installed_by_deploy() { grep -qsx "$1" "$state/engine"; }
 reason_to_keep_docker() {
   for directory in /var/lib/docker /var/lib/containerd; do
     if [ "$directory" = /var/lib/containerd ] && ! installed_by_deploy 'package containerd'; then continue; fi
-    if exists "$directory" && ! installed_by_deploy "folder $directory"; then
+    if exists "$directory" && ! installed_by_deploy "directory $directory"; then
       echo "$directory may predate the cluster and contain other data"
       return
     fi
@@ -93,7 +93,7 @@ reason_to_keep_containerd() {
 }
 
 # $state/engine has a line `package NAME` for each package that install-docker.sh was about to install, plus `group docker`
-# and `folder PATH` if those were new. A containerd that was already installed is left alone.
+# and `directory PATH` if those were new. A containerd that was already installed is left alone.
 remove_docker() {
   engine=$state/engine
   if ! grep -qsx 'package docker.io' "$engine"; then
@@ -115,7 +115,7 @@ remove_docker() {
   purge Docker $(sed -n 's/^package //p' "$engine" | sort -u)
   remove /var/lib/docker
   if installed_by_deploy 'package containerd'; then remove /var/lib/containerd; fi
-  if installed_by_deploy 'folder /etc/docker' && exists /etc/docker; then
+  if installed_by_deploy 'directory /etc/docker' && exists /etc/docker; then
     rm -f "$root/etc/docker/key.json"          # created by Docker
     remove_if_empty /etc/docker
   fi

@@ -24,8 +24,8 @@ in_final_dir() {
   return 1
 }
 
-# Set `backup` to the saved copy of the original file at this path, or to "" if there was none. Earlier versions saved the
-# files that their first deploy replaced under `displaced`, without their mode.
+# Set `backup` to the saved copy of the original file at this path, or to "" if there was none. If the records were lost, the
+# files that the first deploy replaced are still under `displaced`, without their mode.
 find_backup() {
   backup=$origin/files$1
   if [ -e "$backup" ] || [ -L "$backup" ]; then return; fi

@@ -10,7 +10,7 @@
 #
 # inspect prints `present` if anything managed exists, `data BYTES PATH` for data that clean would delete permanently,
 # `volume BYTES PATH` for each named volume, `backups BYTES PATH` for each directory of repositories,
-# `back PATH` for each file to restore, and `engine` if a deploy installed Docker.
+# `restore PATH` for each file to restore, and `engine` if a deploy installed Docker.
 # clean and undo print `step TEXT` for each change, `left TEXT` for each item that remains, and then `done`.
 # On error, all verbs print `failed REASON` and exit with code 3.
 #
@@ -60,7 +60,7 @@ exists() { [ -e "$root$1" ] || [ -L "$root$1" ]; }
 rows() { printf '%s\n' "$active_items" | sed -n "s/^$1$tab//p"; }
 other_rows() { printf '%s\n' "$other_items" | sed -n "s/^$1$tab//p"; }
 
-# `origin_of KIND NAME`: print `made`, `found` with the original state, or `unknown` (see apply/origin.sh).
+# `origin_of KIND NAME`: print `created`, `found` with the original state, or `unknown` (see apply/origin.sh).
 origin_of() {
   output=$(awk -F '\t' -v kind="$1" -v name="$2" '
     $1 == kind && $2 == name { sub(/^[^\t]*\t[^\t]*\t/, ""); print; exit }' "$origin/list" 2>/dev/null) || :

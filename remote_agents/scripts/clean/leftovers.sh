@@ -50,7 +50,7 @@ report_other_directories() {
 created_by_deploy() {
   ancestor=$1
   while [ -n "$ancestor" ]; do
-    if [ "$(origin_of dir "$ancestor")" = made ]; then return 0; fi
+    if [ "$(origin_of dir "$ancestor")" = created ]; then return 0; fi
     ancestor=${ancestor%/*}
   done
   return 1

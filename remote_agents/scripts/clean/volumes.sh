@@ -49,11 +49,11 @@ inspect() {
   backup_directories | while IFS= read -r path; do print_sizes backups "$root$path"; done
   rows file | while IFS= read -r path; do
     find_backup "$path"
-    if [ -n "$backup" ]; then say "back $path"; fi
+    if [ -n "$backup" ]; then say "restore $path"; fi
   done
   other_rows file | while IFS= read -r path; do
     find_backup "$path"
-    if can_restore "$path"; then say "back $path"; fi
+    if can_restore "$path"; then say "restore $path"; fi
   done
   if grep -qsx 'package docker.io' "$state/engine"; then say engine; fi
 }

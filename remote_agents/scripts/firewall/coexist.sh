@@ -1,4 +1,4 @@
-# Insert accept rules ahead of another firewall's rules (firewall_coexist in hosts.yml). firewall.others has these lines:
+# Insert accept rules ahead of another firewall's rules (firewall_coexist in hosts.yml). firewall.coexist has these lines:
 #   into BACKEND CHAIN                   the chain that gets the jump; BACKEND is iptables or ip6tables, optionally -legacy
 #   into nft FAMILY TABLE CHAIN          the same, for a table that iptables did not create
 #   iptables RULE, ip6tables RULE        iptables arguments for the chains nexus-ops and nexus-ops-from

@@ -3,18 +3,18 @@
 main() {
   root=${2:-}
   ufw_file=$root/etc/nexus/firewall.ufw
-  coexist_file=$root/etc/nexus/firewall.others
+  coexist_file=$root/etc/nexus/firewall.coexist
   record=$root/run/nexus-firewall.loaded
-  coexist_record=$root/run/nexus-firewall.others
+  coexist_record=$root/run/nexus-firewall.coexist
   inactive_marker=$root/run/nexus-firewall.inactive
   case "$1" in
     load) load ;;
     reload) [ ! -e "$record" ] || load ;;
     check) check ;;
     drop) drop ;;
-    others) [ ! -f "$coexist_file" ] || active_coexist_rules ;;
+    list-coexist) [ ! -f "$coexist_file" ] || active_coexist_rules ;;
     *)
-      echo "usage: firewall.sh load|reload|check|drop|others [ROOT]" >&2
+      echo "usage: firewall.sh load|reload|check|drop|list-coexist [ROOT]" >&2
       exit 64
       ;;
   esac

@@ -43,7 +43,7 @@ record_packages() {
     if [ -f "$state/engine" ]; then cat "$state/engine"; fi
     if ! grep -qs '^docker:' "$root/etc/group"; then echo "group docker"; fi
     for directory in /etc/docker /var/lib/docker /var/lib/containerd; do
-      if [ ! -e "$root$directory" ]; then echo "folder $directory"; fi
+      if [ ! -e "$root$directory" ]; then echo "directory $directory"; fi
     done
     apt-get --simulate install --no-install-recommends "$@" 2>/dev/null | sed -n 's/^Inst \([^ ]*\) (.*/package \1/p'
   } >"$state/engine.new"

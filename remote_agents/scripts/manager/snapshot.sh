@@ -2,7 +2,7 @@
 # Manage the Consul snapshots on a manager. They are taken by a timer and before each change that an operator makes.
 #
 # usage: snapshot.sh ROOT take REASON KEEP [RECIPIENT]   take a snapshot and print its name
-#        snapshot.sh ROOT keep NAME KEEP BYTES           store an already encrypted snapshot from stdin and print its name
+#        snapshot.sh ROOT store NAME KEEP BYTES          store an already encrypted snapshot from stdin and print its name
 #        snapshot.sh ROOT list                           print `NAME BYTES UNIX_SECONDS` for each snapshot
 #        snapshot.sh ROOT get NAME                       write a snapshot to stdout
 # KEEP is the number of snapshots to retain per REASON. RECIPIENT is the public key to encrypt to, if `age` is installed.
@@ -58,7 +58,7 @@ encrypt() {
   fi
 }
 
-keep() {
+store() {
   begin
   cat >"$new"
   [ "$(wc -c <"$new")" -eq "$3" ] || fail "the snapshot upload is incomplete"
@@ -83,9 +83,9 @@ main() {
     take)
       case "$3$4" in *[!a-z0-9]*) exit 64 ;; esac
       take "$3" "$4" "${5:-}" ;;
-    keep)
+    store)
       case "$3" in [!0-9]* | *[!A-Za-z0-9.-]*) exit 64 ;; esac
-      keep "$3" "$4" "$5" ;;
+      store "$3" "$4" "$5" ;;
     list) [ ! -d "$directory" ] || find "$directory" -maxdepth 1 -name '[0-9]*.snap' -printf '%f %s %Ts\n' ;;
     get)
       case "$3" in [!0-9]* | */*) exit 64 ;; esac

@@ -106,7 +106,7 @@ def test_concurrent_deploy_is_refused_and_names_lock_holder(
 
 def test_lock_from_another_machine_blocks_deploy_until_unlock(restored_lab: Lab) -> None:
     restored_lab.run("w1", "echo '# drift' >> /etc/consul.d/consul.hcl")
-    lock = "id x1\\norigin elsewhere::1\\nwho ann@elsewhere\\nwhat deploy\\nsince %s\\nexpires %s\\n"
+    lock = "id x1\\norigin elsewhere::1\\noperator ann@elsewhere\\ncommand deploy\\nsince %s\\nexpires %s\\n"
     restored_lab.run("m1", f"printf '{lock}' $(date +%s) $(($(date +%s) + 600)) > /var/lib/nexus/lock")
     refused = restored_lab.inv("deploy", "--yes")
     assert refused.returncode == 1

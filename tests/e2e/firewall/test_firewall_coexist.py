@@ -15,7 +15,7 @@ from tests.e2e.support.security_checks import scan
 
 PORT = 8080  # the port of the service hello
 SETTING = "\nfirewall_coexist: true\n"
-COEXIST_FILE = "/etc/nexus/firewall.others"
+COEXIST_FILE = "/etc/nexus/firewall.coexist"
 JUMP = "-A INPUT -m comment --comment nexus -j nexus-ops"
 ADD_REJECT_RULES = "; ".join(f"iptables -A INPUT {rule}" for rule in RULES) + f"; iptables -I {FORWARD_RULE}"
 # The unit of the package iptables-persistent, which is not installed on the lab's nodes.

@@ -57,7 +57,7 @@ def create_stale_lock(lab: Lab, host: str) -> None:
     """Create the stale lock of a command that died on this machine."""
     exited = subprocess.Popen([sys.executable, "-c", ""])
     exited.wait()
-    lines = f"id dead\norigin {_machine_id()}:{exited.pid}\nwho ann@laptop\nwhat deploy\n"
+    lines = f"id dead\norigin {_machine_id()}:{exited.pid}\noperator ann@laptop\ncommand deploy\n"
     lab.run(host, "{ cat; date '+since %s'; echo expires $(($(date +%s) + 900)); } >/var/lib/nexus/lock", stdin=lines)
 
 

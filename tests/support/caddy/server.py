@@ -198,7 +198,7 @@ def running_balancer(
         "access_log": f"{directory}/access.log",
         "runtime": str(directory),
         "upstreams": f"{directory}/upstreams",
-        "certificate_folder": str(directory),
+        "certificate_directory": str(directory),
     }
     settings = {**settings, **overrides}
     (directory / "start.json").write_bytes(encode(build_config([], settings)))

@@ -44,8 +44,8 @@ stamp consul.service 1111 -
 store {"a" * 64} {"b" * 64}
 lock id 77aa
 lock origin laptop:boot:4242
-lock who ann@laptop
-lock what deploy --hosts all
+lock operator ann@laptop
+lock command deploy --hosts all
 lock since 1699999000
 lock expires 1700000800
 systemd 252
@@ -56,7 +56,7 @@ unit nexus-balancer.service disabled
 unit nexus-snapshot.timer enabled
 rules-loaded 0f0f
 rules-loaded 1e1e
-rules-now 2d2d  -
+rules-active 2d2d  -
 consul.service         loaded active   running Consul of the Nexus cluster lab
 nexus-balancer.service masked inactive dead    nexus-balancer.service
 nexus-worker.service   loaded failed   failed  Worker agent
@@ -67,14 +67,14 @@ NeedDaemonReload=no
 Id=caddy.service
 NeedDaemonReload=yes
 
-said nexus-worker.service cannot read nexus/assignments/w1/services since 2026-11-25 03:00:00 UTC: 403 ACL not found
+status nexus-worker.service cannot read nexus/assignments/w1/services since 2026-11-25 03:00:00 UTC: 403 ACL not found
 current-manifest user\tconsul\t/var/lib/consul
 current-manifest file\t/etc/consul.d/consul.hcl\t0640\troot\tconsul\t{sha256_hex(HCL)}
 current-manifest unit\tconsul.service\tenabled\tactive\t1111\t-
 file /etc/consul.d/consul.hcl 640 root consul {len(HCL)} -
 file /usr/local/bin/consul 755 root root 150000000 {"c" * 64}
-odd /etc/nexus/host.json
-sum /etc/consul.d/consul.hcl {sha256_hex(HCL)}
+not-regular /etc/nexus/host.json
+checksum /etc/consul.d/consul.hcl {sha256_hex(HCL)}
 """
 
 
@@ -170,10 +170,10 @@ def test_unit_states_are_parsed() -> None:
 @pytest.mark.parametrize(
     ("lines", "expected"),
     [
-        ("rules-loaded 0f\nrules-loaded 1e\nrules-now 2d  -\n", FirewallRulesFact("0f", "1e", "2d")),
-        ("rules-loaded 0f\nrules-loaded 1e\nrules-now -\n", FirewallRulesFact("0f", "1e", None)),
-        ("rules-now 2d  -\n", FirewallRulesFact(None, None, "2d")),
-        ("rules-loaded 0f\nrules-now 2d  -\n", FirewallRulesFact(None, None, "2d")),
+        ("rules-loaded 0f\nrules-loaded 1e\nrules-active 2d  -\n", FirewallRulesFact("0f", "1e", "2d")),
+        ("rules-loaded 0f\nrules-loaded 1e\nrules-active -\n", FirewallRulesFact("0f", "1e", None)),
+        ("rules-active 2d  -\n", FirewallRulesFact(None, None, "2d")),
+        ("rules-loaded 0f\nrules-active 2d  -\n", FirewallRulesFact(None, None, "2d")),
         ("", None),
     ],
 )
@@ -268,7 +268,7 @@ def test_minimal_host_gets_default_facts() -> None:
         probe_output(RECORDED.replace("unit caddy.service disabled", "unit caddy.service")),
         probe_output(RECORDED.replace("file /usr", "file u /usr")),
         probe_output(RECORDED.replace("lock since 1699999000", "lock since yesterday")),
-        probe_output(RECORDED.replace("odd /etc/nexus/host.json", "odd ")),
+        probe_output(RECORDED.replace("not-regular /etc/nexus/host.json", "not-regular ")),
     ],
 )
 def test_truncated_or_malformed_output_raises_host_error(output: bytes) -> None:

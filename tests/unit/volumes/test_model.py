@@ -263,7 +263,7 @@ def test_renamed_host_can_adopt_its_volumes() -> None:
 
 
 def test_listing_ignores_directories_with_invalid_names() -> None:
-    lines = ["free 5", "folder 10 20.5 - data", "folder 1 2 mount disk", "folder 1 2 - lost+found"]
+    lines = ["free 5", "volume 10 20.5 - data", "volume 1 2 mount disk", "volume 1 2 - lost+found"]
     assert parse_volume_listing("w1", lines) == (
         5,
         [VolumeDirectory("data", "w1", 10, 20.5), VolumeDirectory("disk", "w1", 1, 2, True)],

@@ -65,13 +65,13 @@ def test_backups_are_recorded_per_volume(tmp_path: Path) -> None:
 
 def test_corrupt_history_is_reported_but_does_not_fail_a_backup(tmp_path: Path) -> None:
     Vault(tmp_path).save(SECRETS)
-    (tmp_path / "upkeep.json").write_text("[]")
+    (tmp_path / "maintenance.json").write_text("[]")
     record_backup(tmp_path, "db")
     history, error = try_read_maintenance_history(tmp_path)
     assert history == MaintenanceHistory(exported_at=0.0)
-    assert "upkeep.json cannot be read" in error
+    assert "maintenance.json cannot be read" in error
 
 
 def test_history_is_not_exported() -> None:
     """Each operator has their own exports and backups."""
-    assert "upkeep.json" not in _EXPORTED_FILES
+    assert "maintenance.json" not in _EXPORTED_FILES

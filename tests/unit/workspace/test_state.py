@@ -85,7 +85,7 @@ READERS: dict[str, Callable[[StateDirectory], object]] = {
     "acl.json": lambda s: s.acl_digest(),
     "addresses.json": lambda s: s.addresses(),
     "verified.json": lambda s: s.verified_at(),
-    "upkeep.json": lambda s: s.maintenance_history(),
+    "maintenance.json": lambda s: s.maintenance_history(),
 }
 WRITERS: dict[str, Callable[[StateDirectory], object]] = {
     "cluster.json": lambda s: s.ensure_cluster_id("ab"),
@@ -93,7 +93,7 @@ WRITERS: dict[str, Callable[[StateDirectory], object]] = {
     "addresses.json": lambda s: s.save_addresses({"m1": HostAddress("10.0.0.1", "10.0.0.1")}),
     "acl.json": lambda s: s.save_acl_digest("d"),
     "verified.json": lambda s: s.save_verified_at(1.0),
-    "upkeep.json": lambda s: s.save_maintenance_history({"m1": 1.0}),
+    "maintenance.json": lambda s: s.save_maintenance_history({"m1": 1.0}),
 }
 INVALID_CONTENTS = [
     b"",

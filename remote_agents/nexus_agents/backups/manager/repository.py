@@ -70,7 +70,7 @@ class RepositoryCheck:
         self._expired: list[SnapshotInfo] = []
         self._is_postponed = False
         self._jobs, request = jobs, state.request(volume, self._destination)
-        self._request = request if request and request.id != self._status.answered else None
+        self._request = request if request and request.id != self._status.last_request_id else None
 
     def run(self) -> bool:
         """Update the repository's status, and return False if the check should be repeated soon. Raises ConsulError."""
@@ -139,7 +139,7 @@ class RepositoryCheck:
 
     def _answer(self, failure: Failure | None) -> None:
         if self._request and self._request.action is not RepositoryAction.RESTORED:
-            self._status = replace(self._status, answered=self._request.id, request_failure=failure)
+            self._status = replace(self._status, last_request_id=self._request.id, request_failure=failure)
             self._request = None
 
     def _start_job(self) -> None:

@@ -65,7 +65,7 @@ class _Attempt:
     detector: FailureDetector
     complete_since: float | None = None
     moving_since: float | None = None
-    excused: RolloutFailure | None = None  # the last failure that was attributed to its host
+    host_failure: RolloutFailure | None = None  # the last failure that was attributed to its host
 
 
 def assigned_instances(
@@ -236,7 +236,7 @@ def _version_failure(
             may_move = is_covered and len(avoided) == 1 and failure.cause is not FailureCause.NEVER_HEALTHY
         if not (may_move and _has_other_host(spec, avoided, inputs.observed)):
             return failure
-        attempt.excused = step.backoffs[spec.name] = failure
+        attempt.host_failure = step.backoffs[spec.name] = failure
     return None
 
 
@@ -255,13 +255,13 @@ def _failed_move(spec: ServiceSpec, attempt: _Attempt, inputs: RolloutInputs, no
     """Return the failure behind a backoff if no other host has taken the version, for example because all are full."""
     avoided = _avoided_hosts(spec, inputs.observed)
     hosts = {i.host for i in inputs.instances.get(spec.name, ()) if i.spec.revision == spec.revision}
-    if not avoided or attempt.complete_since is not None or hosts - avoided.keys() or (hosts and not attempt.excused):
+    if not avoided or attempt.complete_since is not None or hosts - avoided.keys() or (hosts and not attempt.host_failure):
         attempt.moving_since = None
     elif attempt.moving_since is None:
         attempt.moving_since = now
     elif now - attempt.moving_since >= MOVE_TIMEOUT:
         host, reason = min(avoided.items())
-        return attempt.excused or RolloutFailure(host=host, instance=spec.name, detail=reason)
+        return attempt.host_failure or RolloutFailure(host=host, instance=spec.name, detail=reason)
     return None
 
 

@@ -194,7 +194,7 @@ def test_first_deploy_action_list() -> None:
     assert rows(diff_host("lb1", desired_manifest("lb1"), bare_facts())) == [
         ["base", "-"],
         ["id", desired_manifest("lb1").id],
-        ["who", "ann@laptop deploy"],
+        ["operator", "ann@laptop deploy"],
         ["put", "/etc/nexus/host.json"],
         ["put", "/etc/systemd/system/nexus-recover.service"],
         ["put", "/etc/nexus/firewall.nft"],
@@ -321,7 +321,7 @@ def test_operator_name_cannot_break_action_list(who: str) -> None:
     plan = diff_host("h1", Manifest(), bare_facts())
     lines = render_actions(plan, who).split("\n")
     assert len(lines) == 5
-    assert lines[2].startswith("who\t")
+    assert lines[2].startswith("operator\t")
     assert lines[2].count("\t") == 1
     assert lines[3:] == ["end", ""]
 

@@ -176,7 +176,7 @@ class Cluster:
         )
         self.put(keys.repository_request_key("data", "near"), request)
         status = self.check()
-        assert (status.answered, status.request_failure) == (request.id, None)
+        assert (status.last_request_id, status.request_failure) == (request.id, None)
         return status
 
 
