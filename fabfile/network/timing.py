@@ -76,7 +76,7 @@ def check_distances(cluster: Cluster, distances: Iterable[Distance], members: Co
 
 def check_rollback_timing(host: str, previous: HostIdentity | None, current: HostIdentity | None) -> None:
     """Raise RefusedError if a rollback would restore another profile, because no later deploy would measure again."""
-    if previous and current and previous.timing and current.timing not in ("", previous.timing):
+    if previous and current and current.timing != previous.timing:
         raise RefusedError(
             Refusal.ROLLBACK_CHANGES_TIMING,
             f"{host}: the previous generation has another timing profile ({previous.timing}, now {current.timing})",

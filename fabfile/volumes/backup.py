@@ -14,7 +14,7 @@ from ..common.refusals import Refusal
 from ..consul_client.ownership import require_owner
 from .backup_file import BackupWriter
 from .checks import LayoutFeature
-from .host_runs import OutdatedAgentsError, export_volume, run_on_host
+from .host_runs import MissingAgentsError, export_volume, run_on_host
 from .model import Placement
 from .operations import VolumeContext, fetch_layout
 from .repositories import fetch_policy, load_keyring, select_destinations
@@ -79,9 +79,9 @@ def _export(
     remote, name = context.fleet[placement.host], placement.name
     try:
         return export_volume(remote, name, request, on_chunk)
-    except OutdatedAgentsError as error:
+    except MissingAgentsError as error:
         if request.dump:
-            error.hint = "add --files to back up the files instead of a dump, or update the agents: inv deploy"
+            error.hint = "add --files to back up the files instead of a dump, or install the agents: inv deploy"
             raise
     # A backup must be possible without working agents, so read the files as a move does.
     with nullcontext() if request.live else context.quiesce(placement):

@@ -29,7 +29,7 @@ _EVENTS_TO_STDOUT = ("sh", "-c", 'exec "$@" 2>&1', "nexus")  # only stdout is re
 _RUN_LIMITS = CommandLimits(idle_timeout=300, total_timeout=math.inf, max_output_bytes=0)
 # Only data counts as output here, and reading a sparse file of a terabyte produces none for a long time.
 _EXPORT_LIMITS = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output_bytes=0)
-_EXIT_USAGE = 2  # of an older zipapp, and of Python if the zipapp is missing
+_EXIT_NO_PROGRAM = 2  # of Python, if the zipapp is missing
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long run
 
 
@@ -42,11 +42,11 @@ class HostRunError(HostError):
         self.failure = failure
 
 
-class OutdatedAgentsError(HostError):
-    """The host's agents do not have the `backups` command."""
+class MissingAgentsError(HostError):
+    """The agents' zipapp is not on the host."""
 
     def __init__(self, host: str) -> None:
-        super().__init__(host, "its agents are missing or from an older release", "update them: inv deploy")
+        super().__init__(host, "its agents are missing", "install them: inv deploy")
 
 
 def describe_failure(failure: Failure) -> str:
@@ -124,8 +124,8 @@ class _EventReader:
         if self._last and self._last.result is not None:
             with parsing_host_data(host, "the result"):
                 return from_data(result_type, self._last.result)
-        if self._last is None and ended.code == _EXIT_USAGE:
-            raise OutdatedAgentsError(host)
+        if self._last is None and ended.code == _EXIT_NO_PROGRAM:
+            raise MissingAgentsError(host)
         if self._last is None and ended.stderr.strip():
             raise command_error(self._host, ended)
         detail = self._other_output or "the process was killed"

@@ -152,7 +152,7 @@ has_docker_network() {
 }
 
 # Docker never deletes a bridge that it did not create. The network is created again for each run of the daemon, which drops
-# endpoints that a crash left, and applies options that an older version ignored.
+# endpoints that a crash left, and applies options that Docker ignored before it was upgraded.
 ensure_docker_network() {
   daemon="$gateway $(cat /run/docker.pid 2>/dev/null || :)"
   has_docker_network || (

@@ -119,7 +119,7 @@ def _plan_transfers(
         origins = users[name, arch] if arch in deployed.get(name, ()) else users[name, arch][:1]
         holders = [host for host in origins if host not in lacking]
         if image := builder.local.get(build_id):
-            if image.arch == arch:  # an older release did not record the architecture
+            if image.arch == arch:  # an earlier version has no build for an architecture that was added later
                 uploads.append((replace(image, name=name), lacking))
         elif holders and WORKER_BUILD_TAG in build_id:  # workers are not trusted to provide any other image
             from_workers.append(WorkerImage(name=name, origin=holders[0], build=None, copies=lacking))

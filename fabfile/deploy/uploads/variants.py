@@ -21,7 +21,7 @@ Variants = Mapping[str, Builds]  # by the name that the builds have on the worke
 
 
 def published_variants(published: Published | None) -> dict[str, Builds]:
-    """Return the builds of every image in use, those of the desired versions first. Older releases recorded none."""
+    """Return the builds of every image in use, those of the desired versions first."""
     published = published or Published()
     known: dict[str, Builds] = {}
     for spec in (*published.services.values(), *(published.needed or ())):

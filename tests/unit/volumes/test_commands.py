@@ -137,13 +137,13 @@ def test_failed_dump_leaves_no_file(hosts: VolumeHosts, run_cli: RunCli, tmp_pat
 
 
 @pytest.mark.slow
-def test_files_can_be_backed_up_before_the_agents_are_upgraded(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
-    (tmp_path / "lib/nexus/nexus-agents.pyz").write_text("raise SystemExit(2)")
+def test_files_can_be_backed_up_without_the_agents(hosts: VolumeHosts, run_cli: RunCli, tmp_path: Path) -> None:
+    (tmp_path / "lib/nexus/nexus-agents.pyz").unlink()
     (tmp_path / "services.yml").write_text(DUMP_SERVICES)
     assert "add --files" in run_cli("volume.backup", "data", "saved")[2]
     assert run_cli("volume.backup", "data", "saved", "--files", "--yes")[0] == 0
     assert [bool(placement["hold"]) for placement in hosts.consul.written[-2:]] == [True, False]
-    assert "from an older release" in run_cli("volume.restore", "data", "saved", "--yes")[2]
+    assert "its agents are missing" in run_cli("volume.restore", "data", "saved", "--yes")[2]
 
 
 @pytest.mark.parametrize(
