@@ -23,7 +23,6 @@ from ..facts.model import Facts
 from ..facts.paths import IDENTITY_FILE, MANAGED_PATHS, PROBED_UNITS
 from ..facts.probe import parse_probe_output
 from ..workspace.vault.store import Vault
-from .errors import command_error
 from .remote import Remote
 
 T = TypeVar("T")
@@ -166,11 +165,9 @@ def _raise_open_file_limit(count: int) -> None:
 def probe_host(remote: Remote, previous: bool = False) -> Facts:
     """Gather one host's facts. `previous` also reads the manifest of the previous generation, for a rollback."""
     options = ["--previous"] if previous else []
-    argv = ["sh", "-s", "--", "", ",".join(PROBED_UNITS), *options, *MANAGED_PATHS]
+    arguments = ["", ",".join(PROBED_UNITS), *options, *MANAGED_PATHS]
     # The probe returns the identity file, which saves the round trip of a separate format check.
-    result = remote.run(argv, [load_shell_script("probe").encode()], repeat=True, check_format=False)
-    if result.code != 0:
-        raise command_error(remote.host, result)
+    result = remote.run_script(load_shell_script("probe"), *arguments, repeat=True, check_format=False)
     facts = parse_probe_output(remote.host.name, result.stdout)
     identity = facts.files.get(IDENTITY_FILE)
     remote.accept_identity(identity.content or b"" if identity else b"")

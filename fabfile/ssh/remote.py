@@ -237,9 +237,11 @@ class Remote:
                 raise
         return open_channel(self.transport, opener)
 
-    def run_script(self, text: str, *args: str, timeout: float = 60, repeat: bool = False) -> CommandResult:
-        """Run a shell script (see `common.scripts`) as root, sending it on stdin. Raises HostError if it fails."""
-        result = self.run(["sh", "-s", "--", *args], [text.encode()], timeout, repeat=repeat)
+    def run_script(
+        self, text: str, *args: str, timeout: float = 60, repeat: bool = False, check_format: bool = True
+    ) -> CommandResult:
+        """Run a shell script (see `common.scripts`) like `run`, sending it on stdin. Raises HostError if it fails."""
+        result = self.run(["sh", "-s", "--", *args], [text.encode()], timeout, repeat=repeat, check_format=check_format)
         if result.code != 0:
             raise command_error(self.host, result)
         return result
