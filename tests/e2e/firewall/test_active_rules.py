@@ -28,9 +28,8 @@ def test_managed_rules_survive_nftables_service_actions(lab: Lab, action: str) -
         lab.run("lb1", "systemctl stop nftables", check=False)
 
 
-def test_flushed_rules_are_reported_and_restored_by_deploy(restored_lab: Lab) -> None:
+def test_flushed_rules_are_reported_and_restored_by_deploy(lab: Lab) -> None:
     """`plan`, `status` and `verify` all name the host."""
-    lab = restored_lab
     rules = lab.run("lb1", TABLE)
     lab.run("lb1", "nft flush ruleset")
     plan = lab.inv("plan", "--brief")
@@ -45,8 +44,7 @@ def test_flushed_rules_are_reported_and_restored_by_deploy(restored_lab: Lab) ->
     eventually(lambda: lab.status()["problems"] == [], describe=lambda: lab.status()["problems"])
 
 
-def test_manually_added_rule_is_reported_and_removed_by_deploy(restored_lab: Lab) -> None:
-    lab = restored_lab
+def test_manually_added_rule_is_reported_and_removed_by_deploy(lab: Lab) -> None:
     rules = lab.run("lb1", TABLE)
     lab.run("lb1", "nft insert rule inet nexus input tcp dport 8500 accept")
     assert "the active rules were modified" in lab.inv("plan", "--brief").stdout
@@ -54,23 +52,25 @@ def test_manually_added_rule_is_reported_and_removed_by_deploy(restored_lab: Lab
     assert lab.run("lb1", TABLE) == rules
 
 
-def test_managed_rules_survive_a_boot_with_nftables_enabled(restored_lab: Lab) -> None:
-    """The managed table must be active whichever of the two units starts first."""
-    lab = restored_lab
+def test_managed_rules_are_loaded_before_sshd_at_boot(lab: Lab) -> None:
+    """nftables.service is enabled too. The managed table must be active whichever of the two units starts first."""
     rules = lab.run("lb1", TABLE)
     lab.run("lb1", "systemctl enable nftables")
     try:
         subprocess.run(["docker", "restart", "--time", "2", "nexus-lab-lb1"], check=True, capture_output=True)
         lab.wait_active("lb1", "ssh", "consul", "nftables", "nexus-firewall")
         assert lab.run("lb1", TABLE) == rules
+        show = "systemctl show --value -p {} {}"
+        firewall_active_at = int(lab.run("lb1", show.format("ActiveEnterTimestampMonotonic", "nexus-firewall")))
+        sshd_started_at = int(lab.run("lb1", show.format("InactiveExitTimestampMonotonic", "ssh")))
+        assert 0 < firewall_active_at <= sshd_started_at
         assert scan_from_outside(lab, (8301,), ("lb1",)) == set()
         eventually(lambda: lab.status()["problems"] == [], describe=lambda: lab.status()["problems"])
     finally:
         lab.run("lb1", "systemctl disable --now nftables", check=False)
 
 
-def test_deploy_restores_the_deleted_file_of_a_running_unit(restored_lab: Lab) -> None:
-    lab = restored_lab
+def test_deploy_restores_the_deleted_file_of_a_running_unit(lab: Lab) -> None:
     lab.run("w1", "rm /etc/systemd/system/nexus-worker.service; systemctl daemon-reload")
     assert "nexus-worker.service (unit file was missing)" in lab.inv("plan", "--brief").stdout
     lab.inv_ok("deploy", "--hosts", "w1", "--yes")
@@ -78,9 +78,8 @@ def test_deploy_restores_the_deleted_file_of_a_running_unit(restored_lab: Lab) -
     assert "nothing to do" in lab.inv_ok("plan", "--hosts", "w1")
 
 
-def test_stale_unit_definition_is_reported_and_reloaded_by_deploy(restored_lab: Lab) -> None:
+def test_stale_unit_definition_is_reported_and_reloaded_by_deploy(lab: Lab) -> None:
     """The unit file is edited, loaded by systemd, and restored without a daemon-reload. Consul must not be restarted."""
-    lab = restored_lab
     unit = "/etc/systemd/system/consul.service"
     lab.run("w2", "touch /var/lib/nexus/stamps/consul.service")  # hides restarts by earlier tests
     lab.run("w2", f"cp -p {unit} /root/saved; echo '# edited' >>{unit}; systemctl daemon-reload; cp /root/saved {unit}")
@@ -93,9 +92,8 @@ def test_stale_unit_definition_is_reported_and_reloaded_by_deploy(restored_lab: 
     assert lab.run("w2", "systemctl show -P MainPID consul") == pid
 
 
-def test_next_deploy_confirms_the_rules_of_a_killed_deploy(restored_lab: Lab) -> None:
+def test_next_deploy_confirms_the_rules_of_a_killed_deploy(lab: Lab) -> None:
     """The deploy is killed after the host has loaded the rules. The next one must disarm the undo timer."""
-    lab = restored_lab
     drop_in_directory = "/run/systemd/system/nexus-firewall.service.d"
     hold = f"{drop_in_directory}/hold"  # the reload does not finish while this file exists
     drop_in = f"[Service]\nExecReload=/bin/sh -c 'while test -e {hold}; do sleep 0.1; done'\n"

@@ -8,11 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.firewall.test_foreign_firewall import CHECK, FORWARD_RULE, RULES
 from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.security_checks import scan
 
+CHECK = "the hosts reach each other's ports"
+# The default in some cloud images: allow SSH and reject everything else.
+RULES = (
+    "-m state --state RELATED,ESTABLISHED -j ACCEPT",
+    "-i lo -j ACCEPT",
+    "-p tcp --dport 22 -j ACCEPT",
+    "-j REJECT",
+)
+FORWARD_RULE = "FORWARD -j REJECT"  # inserted first, because Docker's chains accept the traffic of instances
 PORT = 8080  # the port of the service hello
 SETTING = "\nfirewall_coexist: true\n"
 COEXIST_FILE = "/etc/nexus/firewall.coexist"
@@ -70,6 +78,10 @@ def test_unsetting_coexist_removes_only_the_managed_rules(coexist_lab: tuple[Lab
     assert line.startswith("FAIL")
     assert re.search(rf"{host} is unreachable from [^;]*lb1[^;]* on [^;]*{PORT} \(service hello", line), line
     assert "firewall_coexist: true in hosts.yml" in line
+    assert "connection refused; iptables blocks incoming traffic" in line
+    assert "iptables -I INPUT -p udp --dport 8302 " in line
+    status = no_coexist.inv("status")
+    assert f"note: {host}: iptables blocks incoming traffic" in status.stdout + status.stderr
     output = lab.inv("plan", "--hosts", host).stdout
     assert f"+ {COEXIST_FILE}" in output
     assert "iptables -A nexus-ops -p tcp --dport 8301 -j nexus-ops-from" in output

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -74,19 +73,6 @@ def test_firewall_unit_stop_start_and_reload_are_idempotent(lab: Lab) -> None:
         lab.run("w2", f"systemctl {action} nexus-firewall")
         assert lab.run("w2", table, check=False) == (rules if is_loaded else ""), action
     assert lab.run("w2", "nft list tables | grep -v nexus", check=False) == other_tables
-
-
-def test_firewall_rules_are_loaded_before_sshd_at_boot(lab: Lab) -> None:
-    rules = lab.run("w2", "nft list table inet nexus")
-    subprocess.run(["docker", "restart", "--time", "2", "nexus-lab-w2"], check=True, capture_output=True)
-    lab.wait_active("w2", "ssh", "consul")
-    assert lab.run("w2", "nft list table inet nexus") == rules
-    show = "systemctl show --value -p {} {}"
-    firewall_active_at = int(lab.run("w2", show.format("ActiveEnterTimestampMonotonic", "nexus-firewall")))
-    sshd_started_at = int(lab.run("w2", show.format("InactiveExitTimestampMonotonic", "ssh")))
-    assert 0 < firewall_active_at <= sshd_started_at
-    health = "curl -s --unix-socket /run/consul/http.sock localhost/v1/health/node/w2"
-    lab.eventually("m1", health + ' | grep -q \'"Status":"passing"\'')
 
 
 @pytest.mark.parametrize(

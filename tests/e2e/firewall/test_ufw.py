@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_lines
 from tests.e2e.support.security_checks import scan_from_outside, with_metrics_from
@@ -16,11 +16,6 @@ _INSTALL = """
 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends ufw >/dev/null &&
 sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' /etc/default/ufw && ufw logging off && ufw allow 22/tcp && ufw --force enable
 """
-# ufw's chains outlive the package, and other tests count the rules in INPUT. The node's DNS needs the nat table.
-_REMOVE = """
-iptables-save -t nat >/run/nat; ufw --force disable; /lib/ufw/ufw-init flush-all; iptables-restore </run/nat; rm /run/nat
-DEBIAN_FRONTEND=noninteractive apt-get purge -y -qq ufw
-""".strip()
 # Prints a line for each connection that fails or stalls, until /run/knock is removed.
 _CONNECT_LOOP = """
 import os, socket, sys, time
@@ -34,23 +29,18 @@ while os.path.exists("/run/knock"):
 
 
 @pytest.fixture(scope="module")
-def ufw_lab(services_lab: Lab) -> Iterator[tuple[Lab, str]]:
+def ufw_lab(services_lab: Lab, baseline: Baseline) -> tuple[Lab, str]:
     """The lab and the host of `boxed`, on which ufw is enabled."""
     lab, host = services_lab, service_host(services_lab, "boxed")
     if not lab.run(host, "apt-get update -qq >/dev/null 2>&1 && echo ok", check=False):
         pytest.skip("the lab's hosts cannot reach a package mirror")
     lab.inv_ok("pause", "--for", "10m", "--yes")  # ufw blocks cluster traffic until the deploy
-    try:
-        lab.run(host, _INSTALL)
-        lab.deploy()
-        lab.wait_healthy()
-        lab.inv_ok("resume")
-        yield lab, host
-    finally:
-        lab.inv("resume")
-        lab.run(host, f"{_REMOVE}; systemctl restart docker", check=False)
-        lab.deploy()
-        lab.wait_healthy()
+    baseline.discard()  # ufw's chains outlive the package
+    lab.run(host, _INSTALL)
+    lab.deploy()
+    lab.wait_healthy()
+    lab.inv_ok("resume")
+    return lab, host
 
 
 def test_container_port_is_open_only_to_the_cluster(ufw_lab: tuple[Lab, str]) -> None:
