@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from importlib import import_module
 
 from invoke.collection import Collection
 
 from ..common.resources import DEVELOPER_COMMANDS
 from ..console.audit_hooks import set_recorder
-from ..console.invoke_hooks import explain_parse_errors, handle_closed_pipe, make_parser, wrap_program_method
 
 # command -> "module:function" in fabfile. The chaos commands are generated from the catalog of faults.
 _COMMANDS = {
@@ -97,7 +95,7 @@ GROUPS = frozenset({"chaos", *(name.partition(".")[0] for name in (*_COMMANDS, *
 
 
 def namespace(command_line: str | None = None) -> Collection:
-    """Build the command table, and install the hooks that all commands share.
+    """Build the command table, and set the audit recorder that all commands share.
 
     Args:
         command_line: If given, commands whose names do not occur in it may be left out. Importing all commands takes
@@ -107,7 +105,6 @@ def namespace(command_line: str | None = None) -> Collection:
     def is_needed(name: str) -> bool:
         return command_line is None or name in command_line
 
-    _install_hooks()
     root = Collection()
     for name in filter(is_needed, _COMMANDS):
         _add_command(root, name)
@@ -124,12 +121,6 @@ def namespace(command_line: str | None = None) -> Collection:
 
         set_recorder(AuditRecorder())
     return root
-
-
-def _install_hooks() -> None:
-    wrap_program_method("_make_parser", make_parser)
-    wrap_program_method("parse_tasks", partial(explain_parse_errors, all_commands=namespace))
-    wrap_program_method("parse_cleanup", handle_closed_pipe)
 
 
 def _add_command(root: Collection, name: str) -> None:

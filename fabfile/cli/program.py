@@ -16,25 +16,29 @@ import shutil
 import sys
 from contextlib import suppress
 from io import TextIOWrapper
-from typing import Any
 
+from invoke.collection import Collection
 from invoke.config import Config
-from invoke.exceptions import Exit
+from invoke.exceptions import Exit, ParseError
 from invoke.parser.argument import Argument
+from invoke.parser.context import ParserContext
+from invoke.parser.parser import Parser
 from invoke.program import Program
 
 from ..common.errors import InputError
+from ..common.formatting import quote_value
 from ..common.manual import find_page
 from ..common.paths import home_directory
 from ..common.version import VERSION
 from ..console import output
-from ..console.invoke_hooks import flush_at_exit
 from ..console.signals import raise_on_ctrl_c
-from ..console.terminal import install_output_sanitizer
+from ..console.terminal import flush_output, install_output_sanitizer
 from ..ssh import sudo
+from .arguments import check_command_line, is_help_request, rewrite_arguments
 from .help.describe import describe_commands
 from .help.views import render_command, render_group, render_list, render_overview
 from .namespace import GROUPS, namespace
+from .usage_errors import UnknownWordError, print_usage_error
 
 # The options of Invoke that are supported. `help.describe.GLOBAL_OPTIONS` describes those that are meant for users.
 _CORE_OPTIONS = (
@@ -70,8 +74,21 @@ class _DefaultsOnlyConfig(Config):
         """Skip the INVOKE_* variables."""
 
 
-class _Program(Program):
-    """Invoke's Program without the options that no command uses, such as `--dry`, `--echo` and `--config`."""
+class NexusProgram(Program):
+    """Invoke's Program with one command per invocation, its own help, and suggestions for typos.
+
+    It lacks the options that no command uses, such as `--dry`, `--echo` and `--config`.
+    """
+
+    def __init__(self, commands: Collection, binary: str = "inv") -> None:
+        super().__init__(
+            name="Nexus Ops",
+            version=VERSION,
+            binary=binary,
+            binary_names=[binary],
+            namespace=commands,
+            config_class=_DefaultsOnlyConfig,
+        )
 
     def core_args(self) -> list[Argument]:
         supported = [argument for argument in super().core_args() if argument.name in _CORE_OPTIONS]
@@ -84,13 +101,45 @@ class _Program(Program):
         sys.dont_write_bytecode &= was_disabled
 
     def parse_tasks(self) -> None:
-        """Print the documentation page that `help` names, if any, before the name is rejected as an unknown command."""
+        """Parse the command and its arguments. Raises Exit after printing a usage error or a documentation page."""
         topic = self.args["help"].value
         if isinstance(topic, str) and (page := find_page(topic)):
             with suppress(BrokenPipeError):  # the pager has exited
                 print(page.read_text(encoding="utf-8"), end="")
             raise Exit
-        super().parse_tasks()
+        if command := self._find_command():
+            self.core.unparsed = rewrite_arguments(self.core.unparsed, command)
+            if is_help_request(self.core.unparsed, command):  # Invoke would read --help as a positional argument
+                self.args["help"].set_value(command.name)
+                self.core.unparsed = []
+        try:
+            super().parse_tasks()
+            check_command_line(self.argv, self.core, self.tasks)
+            self._reject_unknown_topic()
+        except ParseError as error:
+            print_usage_error(error, self.core.unparsed, namespace(), self.initial_context.flags)
+            raise Exit(code=1) from None
+
+    def _find_command(self) -> ParserContext | None:
+        """Return the parser context of the first word after the global options, or None if it is not a command."""
+        word = next(iter(self.core.unparsed), None)
+        for name, aliases in self.collection.task_names.items():
+            if word in (name, *aliases):
+                return ParserContext(name, aliases, self.collection[name].get_arguments())
+        return None
+
+    def _make_parser(self) -> Parser:
+        """Override Invoke's parser with one that knows only the first command, so that no later word starts another."""
+        command = self._find_command()
+        return Parser([command], self.initial_context) if command else super()._make_parser()
+
+    def _reject_unknown_topic(self) -> None:
+        """Reject an unknown name after --help or --list. Invoke would report it later, in its own words."""
+        command, group = self.args["help"].value, self.args["list"].value
+        if command and isinstance(command, str) and command not in self.parser.contexts:
+            raise UnknownWordError(command)
+        if group and isinstance(group, str) and group not in (groups := namespace().collections):
+            raise ParseError(f"--list {quote_value(group)}: must be one of {', '.join(sorted(groups))}")
 
     def parse_cleanup(self) -> None:
         """Load the remaining commands if Invoke is about to list or complete them."""
@@ -164,10 +213,19 @@ def _normalize_help_request(args: list[str]) -> list[str]:
     return ["--list", *words] if len(words) == 1 and words[0] in GROUPS else args
 
 
+def _flush_at_exit() -> None:
+    """Flush output before the program exits, turning a closed pipe or a write error into an exit code."""
+    try:
+        flush_output()
+    except Exit as stop:
+        raise SystemExit(stop.code) from None
+    except OSError as error:
+        raise SystemExit(f"error: system error: {error.strerror}") from None
+
+
 def main(name: str = "nexus") -> None:
     """Run the program under the given name. Without arguments, show the overview."""
     output.program_name = name
-    identity: dict[str, Any] = {"name": "Nexus Ops", "binary": name, "binary_names": [name], "version": VERSION}
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             # Do not fail on terminals without Unicode. Line buffering keeps a piped plan ahead of its prompt.
@@ -175,11 +233,11 @@ def main(name: str = "nexus") -> None:
     install_output_sanitizer()
     if not _check_home_directory():
         sys.exit(1)
-    program = _Program(namespace=namespace(" ".join(sys.argv[1:])), config_class=_DefaultsOnlyConfig, **identity)
+    program = NexusProgram(namespace(" ".join(sys.argv[1:])), name)
     try:
         program.run([sys.argv[0], *_normalize_help_request(sys.argv[1:])])
     finally:
-        flush_at_exit()
+        _flush_at_exit()
 
 
 if __name__ == "__main__":

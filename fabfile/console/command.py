@@ -11,7 +11,7 @@ import gc
 import inspect
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,9 +19,8 @@ from typing import Any
 from invoke.exceptions import Exit
 from invoke.tasks import task
 
-from ..common.errors import NexusError, RefusedError
+from ..common.errors import NexusError
 from ..common.paths import display_path
-from ..common.refusals import Refusal
 from .audit_hooks import audited_command, record_failure
 from .options import Command, convert_options
 from .output import print_error_json, print_errors, print_json, print_message
@@ -59,7 +58,6 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
                 return _run_task(lambda: validate_and_run(*args, **kwargs), kwargs, json_lines)
 
         def validate_and_run(*args: Any, **kwargs: Any) -> Any:
-            _reject_host_flag(args)
             with raise_on_termination(), verbose_output(bool(kwargs.get("verbose"))):
                 return function(*args, **convert_options(kwargs, parameters, option_help))
 
@@ -102,16 +100,6 @@ def _run_task(task_body: Callable[[], Any], options: Mapping[str, Any], json_lin
         if options.get("json"):
             print_json({"error": reason, "hint": RESUME_HINT}, json_lines)
         raise Exit(code=code) from None
-
-
-def _reject_host_flag(args: Sequence[Any]) -> None:
-    """Reject `fab -H x deploy`, which would run the whole deploy once per host."""
-    if args and hasattr(args[0], "transport"):
-        raise RefusedError(
-            Refusal.OPTION_UNSUPPORTED,
-            "fab's -H option is not supported",
-            "select hosts from hosts.yml: fab deploy --hosts w1,w2",
-        )
 
 
 def _system_error(error: OSError | UnicodeError | RuntimeError) -> NexusError:

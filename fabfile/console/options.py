@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from inspect import Parameter
 from typing import Any
 
@@ -12,7 +12,7 @@ from invoke.tasks import Task
 
 from ..common.errors import InputError, MultipleErrors
 from ..common.formatting import quote_value
-from .invoke_hooks import describe_negative_number, suggest_option
+from ..config.yaml.schema import did_you_mean
 
 MAX_NUMBER = 999_999_999
 # Invoke would assign the first free letter, so -d would mean --dry-run, --dead or --debug depending on the command.
@@ -86,6 +86,16 @@ def convert_options(
     if errors:
         raise MultipleErrors(errors)
     return converted
+
+
+def describe_negative_number(name: str, value: str) -> str:
+    """Return the error message if a positional argument is a negative number, or "" if it is not."""
+    return f"{name.upper()} {value}: must not be a negative number" if re.fullmatch(r"-[0-9][0-9.]*", value) else ""
+
+
+def suggest_option(word: str, options: Iterable[str]) -> str:
+    """Return a suggestion such as `did you mean --hosts?`, or "". Leading hyphens do not count towards similarity."""
+    return did_you_mean(word.lstrip("-"), [o[2:] for o in options if o.startswith("--")], prefix="--")
 
 
 def _flag_name(parameter: str) -> str:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from invoke.program import Program
 
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 from tests.support.cli_types import RunCli
 
 
@@ -17,7 +17,7 @@ def run_cli(capsys: pytest.CaptureFixture[str]) -> RunCli:
     def run(*args: str) -> tuple[int, str, str]:
         code = 0
         try:
-            Program(namespace=root).run(["inv", *args])
+            NexusProgram(root).run(["inv", *args])
         except SystemExit as exit_error:
             code = int(exit_error.code or 0)
         captured = capsys.readouterr()

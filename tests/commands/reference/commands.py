@@ -38,7 +38,7 @@ def _index(commands: Sequence[CommandHelp]) -> Iterator[str]:
             "Data goes to stdout. Progress and errors go to stderr. See also the [exit codes](../exit-codes.md).",
             """`--hosts` accepts `all`, roles, names, globs, comma-separated lists and exclusions: `--hosts 'workers,!w2'`.
         It limits which hosts are changed, not what the hosts know about each other.""",
-            "In a checkout, `fab` accepts the same commands. Use `--hosts`; Fabric's own `-H` is rejected.",
+            "In a checkout, `fab` runs the same commands. Give optional arguments as options, and use `--hosts`, not `-H`.",
         ]
     )
     for topic, members in groupby(commands, lambda command: command.topic):

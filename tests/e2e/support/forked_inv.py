@@ -1,7 +1,7 @@
 """Run `inv` in a fork of a process that has already imported the toolkit.
 
 This saves half a second on each of several hundred calls. The fork has the same arguments, environment, working
-directory, entry point and exit sequence as `python -m invoke`. Tests that kill the process start `python -m invoke`
+directory, entry point and exit sequence as `python tasks.py`. Tests that kill the process start `python tasks.py`
 instead. Tests call `run`; run as a module, this file is the fork server.
 """
 
@@ -23,7 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, NoReturn
 
-from invoke.main import program
+from fabfile.cli import start
 
 ROOT = Path(__file__).resolve().parents[3]
 MAX_REQUEST = 1 << 17  # bytes: the arguments and the environment
@@ -114,7 +114,7 @@ def _run_inv(arguments: list[str], env: dict[str, str], directory: str, fds: lis
     for fd in fds:
         os.close(fd)
     sys.argv = [str(ROOT / "tasks.py"), *arguments]  # commands use argv[0] to start other commands
-    program.run(["inv", *arguments])
+    start.main("inv")
     sys.exit(0)
 
 

@@ -52,7 +52,7 @@ class Lab:
                 return subprocess.run(
                     argv, cwd=ROOT, env=environment, text=True, capture_output=True, timeout=timeout, check=False
                 )
-            return forked_inv.run(argv[argv.index("--search-root") :], environment, ROOT, timeout)
+            return forked_inv.run(arguments, environment, ROOT, timeout)
         except subprocess.TimeoutExpired as error:
             last_output = (error.stderr or b"").decode()[-3000:]  # shows where it hung
             message = f"inv {' '.join(arguments)} timed out after {timeout:.0f} s:\n{last_output}"
@@ -100,7 +100,7 @@ class Lab:
 
     @staticmethod
     def argv(*arguments: str, checkout: Path = ROOT) -> list[str]:
-        return [sys.executable, "-m", "invoke", "--search-root", str(checkout), *arguments]
+        return [sys.executable, str(checkout / "tasks.py"), *arguments]
 
     def env(self, extra: dict[str, str] | None = None) -> dict[str, str]:
         return {

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from invoke.program import Program
 
 from fabfile.chaos.runner.preflight import read_cluster_state
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from tests.support.consul.real_api import Api, real_consul
@@ -43,7 +43,7 @@ def run_cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
         def run(*args: str) -> tuple[int, str]:
             code = 0
             try:
-                Program(namespace=namespace()).run(["inv", *args])
+                NexusProgram(namespace()).run(["inv", *args])
             except SystemExit as raised:
                 code = int(raised.code or 0)
             return code, capsys.readouterr().err

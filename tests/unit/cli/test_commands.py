@@ -11,10 +11,11 @@ import pytest
 from invoke.collection import Collection
 from invoke.context import Context
 from invoke.exceptions import Exit
-from invoke.program import Program
 
+from fabfile.cli.arguments import OPTIONAL_POSITIONALS, REMAINDER_COMMANDS
 from fabfile.cli.help.topics import TOPICS
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 from fabfile.cluster.commands import secrets
 from fabfile.common.errors import ApplyError, HostError, InputError, MultipleErrors, RefusedError
 from fabfile.common.paths import display_path
@@ -22,7 +23,6 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import Host
 from fabfile.console.command import command
-from fabfile.console.invoke_hooks import OPTIONAL_POSITIONALS, REMAINDER_COMMANDS
 from fabfile.console.output import print_errors
 from fabfile.deploy import commands as deploy_commands
 from fabfile.facts.model import Facts, LockFact
@@ -94,7 +94,7 @@ def run_command(directory: Path, capsys: pytest.CaptureFixture[str]) -> Callable
 
     def run(*args: str) -> tuple[int, list[str]]:
         with pytest.raises(SystemExit) as raised:
-            Program(namespace=root).run(["inv", *args])
+            NexusProgram(root).run(["inv", *args])
         output = capsys.readouterr()
         return int(raised.value.code or 0), [*output.out.splitlines(), *output.err.splitlines()]
 
@@ -124,7 +124,7 @@ def test_non_integer_option_value_is_rejected_with_a_hint(
     assert (code, output[0]) == (1, f"error: {flag}: must be an integer")
     assert len(output) == 2
     assert output[1].startswith(f"hint: {option}: ")
-    assert any(f"{option}=INT" in line for line in run_command("--help", task)[1])
+    assert any(f"{option} N " in line or f"{option} PORT " in line for line in run_command("--help", task)[1])
 
 
 @pytest.mark.parametrize("count", ["9" * 40, "9" * 5000, "٣", "²", "-1", "1.5", "many"])
@@ -260,7 +260,7 @@ def test_usage_error_has_a_suggestion_and_a_hint(
 def test_help_after_a_command_shows_its_help(run_command: Callable[..., tuple[int, list[str]]], command_line: str) -> None:
     """Required arguments may be missing."""
     code, output = run_command(*command_line.split())
-    assert (code, output[0].split()[:4]) == (0, ["Usage:", "inv", "[--core-opts]", command_line.split()[0]])
+    assert (code, output[0].split()[:3]) == (0, ["Usage:", "inv", command_line.split()[0]])
     assert any(line.endswith("the traceback of an error") for line in output)  # the options have descriptions
 
 
@@ -297,7 +297,7 @@ def test_error_is_printed_as_json_with_the_json_option(
 ) -> None:
     """The JSON goes to stdout for programs, and the same message to stderr for the log."""
     with pytest.raises(SystemExit) as raised:
-        Program(namespace=namespace()).run(["inv", *command_line.split()])
+        NexusProgram(namespace()).run(["inv", *command_line.split()])
     captured = capsys.readouterr()
     assert raised.value.code == 1
     error = json.loads(captured.out)
@@ -350,7 +350,7 @@ def test_arguments_reach_the_command_with_their_declared_types() -> None:
 
     root = Collection(probe)
     for args in (["x"], ["x", "--count", "07"], ["x", "--only", "a", "--yes"]):
-        Program(namespace=root).run(["inv", "probe", *args])
+        NexusProgram(root).run(["inv", "probe", *args])
     probe(Context(), "x", count=2)
     assert calls == [("x", 3, "", False), ("x", 7, "", False), ("x", 3, "a", True), ("x", 2, "", False)]
     assert {type(value) for row in calls for value in row} == {str, int, bool}
@@ -507,13 +507,6 @@ def test_short_option_means_the_same_in_every_command() -> None:
     assert len(meanings) == len(dict(meanings))
 
 
-@pytest.mark.parametrize("command_line", ["--dry deploy --yes", "deploy --yes --dry"])
-def test_invoke_dry_option_is_rejected(run_command: Callable[..., tuple[int, list[str]]], command_line: str) -> None:
-    """It only disables Invoke's own `run`, so the deploy would really happen."""
-    code, output = run_command(*command_line.split())
-    assert (code, output[0].startswith("error: --dry is an Invoke option")) == (1, True)
-
-
 def test_scaling_a_job_is_refused(run_command: Callable[..., tuple[int, list[str]]], directory: Path) -> None:
     """The error gives the real reason, not that the file cannot be edited."""
     (directory / "services.yml").write_text("services: {tick: {command: date, schedule: '@daily'}}\n")
@@ -552,7 +545,7 @@ def test_extra_word_is_rejected_before_anything_runs(
 @pytest.mark.parametrize("name", OPTIONAL_POSITIONALS)
 def test_optional_argument_may_have_the_name_of_a_command(name: str, word: str) -> None:
     required, option = OPTIONAL_POSITIONALS[name]
-    program = Program(namespace=namespace())
+    program = NexusProgram(namespace())
     program.parse_core(["inv", name, *["deploy"] * required, word])
     program.parse_collection()
     program.parse_tasks()

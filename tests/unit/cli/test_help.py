@@ -59,8 +59,8 @@ def test_every_command_is_in_exactly_one_topic() -> None:
 
 @pytest.mark.parametrize("command", HELP, ids=lambda command: command.name)
 def test_examples_are_accepted_by_the_parser(nexus: Nexus, monkeypatch: pytest.MonkeyPatch, command: CommandHelp) -> None:
-    parsed: list[program._Program] = []
-    monkeypatch.setattr(program._Program, "execute", lambda self: parsed.append(self))
+    parsed: list[program.NexusProgram] = []
+    monkeypatch.setattr(program.NexusProgram, "execute", lambda self: parsed.append(self))
     monkeypatch.setattr(program, "namespace", lambda *_: COMMANDS)
     assert command.examples
     for example in command.examples:
@@ -82,7 +82,7 @@ def test_every_parameter_is_named_and_described() -> None:
 
 def test_global_options_exist() -> None:
     documented = {flag for option in GLOBAL_OPTIONS for flag in re.findall(r"-[\w-]+", option.label)}
-    flags = program._Program(namespace=COMMANDS).initial_context.flags
+    flags = program.NexusProgram(COMMANDS).initial_context.flags
     assert [flag for flag in documented if flag not in flags] == []
 
 

@@ -10,10 +10,7 @@ import pytest
 
 from fabfile.common.resources import RESOURCES_DIR
 
-ENTRY_POINTS = (
-    [str(RESOURCES_DIR / "tasks.py")],
-    ["-m", "invoke", "--search-root", str(RESOURCES_DIR)],
-)  # ./inv, and Invoke's own program
+INV = [sys.executable, str(RESOURCES_DIR / "tasks.py")]
 # A command that can print more than a pipe buffer holds, and exits like a plan with changes.
 PLAN_PROGRAM = f"""
 import sys
@@ -32,26 +29,15 @@ program.main("inv")
 """
 
 
-COMMANDS = [("--list",), ("--help", "deploy"), ("chaos.list",), ("chaos.list", "--json")]
-STARTS = [(entry, buffered) for entry in ENTRY_POINTS for buffered in (True, False)]
-
-
-# The default tier runs each command once, each with another entry point and buffering. The full tier runs all combinations.
 @pytest.mark.slow_variants
-@pytest.mark.parametrize(
-    ("args", "entry", "buffered"),
-    [
-        pytest.param(args, *start, marks=[] if row == column % len(COMMANDS) else [pytest.mark.slow])
-        for row, args in enumerate(COMMANDS)
-        for column, start in enumerate(STARTS)
-    ],
-)
-def test_closed_pipe_exits_with_141_and_no_message(entry: list[str], args: tuple[str, ...], buffered: bool) -> None:
+@pytest.mark.parametrize("buffered", [True, False])
+@pytest.mark.parametrize("args", [("--list",), ("--help", "deploy"), ("chaos.list",), ("chaos.list", "--json")])
+def test_closed_pipe_exits_with_141_and_no_message(args: tuple[str, ...], buffered: bool) -> None:
     read_end, write_end = os.pipe()
     os.close(read_end)
     env = {**os.environ, "PYTHONUNBUFFERED": "" if buffered else "1"}
     result = subprocess.run(
-        [sys.executable, *entry, *args],
+        [*INV, *args],
         stdout=write_end,
         stderr=subprocess.PIPE,
         env=env,
@@ -84,15 +70,14 @@ def test_closed_pipe_overrides_the_exit_code_of_a_command(word_count: str, chann
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("entry", ENTRY_POINTS)
 @pytest.mark.parametrize("unbuffered", ["1", ""])
 @pytest.mark.parametrize("args", [("chaos.list", "--json"), ("service.keys",)])
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="requires /dev/full")
-def test_full_disk_is_reported_once(entry: list[str], args: tuple[str, ...], unbuffered: str) -> None:
+def test_full_disk_is_reported_once(args: tuple[str, ...], unbuffered: str) -> None:
     """With buffering, Python may only notice at the final flush."""
     with open("/dev/full", "wb") as full:
         result = subprocess.run(
-            [sys.executable, *entry, *args],
+            [*INV, *args],
             stdout=full,
             stderr=subprocess.PIPE,
             text=True,

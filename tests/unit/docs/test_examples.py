@@ -14,7 +14,7 @@ import yaml
 from invoke.exceptions import Exit
 
 from fabfile.cli.namespace import namespace
-from fabfile.cli.program import _DefaultsOnlyConfig, _Program
+from fabfile.cli.program import NexusProgram
 from fabfile.common.errors import InputError
 from fabfile.config.inventory.parser import parse_inventory
 from fabfile.config.services.parser import parse_services
@@ -72,7 +72,7 @@ def commands(block: CodeBlock) -> Iterator[list[str]]:
 
 def parses(arguments: list[str]) -> bool:
     """Parse a command line without running it. The parser prints its error to stderr."""
-    program = _Program(namespace=all_commands(), config_class=_DefaultsOnlyConfig)
+    program = NexusProgram(all_commands())
     program.create_config()
     try:
         program.parse_core(["nexus", *arguments])

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from invoke.program import Program
 
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 
 RunImport = Callable[..., tuple[int, str, str]]
 COMPOSE = """services:
@@ -27,7 +27,7 @@ def run_import(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.C
     def run(*args: str) -> tuple[int, str, str]:
         code = 0
         try:
-            Program(namespace=root).run(["inv", "service.import", *args])
+            NexusProgram(root).run(["inv", "service.import", *args])
         except SystemExit as raised:
             code = int(raised.code or 0)
         captured = capsys.readouterr()

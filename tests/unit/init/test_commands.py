@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from invoke.program import Program
 
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 from fabfile.ssh.host_keys.known_hosts import fingerprint
 from fabfile.workspace.services_file import load_project
 from fabfile.workspace.vault.service_secrets import load_service_secrets, require_secrets
@@ -54,9 +54,7 @@ class Project:
         """Return the JSON result, with the exit code and stderr added."""
         code: object = 0
         try:
-            Program(namespace=namespace("init")).run(
-                ["inv", "init", "--key", str(client_key(self.home)), *arguments, "--json"]
-            )
+            NexusProgram(namespace("init")).run(["inv", "init", "--key", str(client_key(self.home)), *arguments, "--json"])
         except SystemExit as stop:
             code = stop.code
         output = self.capsys.readouterr()

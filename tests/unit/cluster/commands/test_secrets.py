@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from invoke.program import Program
 
 from fabfile.cli.namespace import namespace
+from fabfile.cli.program import NexusProgram
 
 RunLines = Callable[..., tuple[int, list[str]]]
 SERVICES = "services: {web: {command: run, secrets: [DB]}}\n"
@@ -40,7 +40,7 @@ def run_command(project: Path, capsys: pytest.CaptureFixture[str]) -> RunLines:
     def run(*args: str) -> tuple[int, list[str]]:
         code = 0
         try:
-            Program(namespace=root).run(["inv", *args])
+            NexusProgram(root).run(["inv", *args])
         except SystemExit as error:
             code = int(error.code or 0)
         captured = capsys.readouterr()
