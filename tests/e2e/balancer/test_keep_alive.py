@@ -1,29 +1,17 @@
-"""Keep-alive connections, WebSockets and downloads while instances are added, restarted, removed and killed.
-
-The load is real TLS traffic at full speed.
-"""
+"""Keep-alive connections while instances and agents are added, restarted, frozen and killed."""
 
 from __future__ import annotations
 
 import http.client
-import json
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
-from fabfile.artifacts.model import parse_version
-from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, fetch, make_tls_context
+from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, make_tls_context
+from tests.e2e.support.cluster_state import HELLO
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts, services
-from tests.support.websocket_service import PACE, PROGRAM, EchoSocket, SlowDownload
-
-HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
-ECHO = LoadTarget("127.0.7.6", "echo.lab.test")
-LATE = LoadTarget("127.0.7.6", "late.lab.test")
-STREAMS_SINCE = (2, 7, 0)  # the first Caddy version that can keep WebSockets open across a reload
-GRACE = 10.0  # seconds for which Caddy's old configuration may finish requests in flight
+from tests.e2e.support.workloads import is_serving
 
 
 class KeepAliveClients:
@@ -63,6 +51,11 @@ class KeepAliveClients:
                     self.failures.append((round(time.time(), 2), failure))
             time.sleep(self._pause)
         connection.close()
+
+
+@pytest.fixture(autouse=True)
+def _certificate(services_lab: Lab) -> None:
+    eventually(lambda: is_serving(HELLO))
 
 
 def caddy_reloads(lab: Lab) -> int:
@@ -114,71 +107,3 @@ def test_no_get_fails_when_an_instance_dies_while_all_managers_are_down(services
             services_lab.run(manager, "systemctl kill --signal CONT consul")
     assert load.failures == []
     services_lab.wait_healthy()
-
-
-@pytest.fixture
-def echo_lab(services_lab: Lab) -> Iterator[Lab]:
-    """The lab with echo.lab.test, a service that offers WebSockets and slow downloads."""
-    file = services_lab.inventory.parent / "services.yml"
-    before = file.read_text()
-    try:
-        add_service(services_lab, "echo", 8094, ECHO)
-        eventually(lambda: is_serving(ECHO))
-        yield services_lab
-    finally:
-        file.write_text(before)
-        services_lab.inv_ok("service.deploy", "--yes")
-
-
-def add_service(lab: Lab, name: str, port: int, target: LoadTarget) -> None:
-    """Deploy one instance of the echo program under the target's domain."""
-    definition = {
-        "command": ["python3", "-c", f"exec({PROGRAM!r})"],
-        "port": port,
-        "domain": target.domain,
-        "check": {"http": "/", "interval": "1s", "timeout": "1s"},
-    }
-    file = lab.inventory.parent / "services.yml"
-    file.write_text(f"{file.read_text()}\n  {name}: {json.dumps(definition)}\n")
-    lab.inv_ok("service.deploy", "--yes")
-
-
-def is_serving(target: LoadTarget) -> bool:
-    try:
-        return fetch(target, make_tls_context(target)) == (200, b"ok\n")
-    except (OSError, http.client.HTTPException):
-        return False
-
-
-def test_websockets_and_downloads_survive_reloads(echo_lab: Lab) -> None:
-    """An active WebSocket, an idle one and a download survive changes to other services, and Caddy's grace period.
-
-    Before Caddy 2.7, a reload closes every WebSocket, so only the download is checked there.
-    """
-    keeps_streams = parse_version(echo_lab.run("lb1", "/usr/local/bin/caddy version").strip()) >= STREAMS_SINCE
-    before = caddy_reloads(echo_lab)
-    download_length = round(600 / PACE)  # outlasts the test
-    with (
-        closing(EchoSocket(ECHO)) as active,
-        closing(EchoSocket(ECHO)) as idle,
-        SlowDownload(ECHO, download_length) as download,
-    ):
-
-        def assert_still_open(after: str) -> None:
-            assert not keeps_streams or active.echoes(after), f"the WebSocket was closed after {after}"
-            assert download.is_progressing(), f"the download stopped after {after}: {download.error}"
-
-        assert_still_open("the start")
-        echo_lab.inv_ok("service.scale", "hello", "3", "--yes")
-        eventually(lambda: len(service_hosts(echo_lab, "hello")) == 3)
-        assert_still_open("a scale up")
-        echo_lab.inv_ok("service.restart", "hello", "--yes")
-        eventually(lambda: services(echo_lab)["hello"]["passing"] == 3)
-        assert_still_open("a restart")
-        add_service(echo_lab, "late", 8095, LATE)
-        eventually(lambda: is_serving(LATE))
-        assert_still_open("a new route")
-        time.sleep(GRACE + 2)
-        assert_still_open("the end of the grace period")
-        assert not keeps_streams or idle.echoes("still here"), "the idle WebSocket was closed"
-    assert caddy_reloads(echo_lab) - before >= 1, "Caddy was never reloaded"

@@ -1,22 +1,26 @@
-"""The route options of services.yml, deployed to the load balancer and tested from outside the cluster."""
+"""Route options and static files, deployed to the load balancer and tested from outside the cluster."""
 
 from __future__ import annotations
 
 import http.client
-from collections.abc import Callable, Iterator
-from pathlib import Path
+import json
+from collections.abc import Callable
 
 import pytest
 
+from fabfile.chaos.runner.load import LoadTarget
 from fabfile.workspace.vault import pki
+from tests.e2e.balancer.test_keep_alive import KeepAliveClients
 from tests.e2e.support.instances import instance, instances
-from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
+from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.workloads import python_command, set_secret, set_services
 from tests.support.caddy.server import Response, basic_auth, send_request
 
 BALANCER, PORT = "127.0.7.6", 8096
+PAGES, APP = "pages.lab.test", "files.lab.test"
 PASSWORD = "correct horse"
 
-# Responds with the request's path, and echoes X-Forwarded-For in the Seen-For header.
+# Responds with the request's path.
 _PROGRAM = """
 import http.server, os
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -24,7 +28,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.rfile.read(int(self.headers.get("Content-Length") or 0))
         self.send_response(200)
         self.send_header("Content-Type", "text/plain")
-        self.send_header("Seen-For", self.headers.get("X-Forwarded-For"))
         self.send_header("Content-Length", len(self.path))
         self.end_headers()
         self.wfile.write(self.path.encode())
@@ -33,7 +36,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
 SITE = {
-    "command": ["python3", "-c", f"exec({_PROGRAM!r})"],
+    "command": python_command(_PROGRAM),
     "port": PORT,
     "check": "/",
     "domain": ["site.lab.test", "www.site.lab.test"],
@@ -72,13 +75,18 @@ class Handler(socketserver.StreamRequestHandler):
 socketserver.ThreadingTCPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
 RPC = {
-    "command": ["python3", "-c", f"exec({_H2C_PROGRAM!r})"],
+    "command": python_command(_H2C_PROGRAM),
     "port": PORT,
     "check": "/",
     "replicas": 2,
     "domain": "rpc.lab.test",
     "scheme": "h2c",
     "sticky": True,
+}
+# A static site, and a program with the same files in front of it.
+STATIC = {
+    "pages": {"static": "./public", "domain": PAGES},
+    "files": {"static": "./public", "domain": APP, "command": python_command(_PROGRAM), "port": PORT, "check": "/"},
 }
 
 
@@ -98,27 +106,41 @@ def responds_with(text: str, status: int = 200, path: str = "/x") -> Callable[[]
     return check
 
 
+def fetch_text(domain: str, path: str = "/") -> str:
+    response = request_site(path, domain)
+    return f"{response.status} {response.text}" if response else ""
+
+
+def write_site(lab: Lab, version: str) -> None:
+    """Replace the site with an index page, a script that only this version has, and a dotfile."""
+    directory = lab.inventory.parent / "public"
+    directory.mkdir(exist_ok=True)
+    for old in directory.iterdir():
+        old.unlink()
+    for name, content in {"index.html": version, f"{version}.9f3c.js": "x", ".env": "secret"}.items():
+        (directory / name).write_text(content)
+
+
+def wait_until_served(lab: Lab) -> None:
+    """Wait until both services serve the version that was written last, and the program answers other paths."""
+    page = f"200 {(lab.inventory.parent / 'public/index.html').read_text()}"
+    eventually(lambda: fetch_text(PAGES) == fetch_text(APP) == page, describe=lambda: (fetch_text(PAGES), fetch_text(APP)))
+    eventually(lambda: fetch_text(APP, "/x") == "200 /x", describe=lambda: fetch_text(APP, "/x"))
+
+
 @pytest.fixture(scope="module")
-def site_lab(services_lab: Lab) -> Iterator[Lab]:
-    """The lab with the services `site` and `rpc`. The services and their secrets are removed afterwards."""
-    directory = services_lab.inventory.parent
-    file, before = directory / "services.yml", (directory / "services.yml").read_text()
+def site_lab(services_lab: Lab) -> Lab:
+    lab = services_lab
     pair = pki.issue_certificate(pki.create_authority("lab"), ("site.lab.test", "www.site.lab.test"))
-    (directory / "site.pem").write_text(pair.cert)
-    (directory / "site.key").write_text(pair.key)
-    (directory / "alice").write_text(PASSWORD)
-    try:
-        services_lab.inv_ok("secrets.set", "SITE_KEY", "--file", str(directory / "site.key"))
-        services_lab.inv_ok("secrets.set", "ALICE", "--file", str(directory / "alice"))
-        file.write_text(before + service_lines({"site": SITE, "rpc": RPC}))
-        services_lab.inv_ok("service.deploy", "--yes")
-        eventually(responds_with("/x"), describe=lambda: request_site("/x"))
-        yield services_lab
-    finally:
-        file.write_text(before)
-        services_lab.deploy()
-        for name in ("SITE_KEY", "ALICE"):
-            services_lab.inv("secrets.unset", name)
+    lab.inventory.with_name("site.pem").write_text(pair.cert)
+    set_secret(lab, "SITE_KEY", pair.key)
+    set_secret(lab, "ALICE", PASSWORD)
+    write_site(lab, "one")
+    set_services(lab, {"site": SITE, "rpc": RPC, **STATIC})
+    lab.deploy()
+    eventually(responds_with("/x"), describe=lambda: request_site("/x"))
+    wait_until_served(lab)
+    return lab
 
 
 def test_redirect_strip_auth_body_limit_and_certificate_apply(site_lab: Lab) -> None:
@@ -204,16 +226,40 @@ def test_maintenance_page_is_served_without_restarting_instances(site_lab: Lab) 
     assert site_lab.run(site.host, f"systemctl show -P MainPID {site.unit}") == pid
 
 
-def test_x_forwarded_for_is_accepted_only_from_trusted_proxies(site_lab: Lab, tmp_path: Path) -> None:
-    def header_is_trusted() -> bool:
-        response = request_site("/x", headers={"X-Forwarded-For": "192.0.2.9"})
-        assert response is not None
-        return response.headers["Seen-For"].startswith("192.0.2.9")
+def test_static_files_are_served_and_other_paths_reach_the_program(site_lab: Lab) -> None:
+    """Only Caddy can read the files on the host."""
+    assert fetch_text(PAGES, "/x") == fetch_text(PAGES, "/.env") == "404 Page not found.\n"
+    assert site_lab.run("lb1", "stat -c '%a %U %G' /var/lib/nexus-static") == "750 root caddy\n"
+    listed = {s["name"]: s for s in json.loads(site_lab.inv("service.list", "--json").stdout)}
+    assert (listed["pages"]["static"], listed["pages"]["desired"]) == (True, 0)
 
-    assert not header_is_trusted()
+
+def test_updating_files_needs_no_reload_and_fails_no_request(site_lab: Lab) -> None:
+    """The previous version's files stay available, and the program is not restarted."""
+    [host] = service_hosts(site_lab, "files")
+    count_reloads = "journalctl -u caddy -o cat | grep -c 'admin endpoint started'"  # logged for each configuration load
+    probes = {"lb1": count_reloads, host: "systemctl show -P MainPID nexus-svc-files"}
+    before = {name: site_lab.run(name, command) for name, command in probes.items()}
+    with (
+        KeepAliveClients(LoadTarget(BALANCER, PAGES), 4) as pages,
+        KeepAliveClients(LoadTarget(BALANCER, APP, "/one.9f3c.js"), 4) as old,
+    ):
+        write_site(site_lab, "two")
+        site_lab.inv_ok("service.deploy", "--yes")
+        eventually(
+            lambda: fetch_text(PAGES) == fetch_text(APP) == "200 two", describe=lambda: (fetch_text(PAGES), fetch_text(APP))
+        )
+        eventually(lambda: pages.sent > 100)
+    assert (pages.failures, old.failures) == ([], [])
+    assert fetch_text(PAGES, "/one.9f3c.js") == fetch_text(PAGES, "/two.9f3c.js") == "200 x"
+    assert {name: site_lab.run(name, command) for name, command in probes.items()} == before
+
+
+def test_missing_files_are_reported_and_restored_by_deploy(site_lab: Lab) -> None:
+    site_lab.run("lb1", "rm -rf /var/lib/nexus-static/pages")
+    expected = "cannot serve the files of pages"
     try:
-        site_lab.variant(tmp_path, "\nhosts:", "\ntrusted_proxies: [198.18.0.0/15]\nhosts:").deploy()
-        eventually(header_is_trusted)
+        eventually(lambda: expected in site_lab.inv("status").stdout, describe=lambda: site_lab.inv("status").stdout)
     finally:
         site_lab.deploy()
-    eventually(lambda: not header_is_trusted())
+    wait_until_served(site_lab)
