@@ -8,8 +8,7 @@ from __future__ import annotations
 import json
 import shlex
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,7 +18,7 @@ import yaml
 
 from fabfile.lab.compose import NODES, SPARE, container_name
 from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
-from tests.e2e.support.lab import Lab, eventually, extra_services, service_lines
+from tests.e2e.support.lab import Lab, eventually, service_lines
 from tests.support.compose_config import find_differences
 
 ADDRESSES = {node.name: node.cluster for node in NODES}
@@ -89,31 +88,23 @@ def compose_program(docker_compose_file: str) -> Path:
     return next(Path(plugin["Path"]).resolve() for plugin in plugins if plugin["Name"] == "compose")
 
 
-@contextmanager
-def under_compose(lab: Lab, program: Path) -> Iterator[Platform]:
+def under_compose(lab: Lab, program: Path) -> Platform:
     lab.run(SPARE, "sh -s", stdin=BUILD_SCRIPT)
     lab.run(SPARE, "mkdir -p /opt/stacks")
     subprocess.run(["docker", "cp", str(program), f"{container_name(SPARE)}:/opt/stacks/compose"], check=True)
     subnets = (f"198.18.{n}.0/24" for n in range(100, 120))  # Docker's own pools are outside the range for testing
-    commands, containers = [], {}
-    try:
-        for name, stack in STACKS.items():
-            pools = {key: {"ipam": {"config": [{"subnet": next(subnets)}]}} for key in stack.get("networks", ["default"])}
-            lab.run(SPARE, f"cat >/opt/stacks/{name}.yml", stdin=yaml.safe_dump(stack))
-            lab.run(SPARE, f"cat >/opt/stacks/{name}-pools.yml", stdin=yaml.safe_dump({"networks": pools}))
-            compose = f"cd /opt/stacks && ADDRESS={ADDRESSES[SPARE]} ./compose -p {name} -f {name}.yml -f {name}-pools.yml"
-            commands.append(compose)
-            lab.run(SPARE, f"{compose} up --detach")
-            containers |= {key: (SPARE, lab.run(SPARE, f"{compose} ps --quiet {key}").strip()) for key in stack["services"]}
-        yield Platform(lab, containers)
-    finally:
-        for compose in commands:
-            lab.run(SPARE, f"{compose} down --timeout 0")
-        lab.run(SPARE, "rm -r /opt/stacks")
+    containers = {}
+    for name, stack in STACKS.items():
+        pools = {key: {"ipam": {"config": [{"subnet": next(subnets)}]}} for key in stack.get("networks", ["default"])}
+        lab.run(SPARE, f"cat >/opt/stacks/{name}.yml", stdin=yaml.safe_dump(stack))
+        lab.run(SPARE, f"cat >/opt/stacks/{name}-pools.yml", stdin=yaml.safe_dump({"networks": pools}))
+        compose = f"cd /opt/stacks && ADDRESS={ADDRESSES[SPARE]} ./compose -p {name} -f {name}.yml -f {name}-pools.yml"
+        lab.run(SPARE, f"{compose} up --detach")
+        containers |= {key: (SPARE, lab.run(SPARE, f"{compose} ps --quiet {key}").strip()) for key in stack["services"]}
+    return Platform(lab, containers)
 
 
-@contextmanager
-def under_nexus(lab: Lab, directory: Path) -> Iterator[Platform]:
+def under_nexus(lab: Lab, directory: Path) -> Platform:
     services, networks = {}, {}
     for name, stack in STACKS.items():
         (file := directory / f"{name}.yml").write_text(yaml.safe_dump(stack))
@@ -123,20 +114,19 @@ def under_nexus(lab: Lab, directory: Path) -> Iterator[Platform]:
     # The only edit: placement, so that the tests cover connections on one host and between hosts.
     hosts = {name: "w2" if name in ("app", "client") else "w1" for name in services}
     lines = service_lines({name: {**service, "labels": {"host": hosts[name]}} for name, service in services.items()})
-    with extra_services(lab, f"{lines}networks: {json.dumps(networks)}\n"):
-        yield Platform(lab, {name: (host, f"nexus-svc-{name}") for name, host in hosts.items()})
+    file = lab.inventory.with_name("services.yml")
+    file.write_text(f"{file.read_text()}{lines}networks: {json.dumps(networks)}\n")
+    lab.inv_ok("service.deploy", "--yes")
+    return Platform(lab, {name: (host, f"nexus-svc-{name}") for name, host in hosts.items()})
 
 
 @pytest.fixture(scope="module", params=["compose", "nexus"])
 def platform(
     request: pytest.FixtureRequest, services_lab: Lab, compose_program: Path, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Platform]:
-    with (
-        under_compose(services_lab, compose_program)
-        if request.param == "compose"
-        else under_nexus(services_lab, tmp_path_factory.mktemp("stacks"))
-    ) as running:
-        yield running
+) -> Platform:
+    if request.param == "compose":
+        return under_compose(services_lab, compose_program)
+    return under_nexus(services_lab, tmp_path_factory.mktemp("stacks"))
 
 
 def test_two_services_keep_the_same_port(platform: Platform) -> None:
@@ -149,9 +139,10 @@ def test_two_services_keep_the_same_port(platform: Platform) -> None:
 def test_only_services_on_a_common_network_connect(platform: Platform) -> None:
     for client, name in (("edge", "app"), ("app", "edge"), ("app", "db"), ("db", "app")):
         platform.wait_for(client, name, name)
-    for client, name in (("edge", "db"), ("db", "edge"), ("queue", "app")):
-        assert platform.fetch(client, platform.addresses(name)[0]) == ""
-    assert platform.fetch("db", "edge") == ""
+    separated = (("edge", "db"), ("db", "edge"), ("queue", "app"))
+    attempts = [("db", "edge"), *((client, platform.addresses(name)[0]) for client, name in separated)]
+    with ThreadPoolExecutor() as pool:  # each one may wait for its timeout
+        assert list(pool.map(lambda attempt: platform.fetch(*attempt), attempts)) == [""] * len(attempts)
 
 
 def test_internal_network_and_none_have_no_way_out(platform: Platform) -> None:

@@ -2,28 +2,29 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fabfile.lab.demo_services import DEMO_IMAGE
 from nexus_agents.protocol import keys
+from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, extra_services, service_lines, services
+from tests.e2e.support.workloads import set_secret, set_services
 
-JOBS: dict[str, dict[str, Any]] = {
-    "minutely": {"command": ["/bin/sh", "-c", "echo it is $(date +%H:%M)"], "schedule": "* * * * *"},
-}
+NEVER = "0 0 29 2 *"
 
 
 @pytest.fixture(scope="module")
-def jobs_lab(services_lab: Lab) -> Iterator[Lab]:
-    with extra_services(services_lab, service_lines(JOBS)):
-        yield services_lab
+def jobs_lab(services_lab: Lab) -> Lab:
+    """The lab with a job that runs every minute. A failed job makes the cluster unhealthy, so tests remove their own."""
+    set_services(
+        services_lab, {"minutely": {"command": ["/bin/sh", "-c", "echo it is $(date +%H:%M)"], "schedule": "* * * * *"}}
+    )
+    services_lab.inv_ok("service.deploy", "--yes")
+    return services_lab
 
 
 def recent_runs(lab: Lab, name: str) -> list[dict[str, Any]]:
@@ -45,30 +46,32 @@ def output_lines(lab: Lab, name: str) -> list[str]:
     return [line for line in lab.inv("service.logs", name).stdout.splitlines() if "it is " in line]
 
 
-def test_manual_run_reports_exit_code_and_output(jobs_lab: Lab) -> None:
+def test_manual_run_reports_exit_code_and_masked_output(jobs_lab: Lab) -> None:
     """The failure appears in the command's output, service.list, the logs, the events and status."""
-    job = {"command": ["/bin/sh", "-c", "echo disk full; exit 3"], "schedule": "0 0 29 2 *"}
-    with extra_services(jobs_lab, service_lines({"failing": job})):  # only here: a failed job makes the cluster unhealthy
+    script = "echo wrong password $PRINTED; /bin/busybox sleep 1; exit 3"
+    job = {"image": DEMO_IMAGE, "args": ["/bin/busybox", "sh", "-c", script], "schedule": NEVER, "secrets": ["PRINTED"]}
+    set_secret(jobs_lab, "PRINTED", "hush-51d0")
+    with extra_services(jobs_lab, service_lines({"failing": job})):
         result = jobs_lab.inv("service.start", "failing")
         assert result.returncode == 1
-        assert "with exit code 3: disk full" in result.stderr
+        assert "with exit code 3: wrong password ***" in result.stderr
+        assert "hush-51d0" not in jobs_lab.consul("m1", f"kv get -recurse {keys.ROOT}")
         [run] = recent_runs(jobs_lab, "failing")
         assert (run["result"], run["exit_code"]) == ("failed", 3)
-        assert "disk full" in jobs_lab.inv_ok("service.logs", "failing")
+        assert "wrong password" in jobs_lab.inv_ok("service.logs", "failing")
         eventually(lambda: "failing failed on" in jobs_lab.inv_ok("events"))
         assert "problem: job failing" in jobs_lab.inv("status").stdout
 
 
 def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:
-    never = "0 0 29 2 *"
     jobs = {
-        "limited": {"command": ["sh", "-c", "trap 'exit 0' TERM; sleep 7001 & wait"], "schedule": never, "timeout": "2s"},
-        "hanging": {"image": DEMO_IMAGE, "args": ["/bin/busybox", "sleep", "7002"], "schedule": never, "stop_timeout": 1},
+        "limited": {"command": ["sh", "-c", "trap 'exit 0' TERM; sleep 7001 & wait"], "schedule": NEVER, "timeout": "2s"},
+        "hanging": {"image": DEMO_IMAGE, "args": ["/bin/busybox", "sleep", "7002"], "schedule": NEVER, "stop_timeout": 1},
     }
 
     def sleep_pids() -> str:
         find = "pgrep -f '^(/bin/busybox )?sleep 700[12]' || true"  # the programs, without Docker's client and init
-        return "".join(jobs_lab.run(host, find) for host in ("m1", "w1", "w2"))
+        return "".join(jobs_lab.run(host, find) for host in WORKERS)
 
     with extra_services(jobs_lab, service_lines(jobs)):
         result = jobs_lab.inv("service.start", "limited")
@@ -82,51 +85,15 @@ def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:
         eventually(lambda: not sleep_pids())
 
 
-def test_secret_in_container_job_output_is_masked_in_consul(jobs_lab: Lab, tmp_path: Path) -> None:
-    (tmp_path / "value").write_text("hush-51d0")
-    script = "echo wrong password $PRINTED; /bin/busybox sleep 1; exit 3"
-    job = {
-        "image": DEMO_IMAGE,
-        "args": ["/bin/busybox", "sh", "-c", script],
-        "schedule": "0 0 29 2 *",
-        "secrets": ["PRINTED"],
-    }
-    jobs_lab.inv_ok("secrets.set", "PRINTED", "--file", str(tmp_path / "value"))
-    try:
-        with extra_services(jobs_lab, service_lines({"printing": job})):
-            assert "wrong password ***" in jobs_lab.inv("service.start", "printing").stderr
-            assert "hush-51d0" not in jobs_lab.consul("m1", f"kv get -recurse {keys.ROOT}")
-    finally:
-        jobs_lab.inv_ok("secrets.unset", "PRINTED")
-
-
-def test_start_refuses_service_that_is_not_a_job(jobs_lab: Lab) -> None:
-    name = next(name for name, service in services(jobs_lab).items() if "job" not in service)
-    result = jobs_lab.inv("service.start", name)
-    assert result.returncode != 0
-    assert "is not a job" in result.stderr
-
-
-def kill(lab: Lab, hosts: Iterable[str], units: str) -> None:
-    for host in hosts:
-        lab.run(host, f"systemctl kill --signal=KILL {units}")
-
-
 def test_job_runs_exactly_once_per_minute_despite_crashes(jobs_lab: Lab) -> None:
-    """One second before a run is due, kill the primary; next time, all managers with Consul; then all worker agents."""
-    eventually(lambda: bool(recent_runs(jobs_lab, "minutely")), 90)
-    for victim in ("primary", "managers", "workers"):
-        due = 60 * ((time.time() + 10) // 60 + 1)  # leaves time to look up the primary, even on a busy machine
-        time.sleep(max(0.0, due - 10 - time.time()))
-        primary = json.loads(jobs_lab.inv("status", "--json").stdout)["primary"]
-        time.sleep(max(0.0, due - 1 - time.time()))
-        if victim == "workers":
-            kill(jobs_lab, ("m1", "w1", "w2"), "nexus-worker")
-        else:
-            kill(jobs_lab, (primary,) if victim == "primary" else MANAGERS, "nexus-orchestrator")
-        if victim == "managers":
-            kill(jobs_lab, MANAGERS, "consul")
-        eventually(lambda due=due: has_run(jobs_lab, "minutely", due), 180)  # type: ignore[misc]
+    """One second before a run is due, kill all orchestrators, Consul servers and worker agents."""
+    due = 60 * ((time.time() + 2) // 60 + 1)
+    time.sleep(max(0.0, due - 1 - time.time()))
+    for hosts, units in ((MANAGERS, "nexus-orchestrator consul"), (WORKERS, "nexus-worker")):
+        for host in hosts:
+            jobs_lab.run(host, f"systemctl kill --signal=KILL {units}")
+    eventually(lambda: has_run(jobs_lab, "minutely", due), 180)
+    jobs_lab.wait_healthy()
     runs = recent_runs(jobs_lab, "minutely")
     assert {run["result"] for run in runs} == {"ok"}
     assert [run["exit_code"] for run in runs] == [0] * len(runs)

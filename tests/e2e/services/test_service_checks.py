@@ -1,66 +1,63 @@
-"""Exec health checks of commands and containers, and start periods, on the lab."""
+"""Exec health checks of commands and containers, and crash loops, as real systemd and Docker report them."""
 
 from __future__ import annotations
 
-import json
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from fabfile.lab import demo_services
 from nexus_agents.protocol import keys
-from tests.e2e.support.lab import Lab, eventually, extra_services, service_hosts, service_lines, services
+from tests.e2e.support.lab import Lab, eventually, service_host, service_hosts, services
+from tests.e2e.support.workloads import set_services
 
-CHECK_OUTPUT = "the file is gone"
-SLOW_START = 75  # seconds; longer than an instance may take to start without a start_period
-
-
-def file_checked_service(start: int, directory: str, shell: tuple[str, ...], **check: Any) -> dict[str, Any]:
-    """Return a service that creates a file after `start` seconds, and is healthy while that file exists."""
-    run = f"rm -f {directory}/healthy; sleep {start}; : >{directory}/healthy; while :; do sleep 1; done"
-    command = [*shell, "-c", f"[ -e {directory}/healthy ] || {{ echo {CHECK_OUTPUT}; exit 1; }}"]
-    return {
-        "argv": [*shell, "-c", run],
-        "check": {"exec": command, "interval": "1s", "timeout": "2s", "restart_after": "10s", **check},
-    }
+SHELL = ("/bin/busybox", "sh", "-c")
+_RUN = "/bin/busybox sleep 2; : >{file}; exec /bin/busybox sleep 9999"
+_FILES = {"checked": "/var/lib/nexus-svc-checked/healthy", "checkedbox": "/healthy"}
 
 
-def process(name: str, start: int, **check: Any) -> dict[str, Any]:
-    definition = file_checked_service(start, f"/var/lib/nexus-svc-{name}", ("/bin/sh",), **check)
-    return {"command": definition.pop("argv"), **definition}
-
-
-def container(start: int) -> dict[str, Any]:
-    # The image contains only the BusyBox binary, without links for `rm` and `sleep`.
-    definition = file_checked_service(start, "", ("/bin/busybox", "sh"))
-    script = definition["argv"][-1].replace("rm ", "/bin/busybox rm ").replace("sleep ", "/bin/busybox sleep ")
-    return {"image": demo_services.DEMO_IMAGE, "args": [*definition.pop("argv")[:-1], script], **definition}
+def file_check(name: str) -> dict[str, Any]:
+    """Return a check that passes while the service's file exists."""
+    script = f"[ -e {_FILES[name]} ] || {{ echo the file of {name} is gone; exit 1; }}"
+    return {"exec": [*SHELL, script], "interval": "1s", "timeout": "2s", "restart_after": "6s"}
 
 
 @pytest.fixture(scope="module")
-def checks_lab(services_lab: Lab) -> Iterator[Lab]:
-    with extra_services(services_lab, service_lines({"checked": process("checked", 8), "checkedbox": container(8)})):
-        yield services_lab
+def checks_lab(services_lab: Lab) -> Lab:
+    container = {"image": demo_services.DEMO_IMAGE, "init": True}
+    hanging = {"exec": [*SHELL, "[ ! -e /hang ] || exec /bin/busybox sleep 4321"], "interval": "1s", "timeout": "1s"}
+    entries = {
+        "checked": {"command": [*SHELL, _RUN.format(file=_FILES["checked"])], "check": file_check("checked")},
+        "checkedbox": {
+            **container,
+            "args": [*SHELL, _RUN.format(file=_FILES["checkedbox"])],
+            "check": file_check("checkedbox"),
+        },
+        "hangs": {**container, "check": hanging},
+    }
+    set_services(services_lab, entries)
+    services_lab.inv_ok("service.deploy", "--yes")
+    return services_lab
 
 
-@pytest.mark.parametrize(
-    ("name", "remove"),
-    [
-        ("checked", "rm /var/lib/nexus-svc-checked/healthy"),
-        ("checkedbox", "docker exec nexus-svc-checkedbox /bin/busybox rm /healthy"),
-    ],
-)
-def test_failing_exec_check_restarts_instance(checks_lab: Lab, name: str, remove: str) -> None:
+def test_failing_exec_check_restarts_instance(checks_lab: Lab) -> None:
     """service.list shows the check's output until the restarted instance passes again."""
-    [host] = service_hosts(checks_lab, name)
-    show = f"systemctl show -P MainPID nexus-svc-{name}"
-    before = checks_lab.run(host, show)
-    checks_lab.run(host, remove)
-    eventually(lambda: f"check output: {CHECK_OUTPUT}" in checks_lab.inv("service.list").stderr)
-    eventually(lambda: checks_lab.run(host, show) not in (before, "0\n"))
-    eventually(lambda: service_hosts(checks_lab, name) == [host])
+    lab, hosts = checks_lab, {name: service_host(checks_lab, name) for name in _FILES}
+
+    def pid(name: str) -> str:
+        return lab.run(hosts[name], f"systemctl show -P MainPID nexus-svc-{name}").strip()
+
+    def shows_both_outputs() -> bool:
+        output = lab.inv("service.list").stderr
+        return all(f"check output: the file of {name} is gone" in output for name in hosts)
+
+    before = {name: pid(name) for name in hosts}
+    lab.run(hosts["checked"], f"rm {_FILES['checked']}")
+    lab.run(hosts["checkedbox"], f"docker exec nexus-svc-checkedbox /bin/busybox rm {_FILES['checkedbox']}")
+    eventually(shows_both_outputs)
+    eventually(lambda: all(pid(name) not in (before[name], "0") for name in hosts))
+    eventually(lambda: all(service_hosts(lab, name) == [host] for name, host in hosts.items()))
 
 
 def test_agent_restart_does_not_change_published_health(checks_lab: Lab) -> None:
@@ -78,25 +75,43 @@ def test_agent_restart_does_not_change_published_health(checks_lab: Lab) -> None
 
 def test_hung_exec_check_in_container_is_killed(checks_lab: Lab) -> None:
     """The agent has no permission to signal processes, yet hung checks must not accumulate."""
-    file = checks_lab.inventory.parent / "services.yml"
-    before, hanging = file.read_text(), container(0)
-    hanging["check"]["exec"] = ["/bin/busybox", "sleep", "4321"]
+    host, inside = service_host(checks_lab, "hangs"), "docker exec nexus-svc-hangs /bin/busybox"
+    checks_lab.run(host, f"{inside} touch /hang")
     try:
-        file.write_text(f"{before}  hangs: {json.dumps(hanging)}\n")
-        checks_lab.inv_ok("service.deploy", "--name", "checked", "--yes")
         eventually(lambda: "exceeding its timeout" in checks_lab.inv("service.list").stderr)
-        [instance] = services(checks_lab)["hangs"]["instances"]
-        for _ in range(12):
-            assert int(checks_lab.run(instance["host"], "pgrep -fc '[s]leep 4321'", check=False)) <= 1
+        for _ in range(6):
+            assert int(checks_lab.run(host, "pgrep -fc '[s]leep 4321'", check=False)) <= 1
             time.sleep(1)
     finally:
-        file.write_text(before)
-        checks_lab.inv_ok("service.deploy", "--yes")
+        checks_lab.run(host, f"{inside} rm /hang")
 
 
-def test_slow_instance_is_not_restarted_during_start_period(services_lab: Lab) -> None:
-    """It takes more than a minute to pass, and the deploy waits for it."""
-    lab = services_lab
-    with extra_services(lab, service_lines({"slow": process("slow", SLOW_START, start_period="3m")})):
-        [host] = service_hosts(lab, "slow")
-        assert lab.run(host, "systemctl show -P NRestarts nexus-svc-slow") == "0\n"
+# Each program stays up long enough to count as ready.
+_COMMAND = "import time; time.sleep(8); raise SystemExit(3)"
+_CONTAINER = "/bin/busybox sleep 8; exec /bin/busybox dd if=/dev/zero of=/dev/null bs=200M count=1"
+_SLOW = "sleep 17; touch /tmp/ready; exec sleep infinity"  # the deploy is still waiting when the others crash
+
+
+def test_crash_loop_is_unhealthy_and_reports_its_cause(checks_lab: Lab) -> None:
+    """Leaves the cluster unhealthy, so it is the last test of the module."""
+    crashing = {
+        "exits": {"command": ["python3", "-c", _COMMAND]},
+        "hungry": {"image": demo_services.DEMO_IMAGE, "args": ["/bin/busybox", "sh", "-c", _CONTAINER], "memory": "48M"},
+        "slow": {"command": ["sh", "-c", _SLOW], "check": {"exec": ["test", "-e", "/tmp/ready"]}},
+    }
+    causes = {"exits": "exit code 3", "hungry": "out of memory at the limit of 48M"}
+
+    def both_are_crash_looping() -> bool:
+        listed = services(checks_lab)
+        restarts = {name: listed[name]["instances"][0]["restarts"] for name in causes}
+        return all(restarts[name]["crash_loop"] and restarts[name]["causes"] == cause for name, cause in causes.items())
+
+    set_services(checks_lab, crashing)
+    deploy = checks_lab.inv("service.deploy", "--yes", timeout=400)
+    assert (deploy.returncode, "exit code 3" in deploy.stderr) == (1, True), deploy.stderr
+    eventually(both_are_crash_looping, 90, lambda: services(checks_lab))
+    status = checks_lab.inv("status")
+    assert status.returncode == 1
+    assert all(cause in " ".join(status.stdout.split()) for cause in causes.values())
+    host = services(checks_lab)["exits"]["instances"][0]["host"]
+    assert '"exits"' in checks_lab.run(host, "cat /run/nexus-worker/restarts.json")

@@ -1,16 +1,18 @@
-"""Container and command options, verified from inside the instances."""
+"""Container and command options, the sandbox, and imported services, verified from inside the instances."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import tarfile
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fabfile.lab import demo_services
 from tests.e2e.support.instances import http_get, instance, instances
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import Lab, eventually, service_host
+from tests.e2e.support.workloads import python_command, set_secret, set_services
 
 # Responds with its working directory, the visible home directories, its group, and the error from writing a file.
 _REPORT_SANDBOX = """
@@ -29,8 +31,8 @@ class C(h.BaseHTTPRequestHandler):
 h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
 """
 _CREATE_HOMES = """
-id lab-app >/dev/null 2>&1 || useradd --create-home lab-app
-id lab-other >/dev/null 2>&1 || useradd --create-home lab-other
+useradd --create-home lab-app
+useradd --create-home lab-other
 chmod 700 /home/lab-app
 mkdir -p /home/lab-app/site /home/lab-app/private
 echo hello >/home/lab-app/site/greeting
@@ -54,61 +56,25 @@ _SERVE_FACTS = "; ".join(
 )
 
 
-@pytest.fixture
-def deploy_service(services_lab: Lab) -> Any:
-    """A function that deploys an additional service. The service is removed afterwards."""
-    file = services_lab.inventory.parent / "services.yml"
-    before = file.read_text()
-
-    def deploy(name: str, definition: dict[str, Any]) -> str:
-        """Deploy the service, and return the host that runs it."""
-        file.write_text(before + f"  {name}: {json.dumps(definition)}\n")
-        services_lab.inv_ok("service.deploy", "--name", name, "--yes")
-        eventually(lambda: len(service_hosts(services_lab, name)) == 1)
-        return service_hosts(services_lab, name)[0]
-
-    yield deploy
-    file.write_text(before)
-    services_lab.deploy()
-
-
-@pytest.fixture
-def homes(services_lab: Lab) -> Iterator[None]:
-    """Create two users with home directories on every worker, and remove them afterwards."""
-    for host in demo_services.WORKERS:
-        services_lab.run(host, _CREATE_HOMES)
-    yield
-    for host in demo_services.WORKERS:
-        for user in ("lab-app", "lab-other"):  # userdel fails until the service's process has exited
-            services_lab.eventually(host, f"userdel --remove {user}; ! id {user}")
-
-
-@pytest.mark.usefixtures("homes")
-def test_command_in_home_directory_sees_only_its_working_dir(services_lab: Lab, deploy_service: Any) -> None:
-    """The directory is visible read-only although the home has mode 0700. The process has the specified group."""
-    definition = {
-        "command": ["python3", "-c", f"exec({_REPORT_SANDBOX!r})"],
+_INSPECT_SANDBOX = """
+for path in /etc/nexus/* /etc/consul.d/* /var/lib/nexus/* /var/lib/nexus-worker/* /run/nexus-worker /run/systemd/private \
+  /run/dbus/system_bus_socket /run/docker.sock /proc/[0-9]*/root/etc/nexus/worker.json; do
+  if [ -e "$path" ]; then echo "visible: $path"; fi
+done
+getent hosts localhost >/dev/null && echo resolves
+[ -O /run/secrets/SANDBOX_KEY ] && stat -c %a /run/secrets/SANDBOX_KEY
+ulimit -n
+"""
+_WITH_SECRET = {"secret_files": ["SANDBOX_KEY"], "ulimits": {"nofile": 2000}}
+_SERVICES: dict[str, dict[str, Any]] = {
+    "homely": {
+        "command": python_command(_REPORT_SANDBOX),
         "port": 8092,
         "check": "/",
         "user": "lab-app:www-data",
         "working_dir": "/home/lab-app/site",
-    }
-    deploy_service("homely", definition)
-    assert json.loads(http_get(services_lab, instance(services_lab, "homely"))) == {
-        "cwd": "/home/lab-app/site",
-        "file": "hello\n",
-        "homes": ["lab-app"],
-        "home": ["site"],
-        "group": "www-data",
-        "write": "Read-only file system",
-    }
-
-
-def test_container_options_take_effect(services_lab: Lab, deploy_service: Any) -> None:
-    """Covers capabilities, a read-only root, tmpfs, devices, limits, sysctls, init, env_file and the entrypoint."""
-    variables = services_lab.inventory.parent / "confined.env"
-    variables.write_text('COLOUR=blue  # of the sea\nSHADE="dark $COLOUR"\n')
-    definition = {
+    },
+    "confined": {
         "image": demo_services.DEMO_IMAGE,
         "entrypoint": ["/bin/busybox", "sh"],
         "args": ["-c", _SERVE_FACTS],
@@ -122,11 +88,106 @@ def test_container_options_take_effect(services_lab: Lab, deploy_service: Any) -
         "shm_size": "7M",
         "pids_limit": 77,
         "init": True,
-        "env_file": variables.name,
+        "env_file": "confined.env",
         "ulimits": {"nofile": {"soft": 1000, "hard": 2000}},
         "sysctls": {"net.core.somaxconn": 321},
+    },
+    "paged": {
+        "image": demo_services.DEMO_IMAGE,
+        "args": ["/bin/busybox", "httpd", "-f", "-p", "8095", "-h", "/srv/pages"],
+        "source": "./paged:/srv/pages",
+        "port": 8095,
+        "check": "/index.html",
+        "dns": "198.18.255.53",
+        "group_add": [44],
+        "extra_hosts": ["printer:192.0.2.7", "host.docker.internal:host-gateway"],
+    },
+    "near": {
+        "image": demo_services.DEMO_IMAGE,
+        "args": ["/bin/busybox", "httpd", "-f", "-p", "8094", "-h", "/www"],
+        "network": "host",
+        "port": 8094,
+        "check": "/health",
+    },
+    "as-root": {"command": ["sleep", "infinity"], "user": "root", **_WITH_SECRET},
+    "as-dynamic": {"command": ["sleep", "infinity"], **_WITH_SECRET},
+    "as-image": {
+        "image": demo_services.DEMO_IMAGE,
+        "args": ["/bin/busybox", "sleep", "9999"],
+        "user": "1234",
+        **_WITH_SECRET,
+    },
+}
+_COMPOSE = f"""
+services:
+  reader:
+    image: {demo_services.DEMO_IMAGE}
+    restart: unless-stopped
+    volumes: [uploads:/www/uploads]
+    healthcheck: {{test: [CMD, /bin/busybox, test, -e, /www/uploads/note], interval: 1s}}
+    depends_on: [writer]
+  writer:
+    image: {demo_services.DEMO_IMAGE}
+    command: [/bin/busybox, sh, -c, "echo written >/uploads/note; exec /bin/busybox sleep 9999"]
+    volumes: [uploads:/uploads]
+  script:
+    image: {demo_services.DEMO_IMAGE}
+    entrypoint: [/start.sh]
+    command:
+      - |
+        echo "first line"
+        /bin/busybox cat /run/secrets/db-pass
+        exec /bin/busybox sleep 9999
+    volumes: [./start.sh:/start.sh:ro]
+    secrets: [db-pass]
+volumes:
+  uploads:
+secrets:
+  db-pass: {{file: ./password}}
+"""
+_FILES = {
+    "confined.env": 'COLOUR=blue  # of the sea\nSHADE="dark $COLOUR"\n',
+    "paged/index.html": "one\n",
+    "paged/deep/large": "x" * 100_000,
+    "compose.yml": _COMPOSE,
+    "password": "correct-horse",
+    "start.sh": '#!/bin/busybox sh\nexec /bin/busybox sh -c "$1"\n',
+}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _deployed(services_lab: Lab) -> None:
+    """Deploy _SERVICES, and the unedited output of service.import for _COMPOSE."""
+    lab, directory = services_lab, services_lab.inventory.parent
+    for host in demo_services.WORKERS:
+        lab.run(host, _CREATE_HOMES)
+    for name, text in _FILES.items():
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).write_text(text)
+    (directory / "start.sh").chmod(0o755)
+    set_secret(lab, "SANDBOX_KEY", "first line\nsecond line\n")
+    set_secret(lab, "db_pass", _FILES["password"])
+    set_services(lab, _SERVICES)
+    imported = lab.inv("service.import", str(directory / "compose.yml")).stdout
+    with (directory / "services.yml").open("a") as file:
+        file.write(imported.partition("\nservices:\n")[2])
+    lab.deploy()
+
+
+def test_command_in_home_directory_sees_only_its_working_dir(services_lab: Lab) -> None:
+    """The directory is visible read-only although the home has mode 0700. The process has the specified group."""
+    assert json.loads(http_get(services_lab, instance(services_lab, "homely"))) == {
+        "cwd": "/home/lab-app/site",
+        "file": "hello\n",
+        "homes": ["lab-app"],
+        "home": ["site"],
+        "group": "www-data",
+        "write": "Read-only file system",
     }
-    deploy_service("confined", definition)
+
+
+def test_container_options_take_effect(services_lab: Lab) -> None:
+    """Covers capabilities, a read-only root, tmpfs, devices, limits, sysctls, init, env_file and the entrypoint."""
     confined = instance(services_lab, "confined")
 
     def fact(name: str) -> str:
@@ -149,33 +210,16 @@ def test_container_options_take_effect(services_lab: Lab, deploy_service: Any) -
     assert {"COLOUR=blue", "SHADE=dark blue"} <= set(fact("variables").splitlines())
 
 
-def test_host_network_container_listens_without_port_mapping(services_lab: Lab, deploy_service: Any) -> None:
-    run = ["/bin/busybox", "httpd", "-f", "-p", "8094", "-h", "/www"]
-    host = deploy_service(
-        "near", {"image": demo_services.DEMO_IMAGE, "args": run, "network": "host", "port": 8094, "check": "/health"}
-    )
+def test_host_network_container_listens_without_port_mapping(services_lab: Lab) -> None:
+    host = service_host(services_lab, "near")
     assert services_lab.run(host, "curl -sf -m 5 http://127.0.0.1:8094/health") == "ok\n"
     assert services_lab.run(host, "docker port nexus-svc-near") == ""
     assert services_lab.run(host, "ss -Hltnp 'sport = :8094'").count("busybox") == 1
 
 
-def test_container_gets_source_mount_dns_groups_and_extra_hosts(services_lab: Lab, deploy_service: Any) -> None:
+def test_container_gets_source_mount_dns_groups_and_extra_hosts(services_lab: Lab) -> None:
     """The source is read-only and exceeds the size limit of `files`. `host-gateway` resolves to the container's host."""
-    directory = services_lab.inventory.parent / "paged"
-    (directory / "deep").mkdir(parents=True, exist_ok=True)
-    (directory / "index.html").write_text("one\n")
-    (directory / "deep/large").write_bytes(bytes(100_000))
-    definition = {
-        "image": demo_services.DEMO_IMAGE,
-        "args": ["/bin/busybox", "httpd", "-f", "-p", "8095", "-h", "/srv/pages"],
-        "source": "./paged:/srv/pages",
-        "port": 8095,
-        "check": "/index.html",
-        "dns": "198.18.255.53",
-        "group_add": [44],
-        "extra_hosts": ["printer:192.0.2.7", "host.docker.internal:host-gateway"],
-    }
-    host = deploy_service("paged", definition)
+    host = service_host(services_lab, "paged")
 
     def inside(command: str) -> str:
         return services_lab.run(host, f"docker exec -i nexus-svc-paged /bin/busybox {command} 2>&1", check=False, stdin="")
@@ -200,6 +244,32 @@ def test_container_gets_source_mount_dns_groups_and_extra_hosts(services_lab: La
         return {http_get(services_lab, paged, check=False) for paged in instances(services_lab, "paged")}
 
     assert served() == {"one\n"}
-    (directory / "index.html").write_text("two\n")
+    (services_lab.inventory.parent / "paged/index.html").write_text("two\n")
     services_lab.inv_ok("service.deploy", "--name", "paged", "--yes")
     eventually(lambda: served() == {"two\n"}, describe=served)
+
+
+def test_service_owns_its_secrets_and_cannot_see_toolkit_files(services_lab: Lab) -> None:
+    for name in ("as-root", "as-dynamic"):
+        output = services_lab.inv("service.exec", name, "--", "sh", "-c", _INSPECT_SANDBOX).stdout
+        assert output.split() == ["resolves", "400", "2000"]
+    stat = ["/bin/busybox", "stat", "-c", "%u %a", "/run/secrets/SANDBOX_KEY"]
+    assert services_lab.inv("service.exec", "as-image", "--", *stat).stdout.split() == ["1234", "400"]
+
+
+def test_imported_script_keeps_its_mode_lines_and_secret_name(services_lab: Lab) -> None:
+    host = service_host(services_lab, "script")
+    services_lab.eventually(host, "journalctl -o cat -u nexus-svc-script | grep -x 'first line'")
+    services_lab.eventually(host, "docker exec nexus-svc-script /bin/busybox grep correct-horse /run/secrets/db-pass")
+
+
+def test_two_imported_services_share_their_volume(services_lab: Lab, tmp_path: Path) -> None:
+    """The reader is healthy only once the writer has created a file. A live backup stops neither."""
+    lab, pids = services_lab, "systemctl show -P MainPID nexus-svc-reader nexus-svc-writer"
+    host = service_host(lab, "reader")
+    assert service_host(lab, "writer") == host
+    before = lab.run(host, pids)
+    lab.inv_ok("volume.backup", "uploads", str(tmp_path / "saved.tar.gz"), "--live", "--yes")
+    assert lab.run(host, pids) == before
+    with tarfile.open(tmp_path / "saved.tar.gz") as archive:
+        assert "note" in {Path(name).name for name in archive.getnames()}

@@ -1,18 +1,17 @@
-"""Additional and published service ports on the lab: reachability, and routes to a second port."""
+"""Additional and published service ports on the lab: reachability, routes to a second port, and the HTTP check."""
 
 from __future__ import annotations
 
 import http.client
-import json
-from collections.abc import Iterator
 
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import demo_services
 from tests.e2e.support.instances import service_address
-from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
+from tests.e2e.support.lab import Lab, eventually, service_host, service_hosts
 from tests.e2e.support.security_checks import ADDRESS, scan_from_outside
+from tests.e2e.support.workloads import is_serving, python_command, set_services
 
 MEMBER = "lb1"  # a host that has a router, but no instances
 OUTSIDER = "spare"  # a host outside the cluster
@@ -46,7 +45,7 @@ udp.sendto(b"ping", (sys.argv[1], int(sys.argv[2])))
 assert udp.recv(9) == b"pong"
 """
 MULTIPORT = {
-    "command": ["python3", "-c", f"exec({_PROGRAM!r})"],
+    "command": python_command(_PROGRAM),
     "port": MAIN,
     "ports": [SECOND, f"{UDP_INTERNAL}/udp"],
     "publish": [f"{UDP}/udp"],
@@ -63,21 +62,44 @@ BOXED = {
 }
 
 
+_SERVE_PORT_NUMBERS = """
+for p in 7000 7001 7002 7100 7101; do /bin/busybox mkdir /$p; echo $p >/$p/index.html; /bin/busybox httpd -p $p -h /$p; done
+exec /bin/busybox httpd -f -p 8081 -h /www
+"""
+RANGED = {
+    "image": demo_services.DEMO_IMAGE,
+    "args": ["/bin/busybox", "sh", "-c", _SERVE_PORT_NUMBERS],
+    "port": 8097,
+    "target_port": 8081,
+    "ports": ["6000-6002:7000-7002"],
+    "publish": ["6100-6101:7100-7101"],
+}
+# Like Django and Rails, responds with 400 to an unknown Host header and redirects HTTP to HTTPS.
+_STRICT_SERVER = """
+import http.server as h, os
+class C(h.BaseHTTPRequestHandler):
+    def do_GET(s):
+        known = s.headers["Host"] == "strict.lab.test"
+        s.send_response(400 if not known else 200 if s.headers["X-Forwarded-Proto"] == "https" else 301)
+        s.send_header("Location", "https://" + s.headers["Host"])
+        s.end_headers()
+    def log_message(s, *a): pass
+h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
+"""
+
+
+STRICT = {"command": python_command(_STRICT_SERVER), "port": 8090, "check": "/", "domain": "strict.lab.test"}
+
+
 @pytest.fixture(scope="module")
-def ports_lab(services_lab: Lab) -> Iterator[Lab]:
-    """The lab with both services deployed. Also asserts that the plan lists the ports that it opens."""
-    file = services_lab.inventory.parent / "services.yml"
-    before = file.read_text()
-    try:
-        file.write_text(f"{before}  multiport: {json.dumps(MULTIPORT)}\n  box: {json.dumps(BOXED)}\n")
-        plan = services_lab.inv("plan").stdout
-        assert f"+ multiport: opens {UDP}/udp to everyone" in plan
-        assert f"+ box: opens {BOX_PUBLIC}/tcp to everyone" in plan
-        services_lab.inv_ok("service.deploy", "--yes")
-        yield services_lab
-    finally:
-        file.write_text(before)
-        services_lab.deploy()
+def ports_lab(services_lab: Lab) -> Lab:
+    """The lab with this module's services. Also asserts that the plan lists the ports that it opens."""
+    set_services(services_lab, {"multiport": MULTIPORT, "box": BOXED, "ranged": RANGED, "strict": STRICT})
+    plan = services_lab.inv("plan").stdout
+    assert f"+ multiport: opens {UDP}/udp to everyone" in plan
+    assert f"+ box: opens {BOX_PUBLIC}/tcp to everyone" in plan
+    services_lab.inv_ok("service.deploy", "--yes")
+    return services_lab
 
 
 def fetch_ports(lab: Lab, origin: str, address: str, *ports: int) -> list[str]:
@@ -121,21 +143,15 @@ def test_second_domain_is_routed_to_second_port(ports_lab: Lab) -> None:
         eventually(lambda d=domain, t=text: response(d) == t, describe=lambda d=domain: response(d))  # type: ignore[misc]
 
 
-def test_port_ranges_are_mapped_from_first_to_last_port(services_lab: Lab) -> None:
+def test_port_ranges_are_mapped_from_first_to_last_port(ports_lab: Lab) -> None:
     """Each host port maps to its own container port. Only the published range is open outside the cluster."""
-    lab, internal, public = services_lab, (6000, 6001, 6002), (6100, 6101)
-    script = "for p in 7000 7001 7002 7100 7101; do /bin/busybox mkdir /$p; echo $p >/$p/index.html; "
-    script += "/bin/busybox httpd -p $p -h /$p; done; exec /bin/busybox httpd -f -p 8081 -h /www"
-    ranged = {
-        "image": demo_services.DEMO_IMAGE,
-        "args": ["/bin/busybox", "sh", "-c", script],
-        "port": 8097,
-        "target_port": 8081,
-        "ports": ["6000-6002:7000-7002"],
-        "publish": ["6100-6101:7100-7101"],
-    }
-    with extra_services(lab, service_lines({"ranged": ranged})):
-        host = service_host(lab, "ranged")
-        eventually(lambda: fetch_ports(lab, MEMBER, service_address(lab, "ranged"), *internal) == ["7000", "7001", "7002"])
-        eventually(lambda: fetch_ports(lab, OUTSIDER, ADDRESS[host], *public) == ["7100", "7101"])
-        assert scan_from_outside(lab, (*internal, *public), (host,)) == {(host, port) for port in public}
+    lab, host, internal, public = ports_lab, service_host(ports_lab, "ranged"), (6000, 6001, 6002), (6100, 6101)
+    eventually(lambda: fetch_ports(lab, MEMBER, service_address(lab, "ranged"), *internal) == ["7000", "7001", "7002"])
+    eventually(lambda: fetch_ports(lab, OUTSIDER, ADDRESS[host], *public) == ["7100", "7101"])
+    assert scan_from_outside(lab, (*internal, *public), (host,)) == {(host, port) for port in public}
+
+
+def test_http_check_sends_service_domain_and_https_header(ports_lab: Lab) -> None:
+    """A program that rejects unknown hosts and plain HTTP becomes healthy."""
+    assert len(service_hosts(ports_lab, "strict")) == 1
+    eventually(lambda: is_serving(LoadTarget("127.0.7.6", "strict.lab.test")))

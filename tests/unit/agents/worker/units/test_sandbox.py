@@ -1,6 +1,6 @@
 """Test which host paths a command's unit hides.
 
-tests/e2e/services/test_service_sandbox.py checks the same paths under systemd.
+tests/e2e/services/test_service_options.py checks the same paths under systemd.
 """
 
 from __future__ import annotations
