@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
+from fabfile.chaos.runner.load import LoadTarget
 from fabfile.lab import demo_services
 from nexus_agents.protocol import keys
-from tests.e2e.support.instances import instance, run_in_network
-from tests.e2e.support.lab import Lab, eventually, extra_services, service_lines
+from tests.e2e.support.instances import Instance, instance, run_in_network
+from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.workloads import is_serving, set_services
 
 # Both servers respond to a POST only when the file `finish` exists. This one is single-threaded, so its check times out.
 _SERVER = """
@@ -51,37 +50,42 @@ _SERVICES = {
 }
 
 
-@pytest.fixture(scope="module")
-def drain_lab(services_lab: Lab) -> Iterator[Lab]:
-    common = {"port": 8471, "check": {"http": "/"}, "drain_timeout": "2m"}
-    entries = {name: {**common, **entry, "domain": f"{name}.lab.test"} for name, entry in _SERVICES.items()}
-    with extra_services(services_lab, service_lines(entries)):
-        yield services_lab
+def deploy(lab: Lab, version: int) -> None:
+    common = {"port": 8471, "check": {"http": "/"}, "drain_timeout": "2m", "env": {"VERSION": version}}
+    set_services(lab, {name: {**common, **entry, "domain": f"{name}.lab.test"} for name, entry in _SERVICES.items()})
+    lab.inv_ok("service.deploy", "--yes")
 
 
 def post(lab: Lab, name: str) -> str:
     curl = "curl -fsSk -m 90 -d ''"
     if name == "backend":
-        return run_in_network(lab, instance(lab, "busy"), f"{curl} http://backend:8471/")
+        return run_in_network(lab, instance(lab, "boxed"), f"{curl} http://backend:8471/")
     return lab.run("lb1", f"{curl} --resolve {name}.lab.test:443:127.0.0.1 https://{name}.lab.test/cgi-bin/slow")
 
 
-@pytest.mark.parametrize("name", _SERVICES)
-def test_restart_finishes_the_open_request_and_signals_the_program(drain_lab: Lab, name: str) -> None:
-    lab, old = drain_lab, instance(drain_lab, name)
-    log = f"journalctl -o cat NEXUS_SERVICE={name}"
+def is_draining(lab: Lab, old: Instance) -> bool:
+    report = json.loads(lab.consul("m1", f"kv get {keys.report_key(old.host)}"))
+    return "1 open request" in report["services"][old.name]["note"]
 
-    def is_waiting() -> bool:
-        report = json.loads(lab.consul("m1", f"kv get {keys.report_key(old.host)}"))
-        return "1 open request" in report["services"][old.name]["note"]
 
-    with ThreadPoolExecutor() as pool:
-        response = pool.submit(post, lab, name)
-        lab.eventually(old.host, f"{log} | grep -x 'request open'")
-        restart = pool.submit(lab.inv_ok, "service.restart", name, "--yes")
-        eventually(is_waiting)
-        in_container = f"docker exec {old.container} /bin/touch /finish"
-        lab.run(old.host, in_container if name == "busybox" else f"touch /var/lib/nexus-svc-{name}/finish")
-        assert response.result() == "finished"
-        restart.result()
-    lab.eventually(old.host, f"{log} | grep -x 'clean exit'")
+def test_update_finishes_open_requests_and_signals_the_programs(services_lab: Lab) -> None:
+    lab = services_lab
+    deploy(lab, 1)
+    old = {name: instance(lab, name) for name in _SERVICES}
+    eventually(lambda: all(is_serving(LoadTarget("127.0.7.6", f"{name}.lab.test")) for name in old))
+
+    def wait_for_log_line(line: str) -> None:
+        for name, target in old.items():
+            lab.eventually(target.host, f"journalctl -o cat NEXUS_SERVICE={name} | grep -x '{line}'")
+
+    with ThreadPoolExecutor(len(old) + 1) as pool:
+        responses = {name: pool.submit(post, lab, name) for name in old}
+        wait_for_log_line("request open")
+        update = pool.submit(deploy, lab, 2)
+        eventually(lambda: all(is_draining(lab, target) for target in old.values()))
+        for name, target in old.items():
+            in_container = f"docker exec {target.container} /bin/touch /finish"
+            lab.run(target.host, in_container if name == "busybox" else f"touch /var/lib/nexus-svc-{name}/finish")
+        assert {name: response.result() for name, response in responses.items()} == dict.fromkeys(old, "finished")
+        update.result()
+    wait_for_log_line("clean exit")

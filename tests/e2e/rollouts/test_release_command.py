@@ -1,32 +1,36 @@
-"""Release commands, service.exec and service.run on the lab."""
+"""Release commands, `depends_on`, service.exec and service.run on the lab."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import subprocess
 from typing import Any
 
 import pytest
 
 from fabfile.lab import demo_services
-from tests.e2e.support.lab import Lab, eventually, extra_services, remove_volumes, service_host, service_lines, services
+from tests.e2e.support.cluster_state import WORKERS
+from tests.e2e.support.lab import Lab, eventually, service_host, services
+from tests.e2e.support.workloads import set_services
 
-WORKERS = ("m1", "w1", "w2")
 VOLUMES_DIR = "/var/lib/nexus-volumes"
 LOG = f"{VOLUMES_DIR}/ledger/log"
 SHELL = "/bin/busybox"
+TOOL_IMAGE = "nexus-lab/migrate:1"
+APP_IMAGE = "nexus-lab/order:1"  # a name of its own, so that other containers do not share the release command
 
 
-def with_releases(version: int, migrate: str = "true") -> str:
-    """Return services.yml lines for a command and a container. Each has a release command that writes to its volume.
+def with_releases(version: int, migrate: str = "true") -> dict[str, Any]:
+    """Return a command and a container. Each has a release command that writes to its volume.
 
     Args:
         version: The value of $VERSION.
         migrate: A shell command that ledger's release command runs first.
     """
-    definitions: dict[str, Any] = {
+    return {
         "ledger": {
-            "command": ["sh", "-c", "echo runs $VERSION >>/srv/ledger/log; exec sleep infinity"],
+            "command": ["sh", "-c", "echo runs $VERSION >>/srv/ledger/log; exec busybox httpd -f -p 8087"],
+            "port": 8087,
             "env": {"VERSION": version},
             "volumes": ["ledger:/srv/ledger"],
             "release": ["sh", "-c", f"id -un; {migrate} && echo released $VERSION >>/srv/ledger/log"],
@@ -38,35 +42,50 @@ def with_releases(version: int, migrate: str = "true") -> str:
             "check": {"http": "/health", "interval": "1s"},
             "env": {"VERSION": version},
             "volumes": ["pages:/www"],
-            "release": [SHELL, "sh", "-c", "echo $VERSION >>/www/versions"],
+            "release": [SHELL, "sh", "-c", "echo $VERSION >>/www/versions; echo $TOOL $VERSION >/www/tool$VERSION"],
+            "release_image": TOOL_IMAGE,
         },
     }
-    return service_lines(definitions)
 
 
-@pytest.fixture(scope="module")
-def base_services(services_lab: Lab) -> Iterator[str]:
-    """Deploy both services at version 1, and yield the text of services.yml without them."""
-    with extra_services(services_lab, with_releases(1)) as before:
-        yield before
-    remove_volumes(services_lab, "ledger", "pages")
+def application(version: int, migrate: str = "true", start_store: str = "sleep 3") -> dict[str, Any]:
+    """Return a store that starts slowly, and two services whose release command connects to it."""
+    app = {
+        "image": APP_IMAGE,
+        "port": 8081,
+        "env": {"VERSION": version},
+        "labels": {"host": "w1"},
+        "depends_on": ["store"],
+        "release": [SHELL, "sh", "-c", f"{SHELL} wget -qO /dev/null http://store:8098/ && {migrate} && echo migrated"],
+    }
+    store = {"command": ["sh", "-c", f"{start_store}; exec python3 -m http.server 8098"], "port": 8098}
+    return {"store": store, "shop": app, "tasks": app}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _first_versions(services_lab: Lab) -> None:
     for host in WORKERS:
-        services_lab.run(host, f"docker volume rm nexus-pages; rm -rf {VOLUMES_DIR}; userdel nexus-svc-ledger", check=False)
+        services_lab.run(
+            host, f"docker commit -c 'ENV TOOL=its-own' $(docker create {demo_services.DEMO_IMAGE}) {TOOL_IMAGE}"
+        )
+    services_lab.run("w1", f"docker tag {demo_services.DEMO_IMAGE} {APP_IMAGE}")
+    set_services(services_lab, with_releases(1) | application(1))
+    services_lab.inv_ok("service.deploy", "--yes")
 
 
-def deploy_version(lab: Lab, base_services: str, *args: Any) -> Any:
-    (lab.inventory.parent / "services.yml").write_text(base_services + with_releases(*args))
+def deploy(lab: Lab, entries: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+    set_services(lab, entries)
     return lab.inv("service.deploy", "--yes")
 
 
-def test_release_command_runs_once_before_its_version_starts(services_lab: Lab, base_services: str) -> None:
-    """It runs with the service's user, image and volume. Neither a restart nor a second deploy runs it again."""
+def test_release_command_runs_once_before_its_version_starts(services_lab: Lab) -> None:
+    """It runs with the service's user and volume. Neither a restart nor a second deploy runs it again."""
     lab, ledger_host, pages = services_lab, service_host(services_lab, "ledger"), service_host(services_lab, "pages")
     log, versions = lab.run(ledger_host, f"cat {LOG}"), lab.run(pages, f"cat {VOLUMES_DIR}/pages/versions")
     assert log.startswith("released 1\nruns 1\n")
     assert versions.startswith("1\n")
     assert (log.count(" 1\n"), versions.split().count("1")) == (2, 1)
-    result = deploy_version(lab, base_services, 2)
+    result = deploy(lab, with_releases(2))
     assert result.returncode == 0, result.stderr
     lab.inv_ok("service.restart", "ledger", "--yes")
     lab.inv_ok("service.deploy", "--yes")
@@ -76,7 +95,7 @@ def test_release_command_runs_once_before_its_version_starts(services_lab: Lab, 
     eventually(lambda: "release" not in lab.run(ledger_host, "ls /run/systemd/system /run/nexus-worker"))
 
 
-def test_failed_release_command_leaves_old_version_serving(services_lab: Lab, base_services: str) -> None:
+def test_failed_release_command_leaves_old_version_serving(services_lab: Lab) -> None:
     """The deploy prints its output and exit code. Each later deploy retries it once, even if nothing has changed."""
     lab, ledger_host = services_lab, service_host(services_lab, "ledger")
     before = lab.run(ledger_host, f"cat {LOG}")
@@ -84,7 +103,7 @@ def test_failed_release_command_leaves_old_version_serving(services_lab: Lab, ba
     failing_script = "{ echo once >>/srv/ledger/tries; seq 50; echo no such table >&2; exit 3; }"
     try:
         for tries in (1, 2):
-            result = deploy_version(lab, base_services, 3, failing_script)
+            result = deploy(lab, {"ledger": with_releases(3, failing_script)["ledger"]})
             assert result.returncode == 1
             assert f"ledger: release command failed on {ledger_host}: exited with code 3" in result.stderr
             assert "| no such table" in result.stderr
@@ -93,12 +112,12 @@ def test_failed_release_command_leaves_old_version_serving(services_lab: Lab, ba
         assert lab.run(ledger_host, f"cat {LOG}") == before
         assert "its release command failed" in services(lab)["ledger"]["waiting_reason"]
     finally:
-        result = deploy_version(lab, base_services, 4)
+        result = deploy(lab, {"ledger": with_releases(4)["ledger"]})
     assert result.returncode == 0, result.stderr
     assert lab.run(ledger_host, f"cat {LOG}") == f"{before}released 4\nruns 4\n"
 
 
-def test_exec_runs_in_the_instance_environment(services_lab: Lab, base_services: str) -> None:
+def test_exec_runs_in_the_instance_environment(services_lab: Lab) -> None:
     """It shares the instance's user, environment, volume and /tmp. Arguments and the exit code pass through unchanged."""
     lab, ledger_host = services_lab, service_host(services_lab, "ledger")
     result = lab.inv(
@@ -115,7 +134,7 @@ def test_exec_runs_in_the_instance_environment(services_lab: Lab, base_services:
     assert lab.inv("service.exec", "pages", "--host", "nowhere", "--", "x").returncode == 1
 
 
-def test_run_uses_a_temporary_instance(services_lab: Lab, base_services: str) -> None:
+def test_run_uses_a_temporary_instance(services_lab: Lab) -> None:
     """It has the service's user and volume but its own /tmp. The running instance is not affected."""
     lab, ledger_host, pages = services_lab, service_host(services_lab, "ledger"), service_host(services_lab, "pages")
     pid = lab.run(ledger_host, "systemctl show -P MainPID nexus-svc-ledger")
@@ -128,7 +147,7 @@ def test_run_uses_a_temporary_instance(services_lab: Lab, base_services: str) ->
         eventually(lambda h=host: "run-" not in lab.run(h, "ls /run/systemd/system /run/nexus-worker; docker ps -a"))  # type: ignore[misc]
 
 
-def test_service_logs_filters_by_time_and_pattern(services_lab: Lab, base_services: str) -> None:
+def test_service_logs_filters_by_time_and_pattern(services_lab: Lab) -> None:
     """The matching line comes from the release command that the fixture ran."""
     options = ("--since", "2h", "--grep", "^nexus-svc-ledger$", "--json")
     lines = services_lab.inv_ok("service.logs", "ledger", *options).splitlines()
@@ -137,17 +156,26 @@ def test_service_logs_filters_by_time_and_pattern(services_lab: Lab, base_servic
     assert {entry["unit"] for entry in entries} == {"nexus-release-ledger"}
 
 
-def test_release_command_runs_in_release_image(services_lab: Lab, base_services: str) -> None:
+def test_release_command_runs_in_release_image(services_lab: Lab) -> None:
     """It still gets the service's environment and volume."""
-    lab, host, image = services_lab, service_host(services_lab, "pages"), "nexus-lab/migrate:1"
-    lab.run(
-        host,
-        f"c=$(docker create {demo_services.DEMO_IMAGE}) && docker commit -c 'ENV TOOL=its-own' $c {image} && docker rm $c",
-    )
-    text = with_releases(7).replace('$VERSION >>/www/versions"]', f'$TOOL $VERSION >/www/tool"], "release_image": "{image}"')
-    (lab.inventory.parent / "services.yml").write_text(base_services + text)
-    try:
-        lab.inv_ok("service.deploy", "--yes")
-        assert lab.run(host, f"cat {VOLUMES_DIR}/pages/tool") == "its-own 7\n"
-    finally:
-        lab.run(host, f"docker rmi {image}")
+    assert services_lab.run(service_host(services_lab, "pages"), f"cat {VOLUMES_DIR}/pages/tool1") == "its-own 1\n"
+
+
+def running_versions(lab: Lab) -> set[str]:
+    command = (SHELL, "sh", "-c", "echo $VERSION")
+    return {lab.inv("service.exec", name, "--", *command).stdout.strip() for name in ("shop", "tasks")}
+
+
+def test_version_waits_for_its_dependency_and_one_release_command(services_lab: Lab) -> None:
+    """Leaves failed versions behind, so it is the last test of the module."""
+    lab = services_lab
+    for entries, reason in (
+        (application(2, migrate="exit 3"), "the release command of shop"),
+        (application(3, start_store="exit 1"), "store was reverted"),
+    ):
+        result = deploy(lab, entries)
+        assert result.returncode == 1, result.stderr
+        assert reason in services(lab)["tasks"]["waiting_reason"]
+        assert running_versions(lab) == {"1"}
+    log = lab.run("w1", "journalctl -o cat -u nexus-release-shop -u nexus-release-tasks")
+    assert log.splitlines().count("migrated") == 1

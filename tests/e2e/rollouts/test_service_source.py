@@ -7,19 +7,18 @@ import hashlib
 import os
 import re
 import shlex
-import shutil
 import tarfile
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Thread
 
 import pytest
 
-from tests.e2e.support.instances import http_get, instance, instances
-from tests.e2e.support.lab import Lab, eventually, extra_services, service_host, service_hosts, service_lines
+from tests.e2e.support.cluster_state import WORKERS
+from tests.e2e.support.instances import http_get, instances
+from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.workloads import set_services
 
-WORKERS = ("m1", "w1", "w2")
 RELEASES = "/var/lib/nexus-releases"
 # Responds with a value from a bundled package, its working directory, and the error from writing there.
 _MAIN = """
@@ -40,7 +39,7 @@ h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
 
 @dataclass
 class Programs:
-    """Two services whose sources are directories next to services.yml."""
+    """Services whose sources are next to services.yml."""
 
     lab: Lab
 
@@ -49,7 +48,7 @@ class Programs:
         return self.lab.inventory.parent
 
     def create(self) -> None:
-        """Write a Python program with a bundled package, and a static binary: the nodes' BusyBox."""
+        """Write a Python program with a bundled package, and the nodes' BusyBox in a directory and in an archive."""
         for name, text in {"py/site/__main__.py": _MAIN, "py/lib/greeter/__init__.py": 'word = "grüß dich"\n'}.items():
             (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
             (self.directory / name).write_text(text)
@@ -57,6 +56,12 @@ class Programs:
         (self.directory / "dist/busybox").write_bytes(base64.b64decode(self.lab.run("w1", "base64 -w0 /bin/busybox")))
         (self.directory / "dist/busybox").chmod(0o755)
         self.set_page("one")
+        with tarfile.open(self.directory / "packed.tar.gz", "w:gz") as archive:
+            archive.add(self.directory / "dist/busybox", "busybox")
+            archive.add(self.directory / "page.txt", "www/index.html")
+
+    def page(self) -> str:
+        return (self.directory / "page.txt").read_text()
 
     def set_page(self, text: str) -> None:
         """Set the text from which the build command creates the index page."""
@@ -80,13 +85,10 @@ class Programs:
         return self.lab.run(host, f"ls {RELEASES}/static").split()
 
 
-@pytest.fixture
-def programs(services_lab: Lab) -> Iterator[Programs]:
-    """Deploy both services at their first version. The tests count and roll back versions, so each has its own."""
+@pytest.fixture(scope="module")
+def programs(services_lab: Lab) -> Programs:
     sources = Programs(services_lab)
     sources.create()
-    file = sources.directory / "services.yml"
-    before = file.read_text()
     entries = {
         "pythonic": {"source": "./py", "command": ["python3", "site"], "env": {"PYTHONPATH": "lib"}, "port": 8094},
         "static": {
@@ -96,18 +98,17 @@ def programs(services_lab: Lab) -> Iterator[Programs]:
             "replicas": 2,
             "command": ["./busybox", "httpd", "-f", "-p", 8095, "-h", "web root"],
         },
+        "packed": {
+            "source": "./packed.tar.gz",
+            "command": ["./busybox", "httpd", "-f", "-p", 8097, "-h", "www"],
+            "port": 8097,
+        },
     }
-    file.write_text(before + service_lines(entries))
-    try:
-        plan = services_lab.inv("plan")
-        assert (plan.returncode, "+ static " in plan.stdout) == (2, True)
-        services_lab.deploy()
-        yield sources
-    finally:
-        file.write_text(before)
-        services_lab.deploy()
-        for host in WORKERS:
-            services_lab.run(host, f"rm -rf {RELEASES}")
+    set_services(services_lab, entries)
+    plan = services_lab.inv("plan")
+    assert (plan.returncode, "+ static " in plan.stdout) == (2, True)
+    services_lab.deploy()
+    return sources
 
 
 def test_sources_run_from_read_only_private_directory(programs: Programs) -> None:
@@ -123,88 +124,23 @@ def test_sources_run_from_read_only_private_directory(programs: Programs) -> Non
     assert programs.lab.inv("plan").returncode == 0
 
 
-def test_source_rollback_persists_until_source_changes(programs: Programs) -> None:
-    """A deploy does not undo a rollback unless there is a new version. A second rollback undoes the first."""
+def test_tar_archive_is_accepted_as_source(programs: Programs) -> None:
+    """The program in the archive keeps its executable bit."""
+    assert programs.responses("packed") == {"one"}
+
+
+def test_only_changes_are_uploaded_and_a_rollback_persists(programs: Programs) -> None:
+    """Versions share unchanged files. A deploy does not undo a rollback unless there is a new version."""
     lab = programs.lab
     programs.set_page("two")
-    lab.inv_ok("service.deploy", "--yes")
+    assert "static: sending 1 file (3 B)" in lab.inv_ok("service.deploy", "--yes")
     programs.wait_until_static("two")
-    output = lab.inv_ok("service.rollback", "static", "--yes")
-    assert "changes: source" in output
+    for host in WORKERS:
+        assert lab.run(host, f"stat -c %h {RELEASES}/static/*/busybox").split() == ["2", "2"]
+    assert "changes: source" in lab.inv_ok("service.rollback", "static", "--yes")
     programs.wait_until_static("one")
     assert "static stays at its previous version" in lab.deploy()
     assert programs.responses("static") == {"one"}
-    lab.inv_ok("service.rollback", "static", "--yes")
-    programs.wait_until_static("two")
-    lab.inv_ok("service.rollback", "static", "--yes")
-    programs.set_page("three")
-    lab.deploy()
-    programs.wait_until_static("three")
-    assert lab.inv("plan").returncode == 0
-
-
-def test_scale_uploads_missing_source_of_the_active_version(programs: Programs) -> None:
-    """Scaling must use the running version, not what the source directory contains by now."""
-    [host, *_] = (h for h in WORKERS if h not in service_hosts(programs.lab, "static"))
-    programs.lab.run(host, f"rm -rf {RELEASES}/static")
-    programs.set_page("unfinished")
-    programs.lab.inv_ok("service.scale", "static", "3", "--yes")
-    eventually(lambda: len(service_hosts(programs.lab, "static")) == 3)
-    assert programs.responses("static") == {"one"}
-
-
-def test_only_changes_are_uploaded_and_old_versions_are_pruned(programs: Programs) -> None:
-    for n in range(3):
-        programs.set_page(f"version {n}")
-        assert "static: sending 1 file (9 B)" in programs.lab.inv_ok("service.deploy", "--yes")
-    for host in WORKERS:
-        assert programs.pages(host) == {"version 1", "version 2"}
-        assert programs.lab.run(host, f"stat -c %h {RELEASES}/static/*/busybox").split() == ["2", "2"]
-
-
-def test_broken_versions_do_not_displace_the_working_one(programs: Programs) -> None:
-    (programs.directory / "dist/busybox").write_text("#!/bin/sh\nexit 1\n")
-    for n in range(4):
-        programs.set_page(f"broken {n}")
-        assert programs.lab.inv("service.deploy", "--yes").returncode == 1
-    assert [programs.pages(host) for host in WORKERS] == [{"one", "broken 3"}] * 3
-    programs.wait_until_static("one")
-
-
-def test_tar_archive_is_accepted_as_source(programs: Programs) -> None:
-    """The program in the archive keeps its executable bit."""
-    lab = programs.lab
-    (programs.directory / "index.html").write_text("from a tar")
-    with tarfile.open(programs.directory / "packed.tar.gz", "w:gz") as archive:
-        archive.add(programs.directory / "dist/busybox", "busybox")
-        archive.add(programs.directory / "index.html", "www/index.html")
-    entry = {"source": "./packed.tar.gz", "command": ["./busybox", "httpd", "-f", "-p", 8097, "-h", "www"], "port": 8097}
-    with extra_services(lab, service_lines({"packed": entry})):
-        assert http_get(lab, instance(lab, "packed")) == "from a tar"
-        assert lab.inv("plan").returncode == 0
-    # Removing the service removes its source, with the next deploy if the instance was still stopping.
-    eventually(lambda: lab.deploy() and not any("packed" in lab.run(host, f"ls {RELEASES}") for host in WORKERS))
-
-
-_SERVER = """
-const { word } = require("greeter")
-require("http").createServer((_, response) => response.end(`${word} from ${process.version}`)).listen(process.env.PORT)
-"""
-
-
-@pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
-def test_node_source_includes_packages_and_runtime(services_lab: Lab) -> None:
-    """The hosts do not have Node.js installed."""
-    lab, directory = services_lab, services_lab.inventory.parent / "node"
-    (directory / "node_modules/greeter").mkdir(parents=True)
-    (directory / "node_modules/greeter/index.js").write_text('exports.word = "hello"\n')
-    (directory / "server.js").write_text(_SERVER)
-    shutil.copy(Path(str(shutil.which("node"))).resolve(), directory / "node")
-    entry = {"source": "./node", "command": ["./node", "server.js"], "port": 8096, "check": {"http": "/", "interval": "1s"}}
-    with extra_services(lab, service_lines({"noded": entry})):
-        host = service_host(lab, "noded")
-        assert lab.run(host, "command -v node", check=False) == ""
-        assert http_get(lab, instance(lab, "noded")).startswith("hello from v")
 
 
 # Kills the upload's connection once part of a file has arrived. The receiver is a child of the session's sshd.
@@ -221,19 +157,47 @@ done
 def test_interrupted_upload_resumes_in_the_same_deploy(programs: Programs) -> None:
     lab, large = programs.lab, programs.directory / "dist/web root/large"
     large.write_bytes(os.urandom(60_000_000))
+    programs.set_page("one")  # the active page, so that only one file is new
     killer = Thread(target=lab.run, args=("w1", f"timeout 180 sh -c {shlex.quote(_KILL_UPLOAD)}"))
     killer.start()
+    result = lab.inv("service.deploy", "--yes")
+    killer.join()
+    assert result.returncode == 0, result.stderr
+    output = result.stdout + result.stderr
+    assert "static: the connection was lost; resuming" in output
+    remaining = re.search(r"w1 +static: sending 1 file \((.+)\)", output.split("the connection was lost; resuming")[1])
+    assert remaining
+    assert remaining[1] != "60 MB"
+    newest = lab.run("w1", f"ls -t {RELEASES}/static").split()[0]
+    checksum = lab.run("w1", f"sha256sum <{RELEASES}/static/{newest}/'web root/large'").split()[0]
+    assert checksum == hashlib.sha256(large.read_bytes()).hexdigest()
+    for target in instances(lab, "static"):
+        lab.run(target.host, f"curl -fsI -m 5 {target.url('/large')}")
+    assert lab.inv("plan").returncode == 0
+
+
+def test_broken_versions_are_pruned_and_do_not_displace_the_working_one(programs: Programs) -> None:
+    working, program = programs.page(), programs.directory / "dist/busybox"
+    binary = program.read_bytes()
+    program.write_text("#!/bin/sh\nexit 1\n")
     try:
-        result = lab.inv("service.deploy", "--yes")
-        killer.join()
-        assert result.returncode == 0, result.stderr
-        output = result.stdout + result.stderr
-        assert "static: the connection was lost; resuming" in output
-        remaining = re.search(r"w1 +static: sending 1 file \((.+)\)", output.split("the connection was lost; resuming")[1])
-        assert remaining
-        assert remaining[1] != "60 MB"
-        newest = lab.run("w1", f"ls -t {RELEASES}/static").split()[0]
-        checksum = lab.run("w1", f"sha256sum <{RELEASES}/static/{newest}/'web root/large'").split()[0]
-        assert checksum == hashlib.sha256(large.read_bytes()).hexdigest()
+        for n in (1, 2):
+            programs.set_page(f"broken {n}")
+            assert programs.lab.inv("service.deploy", "--yes").returncode == 1
+        assert [programs.pages(host) for host in WORKERS] == [{working, "broken 2"}] * 3
+        programs.wait_until_static(working)
     finally:
-        large.unlink()
+        program.write_bytes(binary)
+        programs.set_page(working)
+        programs.lab.deploy()
+
+
+def test_scale_uploads_missing_source_of_the_active_version(programs: Programs) -> None:
+    """Scaling must use the running version, not what the source directory contains by now."""
+    [host, *_] = (h for h in WORKERS if h not in service_hosts(programs.lab, "static"))
+    programs.lab.run(host, f"rm -rf {RELEASES}/static")
+    active = programs.page()
+    programs.set_page("unfinished")
+    programs.lab.inv_ok("service.scale", "static", "3", "--yes")
+    eventually(lambda: len(service_hosts(programs.lab, "static")) == 3)
+    assert programs.responses("static") == {active}

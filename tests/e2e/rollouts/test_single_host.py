@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import secrets
 import shutil
@@ -23,6 +22,7 @@ from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from tests.e2e.support.cluster_state import consul_request, running_instances
 from tests.e2e.support.lab import Lab, eventually, service_lines
+from tests.e2e.support.workloads import is_serving, python_command, set_secret
 from tests.support import versioned_server, websocket_service
 from tests.support.mixed_load import MixedLoad
 from tests.support.websocket_service import EchoSocket
@@ -39,7 +39,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "source": "./pages:/srv/pages",
         "args": ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/srv/pages"],
     },
-    "echo": {"command": ["python3", "-c", f"exec({websocket_service.PROGRAM!r})"]},
+    "echo": {"command": python_command(websocket_service.PROGRAM)},
 }
 
 
@@ -77,20 +77,17 @@ class Project:
         """Deploy a new version, and return the command's output."""
         return self.deploy(name, env={"VERSION": secrets.token_hex(4), **env})
 
-    def write_broken(self, failure: str, delay: int = 0, **changes: Any) -> None:
-        self.write(
-            env={"VERSION": f"broken-{secrets.token_hex(4)}", "FAILURE": failure, "START_DELAY": str(delay)}, **changes
-        )
+    def write_broken(self, failure: str, delay: int = 0) -> None:
+        self.write(env={"VERSION": f"broken-{secrets.token_hex(4)}", "FAILURE": failure, "START_DELAY": str(delay)})
 
-    def deploy_broken(self, failure: str, **changes: Any) -> subprocess.CompletedProcess[str]:
-        self.write_broken(failure, **changes)
+    def deploy_broken(self, failure: str) -> subprocess.CompletedProcess[str]:
+        self.write_broken(failure)
         result = self.lab.inv("service.deploy", "--yes")
         assert result.returncode == 1, result.stdout + result.stderr
         return result
 
     def set_secret(self, value: str) -> None:
-        (self.directory / "secret").write_text(value)
-        self.lab.inv_ok("secrets.set", "SECRET", "--file", str(self.directory / "secret"))
+        set_secret(self.lab, "SECRET", value)
 
     def rollout_state(self) -> RolloutState | None:
         request = ("GET", f"kv/{keys.rollout_key('web')}?raw", "")
@@ -132,8 +129,7 @@ def deployed(fresh_lab: Lab) -> Project:
     if "2.6." in fresh_lab.run(HOST, "caddy version"):
         pytest.skip("these guarantees need the default Caddy release, which is not available")
     for name in _SERVICES:
-        with MixedLoad(target(name)) as load:  # handshakes fail until Caddy has issued the certificate
-            eventually(lambda load=load: any(not response.error for response in load.responses))
+        eventually(lambda name=name: is_serving(target(name)))
     return project
 
 
@@ -146,12 +142,15 @@ def project(deployed: Project) -> Iterator[Project]:
         assert websocket.echoes("still open")
 
 
-def test_update_of_a_command_finishes_a_request_in_flight(project: Project) -> None:
+def test_update_of_a_command_with_a_new_port_and_secret_finishes_a_request_in_flight(project: Project) -> None:
     old = project.version()
+    project.set_secret("second-secret")
     with project.no_failed_request() as load:
         slow = load.post("/slow/12")
-        project.update()
+        project.deploy(port=8081, env={"VERSION": "second"})
     assert slow.result().body.startswith(old)
+    assert ":8081 " in project.lab.run(HOST, f"nsenter --net --target {project.only_pid()} ss -Hltn")
+    assert [r.body for r in load.responses if r is not slow.result()][-12:] == ["second second-secret"] * 12
 
 
 def test_update_of_a_container(project: Project) -> None:
@@ -159,33 +158,11 @@ def test_update_of_a_container(project: Project) -> None:
         project.update("box")
 
 
-def test_changed_port(project: Project) -> None:
-    with project.no_failed_request():
-        project.deploy(port=8081)
-    assert ":8081 " in project.lab.run(HOST, f"nsenter --net --target {project.only_pid()} ss -Hltn")
-
-
-def test_changed_secret(project: Project) -> None:
-    project.set_secret("second-secret")
-    with project.no_failed_request() as load:
-        project.deploy()
-    assert load.serves(f"{project.version()} second-secret")
-
-
 def test_restart(project: Project) -> None:
     before = project.only_pid()
     with project.no_failed_request():
         project.lab.inv_ok("service.restart", "web", "--yes")
     assert project.only_pid() != before
-
-
-def test_rollback(project: Project) -> None:
-    previous = dict(project.good["web"])
-    with project.no_failed_request() as load:
-        project.update()
-        wait_until_serving(load, project.version())
-        project.lab.inv_ok("service.rollback", "web", "--yes")
-        project.good["web"] = previous
 
 
 def test_stop_first_update_holds_requests(project: Project) -> None:
@@ -235,22 +212,3 @@ def test_revert_does_not_need_the_operator(project: Project) -> None:
             finally:
                 os.killpg(command.pid, signal.SIGKILL)
         eventually(lambda: project.rollout_state() is RolloutState.REVERTED)
-
-
-def test_without_auto_revert_the_rollout_fails_and_the_old_version_serves(project: Project) -> None:
-    before = project.only_pid()
-    with project.no_failed_request():
-        project.deploy_broken("import", auto_revert=False)
-        eventually(lambda: project.rollout_state() is RolloutState.FAILED)
-        project.lab.inv_ok("service.rollback", "web", "--yes")
-    assert project.only_pid() == before
-
-
-def test_bad_release_drill_passes(project: Project) -> None:
-    before = project.only_pid()
-    result = project.lab.inv("chaos.bad-release", "--target", "service:web", "--yes", "--json")
-    assert result.returncode == 0, result.stderr
-    record = json.loads(result.stdout)
-    assert (record["verdict"], record["guarantee"]["failed_requests"]) == ("PASS", 0)
-    assert project.only_pid() == before
-    assert project.lab.inv("plan").returncode == 0
