@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import secrets
-import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -14,12 +13,15 @@ from typing import Any
 import pytest
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.network import HostHealth, InstanceHealth
 from tests.e2e.support import attackers
 from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_ROOT, PROBES, WORKER_ROOT, Actor
-from tests.e2e.support.cluster_state import manager_request
-from tests.e2e.support.instances import instance, service_address
-from tests.e2e.support.lab import ROOT, Lab, eventually, extra_services, service_lines
+from tests.e2e.support.cluster_state import consul_request, manager_request, primary
+from tests.e2e.support.instances import instance, network_table, service_address
+from tests.e2e.support.lab import ROOT, Lab, eventually, service_lines
 from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_addresses
+from tests.e2e.support.workloads import python_command, set_secret, set_services
 from tests.support.alert_receivers import http_receiver
 
 _OPERATOR = "operator"
@@ -67,7 +69,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "secrets": ["CONTAINER"],
     },
     "restricted": {
-        "command": ["python3", "-c", f"exec({_RESTRICTED_SERVER!r})"],
+        "command": python_command(_RESTRICTED_SERVER),
         "port": attackers.RESTRICTED_PORT,
         "labels": {"host": "m1"},
         "networks": ["private"],
@@ -87,39 +89,29 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "timeout": "1s",
     },
     "site": {"static": "site", "domain": "site.lab.test", "static_allow": ["secrets.json"]},
+    "manual": {"static": "manual", "domain": "manual.localhost", "path": "/docs", "strip": True},
 }
+_PAGES = ("site/secrets.json", "manual/sub/index.html", "manual/users.csv", "manual/app-9f3c1a2b.js")
+_FORGED_LABELS = "/etc/consul.d/forged.hcl"
+_PINNED = {"command": ["python3", "-m", "http.server", "8000"], "port": 8000, "labels": {"host": "w1"}, "replicas": "all"}
 
 
 @pytest.fixture(scope="module")
-def target(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+def target(services_lab: Lab) -> Iterator[Lab]:
     """The cluster with alerts, `admin_from`, two compromised services and their victims."""
     lab, project = services_lab, services_lab.inventory.parent
-    original = {file: file.read_text() for file in (lab.inventory, project / "services.yml")}
-    value_file = tmp_path_factory.mktemp("secrets") / "value"
+    lab.run("w1", attackers.BUILD_IMAGE)
+    for name, value in _VALUES.items():
+        set_secret(lab, name, value)
+    for page in _PAGES:
+        (project / page).parent.mkdir(parents=True, exist_ok=True)
+        (project / page).write_text(attackers.PUBLIC_PAGE)
+    file = project / "services.yml"
+    file.write_text("networks: {private: {}}\n" + file.read_text() + service_lines(_SERVICES))
     with http_receiver(OPERATOR.partition("/")[0]) as receiver, routes_to_mesh_addresses(lab):
-        try:
-            lab.run("w1", attackers.BUILD_IMAGE)
-            for name, value in _VALUES.items():
-                value_file.write_text(value)
-                lab.inv_ok("secrets.set", name, "--file", str(value_file))
-            (project / "site").mkdir()
-            (project / "site/secrets.json").write_text(attackers.PUBLIC_PAGE)
-            settings = _SETTINGS.format(operator=OPERATOR, receiver=receiver.address)
-            lab.inventory.write_text(original[lab.inventory] + settings)
-            (project / "services.yml").write_text(
-                "networks: {private: {}}\n" + original[project / "services.yml"] + service_lines(_SERVICES)
-            )
-            lab.deploy()
-            yield lab
-        finally:
-            for file, text in original.items():
-                file.write_text(text)
-            shutil.rmtree(project / "site", ignore_errors=True)
-            for name in _VALUES:
-                lab.inv("secrets.unset", name)
-            lab.deploy()
-            lab.consul("m1", f"kv delete -recurse {keys.ALERTS}")
-            lab.run("w1", f"docker rmi {attackers.IMAGE}", check=False)
+        lab.inventory.write_text(lab.inventory.read_text() + _SETTINGS.format(operator=OPERATOR, receiver=receiver.address))
+        lab.deploy()
+        yield lab
 
 
 @dataclass(frozen=True)
@@ -184,11 +176,11 @@ def _attack(lab: Lab, actor: Actor, known: Mapping[str, Secret], collected: str)
     if actor is MANAGER:
         tokens = tokens[:1]  # the control needs only the management token
     variables = attackers.probe_variables(lab) + ("control=1\n" if actor is MANAGER else "")
-    for name, probe in PROBES.items():
-        if actor.name != INTERNET or not probe.on_host:
-            outcome.output[name] = actor.run(lab, variables + probe.script(tokens))
-            if probe.succeeded(outcome.output[name]):
-                outcome.obtained.add(name)
+    probes = {name: probe for name, probe in PROBES.items() if actor.name != INTERNET or not probe.on_host}
+    with ThreadPoolExecutor(4) as pool:  # most probes wait for a timeout
+        outputs = pool.map(lambda probe: actor.run(lab, variables + probe.script(tokens)), probes.values())
+        outcome.output.update(zip(probes, outputs, strict=True))
+    outcome.obtained.update(name for name, probe in probes.items() if probe.succeeded(outcome.output[name]))
     if actor.name != INTERNET:
         outcome.output[_ROOT_ON_HOST] = actor.run(lab, attackers.become_root(actor))
         if lab.run(actor.host, f"rm -v {attackers.root_marker(actor)}", check=False):
@@ -283,38 +275,73 @@ def test_root_on_a_worker_cannot_capture_the_management_token(target: Lab) -> No
 def test_internet_client_gains_nothing_from_mistakes_in_a_site(target: Lab) -> None:
     """Covers a forgotten dump, a deleted file, a name that looks private, and redirects to another site."""
     lab, site = target, target.inventory.with_name("manual")
-    service = {"static": "manual", "domain": "manual.localhost", "path": "/docs", "strip": True}
 
     def request(path: str) -> str:
         return ATTACKERS[0].run(lab, attackers.https("manual.localhost", path, "-i"))
 
-    (site / "sub").mkdir(parents=True)
-    for name in ("sub/index.html", "users.csv", "app-9f3c1a2b.js"):
-        (site / name).write_text(attackers.PUBLIC_PAGE)
-    with extra_services(lab, service_lines({"manual": service})):
-        eventually(lambda: "status=200" in request("/docs/users.csv"))
-        plan = lab.inv("plan")
-        assert "manual.localhost looks private" in " ".join((plan.stdout + plan.stderr).split())
-        assert "location: /docs/" in request("/docs").lower()
-        for path in ("//other.test/..%2fdocs", "/%5Cother.test%3f/..%2fdocs/sub"):
-            assert "other.test" not in request(path)
+    eventually(lambda: "status=200" in request("/docs/users.csv"))
+    plan = lab.inv("plan")
+    assert "manual.localhost looks private" in " ".join((plan.stdout + plan.stderr).split())
+    assert "location: /docs/" in request("/docs").lower()
+    for path in ("//other.test/..%2fdocs", "/%5Cother.test%3f/..%2fdocs/sub"):
+        assert "other.test" not in request(path)
 
-        (site / "dump.sql").write_text("private")
-        refusal = lab.inv("service.deploy", "--yes")
-        assert (refusal.returncode, "dump.sql" in refusal.stderr) == (1, True)
-        assert "status=404" in request("/docs/dump.sql")
+    (site / "dump.sql").write_text("private")
+    refusal = lab.inv("service.deploy", "--yes")
+    assert (refusal.returncode, "dump.sql" in refusal.stderr) == (1, True)
+    assert "status=404" in request("/docs/dump.sql")
 
-        for name in ("dump.sql", "users.csv", "app-9f3c1a2b.js"):
-            (site / name).unlink()
+    for name in ("dump.sql", "users.csv", "app-9f3c1a2b.js"):
+        (site / name).unlink()
+    lab.inv_ok("service.deploy", "--yes")
+    eventually(lambda: "status=404" in request("/docs/users.csv"))
+    assert "status=200" in request("/docs/app-9f3c1a2b.js")
+
+
+def test_worker_tokens_cannot_end_the_term_or_remove_a_host(target: Lab) -> None:
+    lab = target
+    term, nodes = primary(lab), {node["Node"]: node for node in json.loads(manager_request(lab, "GET", "catalog/nodes"))}
+    requests: list[tuple[str, object]] = [("catalog/deregister", {"Node": "w2"})]  # frees the name for the rename
+    for victim in (term[0], "w1"):
+        node = {"Node": victim, "Address": nodes[victim]["Address"], "SkipNodeUpdate": True}
+        check = {"CheckID": "serfHealth", "Name": "serf", "Status": "critical", "ServiceID": "x"}
+        requests += [
+            ("catalog/register", {**node, "Service": {"Service": "x"}, "Check": check}),
+            ("catalog/register", {"Node": "w2", "Address": nodes["w2"]["Address"], "ID": nodes[victim]["ID"]}),
+            (f"agent/force-leave/{victim}?prune", {}),
+        ]
+    for name in (name for name in lab.secrets()["tokens"] if name.endswith("/w2")):
+        for path, body in requests:
+            response = consul_request(lab, "w2", lab.secrets()["tokens"][name]["secret"], ("PUT", path, json.dumps(body)))
+            assert "Permission denied" in response[1], (name, path, response)
+    assert primary(lab) == term
+    lab.wait_healthy()
+
+
+def test_worker_attracts_neither_a_pinned_service_nor_its_traffic(target: Lab) -> None:
+    lab, token = target, target.secrets()["tokens"]["worker/w2"]["secret"]
+    forged = 'node_meta { nexus_roles = "worker", label_host = "w1" }'
+    try:
+        lab.run("w2", f"cat >{_FORGED_LABELS}; chmod 644 {_FORGED_LABELS}; systemctl reload consul", stdin=forged)
+        eventually(lambda: "label_host" in consul_request(lab, "w2", token, ("GET", "agent/self", ""))[1])
+        set_services(lab, {"pinned": _PINNED})
         lab.inv_ok("service.deploy", "--yes")
-        eventually(lambda: "status=404" in request("/docs/users.csv"))
-        assert "status=200" in request("/docs/app-9f3c1a2b.js")
+        assert instance(lab, "pinned").host == "w1"
+        revision, trap = network_table(lab).services["pinned"].endpoints[0].revision, lab.mesh_address("w2") + "99"
+        claim = encode(HostHealth(instances={"pinned": InstanceHealth(revision=revision, address=trap, passing=True)}))
+        lab.run("w2", "systemctl stop nexus-worker")
+        assert consul_request(lab, "w2", token, ("PUT", f"kv/{keys.health_key('w2')}", claim.decode()))[0] == 200
+        lab.eventually("lb1", f"grep -qF {trap} /var/lib/nexus-router/network.json")  # the router has seen the claim
+        assert trap not in lab.run("lb1", "nft list table inet nexus-router")
+        lab.run("lb1", f"for _ in $(seq 10); do curl -fsS -m 5 {service_address(lab, 'pinned')}:8000 || exit; done")
+    finally:
+        lab.run("w2", f"rm {_FORGED_LABELS}; systemctl reload consul; systemctl start nexus-worker")
+    lab.wait_healthy()
 
 
 def test_build_step_has_no_more_access_than_an_instance(target: Lab) -> None:
     """Both builders run the same probes in a deploy. Root on the worker is the positive control."""
-    lab, file, no_docker = target, target.inventory.with_name("services.yml"), {"DOCKER_HOST": "unix:///nonexistent"}
-    before, context = file.read_text(), file.with_name("build")
+    lab, context, no_docker = target, target.inventory.with_name("build"), {"DOCKER_HOST": "unix:///nonexistent"}
     hosts = (ADDRESS["w1"], ADDRESS["m1"], lab.mesh_address("w1"), lab.mesh_address("m1"))
     allowed = {"dns", f"{attackers.MIRROR}:80", f"{ADDRESS['lb1']}:80"}
     forbidden = {
@@ -330,12 +357,12 @@ def test_build_step_has_no_more_access_than_an_instance(target: Lab) -> None:
     (context / "probes").write_text(probes)
     for name, option in builders.items():
         (context / name).write_text(f"FROM {attackers.IMAGE}\nCOPY {option} probes /\nRUN sh /probes >/reached\n")
-    common = {"args": ["sleep", "999"], "labels": {"host": "w1"}}
+    common = {"args": ["httpd", "-f", "-p", "8080"], "port": 8080, "labels": {"host": "w1"}}
     services = {name: {"build": {"context": "build", "dockerfile": name}, **common} for name in builders}
     try:
         lab.run("w1", attackers.START_CLOUD)
         eventually(lambda: set(lab.run("w1", probes).split()) == allowed | forbidden, describe=lambda: lab.run("w1", probes))
-        file.write_text(before + service_lines(services))
+        set_services(lab, services)
         lab.inv_ok("service.deploy", "--yes", env=no_docker)
         for name in builders:
             assert set(lab.run("w1", f"docker exec {instance(lab, name).container} cat /reached").split()) == allowed, name
@@ -344,7 +371,4 @@ def test_build_step_has_no_more_access_than_an_instance(target: Lab) -> None:
             refusal = lab.inv("plan", env=no_docker)
             assert (refusal.returncode, step in refusal.stderr) == (1, True), refusal.stderr
     finally:
-        file.write_text(before)
-        shutil.rmtree(context)
         lab.run("w1", attackers.STOP_CLOUD, check=False)
-        lab.deploy()

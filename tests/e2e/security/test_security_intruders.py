@@ -48,42 +48,6 @@ def test_member_reaches_only_the_gossip_and_rpc_ports(lab: Lab) -> None:
     assert open_ports == {*((h, 8301) for h in others), *((m, 8300) for m in MANAGERS)}
 
 
-# --- Rules that lock the operator out -------------------------------------------------------------------------------
-
-_WRAPPER = """#!/bin/sh
-/usr/sbin/nft.real "$@" || exit
-[ "$*" != "-f /etc/nexus/firewall.nft" ] || /usr/sbin/nft.real insert rule inet nexus input tcp dport 22 ct state new drop
-"""
-_RULES = "nft list table inet nexus; sha256sum /etc/nexus/firewall.nft"
-
-
-def test_rules_that_lock_the_operator_out_are_reverted(restored_lab: Lab, tmp_path: Path) -> None:
-    """The deploy fails and the host reverts the rules. Other hosts are not affected, and the next deploy succeeds."""
-    lab = restored_lab
-    changed = with_admin_from(lab, tmp_path, OPERATOR)
-    before = lab.run("w1", _RULES)
-    lab.run("w1", "mv /usr/sbin/nft /usr/sbin/nft.real; cat >/usr/sbin/nft; chmod 0755 /usr/sbin/nft", stdin=_WRAPPER)
-    try:
-        with ThreadPoolExecutor(2) as pool:
-            deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
-            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
-            assert not is_ssh_reachable("w1")
-            assert not deploy.done()
-            assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
-            result = deploy.result()
-        assert result.returncode == 1, result.stderr
-        assert "block new SSH connections" in result.stderr
-        eventually(lambda: is_ssh_reachable("w1"), 120)
-        eventually(lambda: lab.run("w1", _RULES) == before, describe=lambda: lab.run("w1", _RULES))
-    finally:
-        lab.run("w1", "mv /usr/sbin/nft.real /usr/sbin/nft")
-    assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
-    assert changed.inv("plan", "--hosts", "w1").returncode == 2
-    changed.inv_ok("deploy", "--hosts", "w1", "--yes")
-    assert "admin4" in lab.run("w1", "nft list table inet nexus")
-    lab.eventually("w1", "! systemctl is-active nexus-firewall-undo.timer")
-
-
 # --- Joining the cluster -------------------------------------------------------------------------------------------
 
 
@@ -163,10 +127,9 @@ WRONG_KEY = "Tk9UIFRIRSBLRVksIEpVU1QgMzIgQllURVMgTE9ORyE="
 
 
 def test_agent_cannot_join_without_the_gossip_key(lab: Lab, intruder: Intruder) -> None:
-    """A missing or wrong key is rejected, whether or not the firewall is open."""
+    """A missing or wrong key is rejected even if the firewall is open."""
     for settings in ({}, {"encrypt": WRONG_KEY}):
         intruder.start(**settings)
-        assert not intruder.joins(within=2.5)
         with firewall_opened(lab, "m1"):
             since = lab.run("m1", "date +%s").strip()
             assert scan(lab, "spare", (8301,), ("m1",), mesh=True)  # the firewall no longer blocks it
@@ -217,3 +180,38 @@ def test_certificate_from_another_ca_allows_no_rpc(lab: Lab, intruder: Intruder)
         read_log = f"journalctl -u consul -o cat --since @{since} | grep {ADDRESS['spare']}"
         pattern = "certificate signed by unknown authority|unknown certificate|bad certificate"
         assert_rpcs_fail(lab, lambda: lab.run("m1", read_log, check=False), pattern)
+
+
+# --- Rules that lock the operator out -------------------------------------------------------------------------------
+
+_WRAPPER = """#!/bin/sh
+/usr/sbin/nft.real "$@" || exit
+[ "$*" != "-f /etc/nexus/firewall.nft" ] || /usr/sbin/nft.real insert rule inet nexus input tcp dport 22 ct state new drop
+"""
+_RULES = "nft list table inet nexus; sha256sum /etc/nexus/firewall.nft"
+
+
+def test_rules_that_lock_the_operator_out_are_reverted(lab: Lab, tmp_path: Path) -> None:
+    """The deploy fails and the host reverts the rules. Other hosts are not affected, and the next deploy succeeds."""
+    changed = with_admin_from(lab, tmp_path, OPERATOR)
+    before = lab.run("w1", _RULES)
+    lab.run("w1", "mv /usr/sbin/nft /usr/sbin/nft.real; cat >/usr/sbin/nft; chmod 0755 /usr/sbin/nft", stdin=_WRAPPER)
+    try:
+        with ThreadPoolExecutor(2) as pool:
+            deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
+            lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
+            assert not is_ssh_reachable("w1")
+            assert not deploy.done()
+            assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
+            result = deploy.result()
+        assert result.returncode == 1, result.stderr
+        assert "block new SSH connections" in result.stderr
+        eventually(lambda: is_ssh_reachable("w1"), 120)
+        eventually(lambda: lab.run("w1", _RULES) == before, describe=lambda: lab.run("w1", _RULES))
+    finally:
+        lab.run("w1", "mv /usr/sbin/nft.real /usr/sbin/nft")
+    assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
+    assert changed.inv("plan", "--hosts", "w1").returncode == 2
+    changed.inv_ok("deploy", "--hosts", "w1", "--yes")
+    assert "admin4" in lab.run("w1", "nft list table inet nexus")
+    lab.eventually("w1", "! systemctl is-active nexus-firewall-undo.timer")

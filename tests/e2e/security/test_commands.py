@@ -1,10 +1,8 @@
-"""Shell, option and path injection through command-line arguments."""
+"""The operator's commands: injection through their arguments, and reports of vulnerable versions."""
 
 from __future__ import annotations
 
 from pathlib import Path
-
-import pytest
 
 from tests.e2e.support.lab import Lab
 
@@ -27,19 +25,24 @@ MALICIOUS_ARGS = {
 }
 
 
-@pytest.mark.parametrize("case", MALICIOUS_ARGS)
-def test_malicious_argument_is_rejected(lab: Lab, tmp_path: Path, case: str) -> None:
+def test_malicious_argument_is_rejected(lab: Lab, tmp_path: Path) -> None:
     """The command exits with 1 and an error, runs nothing, and leaves hosts.yml and known_hosts unchanged."""
-    marker = tmp_path / "mark"
-    known_hosts = lab.inventory.parent / "known_hosts"
-    before = lab.inventory.read_bytes(), known_hosts.read_bytes(), sorted(p.name for p in lab.inventory.parent.iterdir())
-    result = lab.inv(*(arg.replace("MARK", str(marker)) for arg in MALICIOUS_ARGS[case]))
-    assert result.returncode == 1, result.stdout + result.stderr
-    assert result.stderr.strip()
-    assert "Traceback" not in result.stderr
-    assert not marker.exists()
-    assert (
-        lab.inventory.read_bytes(),
-        known_hosts.read_bytes(),
-        sorted(p.name for p in lab.inventory.parent.iterdir()),
-    ) == before
+    marker, directory = tmp_path / "mark", lab.inventory.parent
+
+    def project() -> object:
+        return lab.inventory.read_bytes(), (directory / "known_hosts").read_bytes(), sorted(directory.iterdir())
+
+    before = project()
+    for case, arguments in MALICIOUS_ARGS.items():
+        result = lab.inv(*(argument.replace("MARK", str(marker)) for argument in arguments))
+        assert result.returncode == 1, (case, result.stdout + result.stderr)
+        assert result.stderr.strip(), case
+        assert "Traceback" not in result.stderr, case
+        assert not marker.exists(), case
+        assert project() == before, case
+
+
+def test_plan_and_doctor_name_the_vulnerability(lab: Lab) -> None:
+    vulnerable = lab.run("m1", "consul version").split()[1].lstrip("v") == "1.8.7"
+    assert ("CVE-2021-37219" in lab.inv("plan").stderr) == vulnerable
+    assert ("CVE-2021-37219" in lab.inv("doctor", "--json").stdout) == vulnerable

@@ -1,4 +1,4 @@
-"""The permissions of each ACL token in Consul's HTTP API."""
+"""Consul's API: who can use its socket, each ACL token's permissions, and the commands of docs/guides/consul-access.md."""
 
 from __future__ import annotations
 
@@ -68,6 +68,8 @@ ALLOWED_ACTIONS = {
     "router/w1": {"read the catalog"},
 }
 EMPTY = ("", "[]", "null", "false")
+CURL = "curl -sS --unix-socket /run/consul/http.sock"
+_IMPOSTOR = "systemd-run --quiet --collect --unit=impostor --uid=daemon python3 -u -m http.server -b 127.0.0.1 8500"
 
 
 @pytest.fixture
@@ -88,8 +90,8 @@ def session_id(lab: Lab) -> Iterator[str]:
         lab.run(host, "systemctl reset-failed nexus-orchestrator; systemctl start nexus-orchestrator")
 
 
-@pytest.mark.parametrize("kind", TOKEN_HOSTS)
-def test_token_allows_exactly_the_expected_actions(lab: Lab, session_id: str, kind: str) -> None:
+def allowed_actions(lab: Lab, session_id: str, kind: str) -> set[str]:
+    """Attempt every action with the token. Each must either succeed or be refused."""
     token = lab.secrets()["tokens"][kind]["secret"] if kind != "none" else ""
     allowed, unexpected = set(), {}
     for name, (method, path, body) in ACTIONS.items():
@@ -102,9 +104,13 @@ def test_token_allows_exactly_the_expected_actions(lab: Lab, session_id: str, ki
             unexpected[name] = (code, response[:80])
     if "register a service" in allowed:
         consul_request(lab, TOKEN_HOSTS[kind], token, ("PUT", "agent/service/deregister/attack", ""))
-    assert allowed == ALLOWED_ACTIONS[kind]
     refusals = "Permission denied", "denied by ACLs", "must run against a server", "failed to decode response"
-    assert not {n: o for n, o in unexpected.items() if not any(r in o[1] for r in refusals)}
+    assert not {n: o for n, o in unexpected.items() if not any(r in o[1] for r in refusals)}, kind
+    return allowed
+
+
+def test_token_allows_exactly_the_expected_actions(lab: Lab, session_id: str) -> None:
+    assert {kind: allowed_actions(lab, session_id, kind) for kind in TOKEN_HOSTS} == ALLOWED_ACTIONS
 
 
 def test_worker_token_cannot_access_the_primary_lock(lab: Lab, session_id: str) -> None:
@@ -137,3 +143,39 @@ def test_consul_command_receives_the_operators_stdin(lab: Lab) -> None:
     assert result.returncode == 0, result.stderr
     assert lab.consul("m1", "kv get mine/piped") == "two\nlines\n"
     lab.consul("m1", "kv delete mine/piped")
+
+
+def test_other_users_can_neither_open_nor_replace_the_socket(lab: Lab) -> None:
+    for user in ("daemon", "caddy"):
+        for attempt in (f"{CURL} http://localhost/v1/status/leader", "touch /run/consul/x", "mv /run/consul /run/x"):
+            assert lab.run("lb1", f"runuser -u {user} -- {attempt} >/dev/null 2>&1 || echo denied").strip() == "denied"
+    assert lab.run("lb1", "stat -c '%a %U:%G' /run/consul /run/consul/http.sock").splitlines() == [
+        "750 consul:consul-api",
+        "660 consul:consul-api",
+    ]
+
+
+def test_impostor_on_port_8500_receives_no_request(lab: Lab) -> None:
+    lab.run("m1", _IMPOSTOR)
+    try:
+        lab.eventually("m1", "curl -s -o /dev/null http://127.0.0.1:8500/control")
+        lab.run("m1", "systemctl stop consul; systemctl restart nexus-worker nexus-metrics")
+        assert lab.inv("consul", "--host", "m1", "--", "members").returncode != 0
+        assert "socket is unreachable" in lab.inv("ui", "--host", "m1").stderr
+        lab.run("m1", "systemctl start consul")
+        lab.wait_healthy()
+        log = lab.run("m1", "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID impostor)")
+        assert "GET /control" in log
+        assert "/v1/" not in log
+    finally:
+        lab.run("m1", "systemctl stop impostor; systemctl start consul")
+
+
+def test_documented_manual_commands_work(lab: Lab) -> None:
+    members = "env -u CONSUL_HTTP_ADDR consul members -http-addr=unix:///run/consul/http.sock"
+    assert "alive" in lab.run("w1", members)
+    lab.inv_ok("consul", "--host", "m1", "--", "services", "register", "-name=manual", "-address=198.18.7.99", "-port=9000")
+    try:
+        lab.eventually("w1", f"{CURL} http://localhost/v1/catalog/service/manual | grep -q 9000")
+    finally:
+        lab.consul("m1", "services deregister -id=manual")
