@@ -14,24 +14,29 @@ from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
-from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
-from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport, stale_hosts
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.spec import DesiredServices, Schedule, ServiceSpec
+from nexus_agents.protocol.service_health import (
+    AssignedInstance,
+    ServiceVerdict,
+    as_count,
+    assigned_instances,
+    desired_count,
+    evaluate_service,
+)
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from .capacity import Workload
+from .jobs import JobHealth, parse_jobs
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import NetworkHealth, parse_network_health
 from .updates import Update, parse_updates
 
 T = TypeVar("T")
-# States in which an instance may be serving. While a worker pulls an image or waits for secrets, the previous version keeps
-# running and receives traffic.
-SERVING_STATES = (InstanceState.RUNNING, InstanceState.PULLING, InstanceState.PULL_FAILED, InstanceState.WAITING)
 KV_PREFIXES = (
     keys.DESIRED,
     keys.ASSIGNMENTS,
@@ -62,128 +67,6 @@ KV_PREFIXES = (
 HOST_DOWN_LABEL = "host-down"
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 _MAX_PLACES_SHOWN = 3  # instances that are named in one line
-_INCONCLUSIVE_RESULTS = (JobResult.SKIPPED, JobResult.STOPPED)  # neither a failure nor proof that the job works again
-
-
-@dataclass(frozen=True, slots=True)
-class JobRun:
-    """A past run of a job.
-
-    Attributes:
-        due: The scheduled time, in Unix seconds.
-        host: The host that ran it, or None if it never started.
-        started_at: The actual start, in Unix seconds.
-        duration: How long it ran, in seconds.
-    """
-
-    due: float
-    result: JobResult
-    host: str | None = None
-    reason: str = ""
-    started_at: float | None = None
-    duration: float | None = None
-    exit_code: int | None = None
-
-    @property
-    def text(self) -> str:
-        """A summary such as `failed on w1 after 12 s with exit code 3: disk full`."""
-        location = f"on {self.host}" if self.host else ""
-        duration = "" if self.duration is None else f"after {self.duration:.0f} s"
-        parts = (self.result, location, duration, f"with exit code {self.exit_code}" if self.exit_code else "")
-        return " ".join(filter(None, parts)) + (f": {self.reason}" if self.reason else "")
-
-
-@dataclass(frozen=True, slots=True)
-class JobHealth:
-    """The state of a scheduled job, as recorded by the primary.
-
-    Attributes:
-        schedule: The schedule as written in services.yml.
-        next_due: The first scheduled time that has not been handled, in Unix seconds.
-        error: Why the next time cannot be computed, or empty.
-        running_on: The host of the run in progress.
-        since: The scheduled time of that run, in Unix seconds.
-        recent_runs: The latest runs, newest first.
-        host_down: Whether `running_on` is down, so that the run may have ended.
-    """
-
-    schedule: str
-    time_zone: str = "UTC"
-    next_due: float | None = None
-    error: str = ""
-    running_on: str | None = None
-    since: float | None = None
-    recent_runs: tuple[JobRun, ...] = ()
-    host_down: bool = False
-
-    @property
-    def failure(self) -> JobRun | None:
-        """The latest run that failed, was lost or was missed, unless a later run succeeded."""
-        run = next((run for run in self.recent_runs if run.result not in _INCONCLUSIVE_RESULTS), None)
-        return run if run and run.result != JobResult.OK else None
-
-    @property
-    def problem(self) -> str:
-        """Why the job is unhealthy. Empty if it is healthy."""
-        return self.error or (self.failure.text if self.failure else "")
-
-    @property
-    def ok(self) -> bool:
-        return not self.problem
-
-    def json(self) -> dict[str, Any]:
-        """Return the stable `--json` representation."""
-        running = {"host": self.running_on, "due": self.since, **({"host_down": True} if self.host_down else {})}
-        return {
-            "schedule": self.schedule,
-            "time_zone": self.time_zone,
-            "next_due": self.next_due,
-            "schedule_error": self.error or None,
-            "running": None if self.running_on is None else running,
-            "history": [
-                {
-                    "due": run.due,
-                    "result": str(run.result),
-                    "host": run.host,
-                    "started_at": run.started_at,
-                    "duration": run.duration,
-                    "exit_code": run.exit_code,
-                    "reason": run.reason or None,
-                }
-                for run in self.recent_runs
-            ],
-        }
-
-
-def parse_jobs(specs: Mapping[str, ServiceSpec], values: Mapping[str, Any], live: Collection[str]) -> dict[str, JobHealth]:
-    """Return the health of each scheduled service, given the decoded KV values by key and the hosts that are up.
-
-    Invalid values count as missing.
-    """
-    return {
-        name: _parse_job(spec.schedule, try_from_data(JobState, values.get(keys.job_key(name))) or JobState(), live)
-        for name, spec in specs.items()
-        if spec.schedule
-    }
-
-
-def _parse_job(schedule: Schedule, state: JobState, live: Collection[str]) -> JobHealth:
-    return JobHealth(
-        sanitize_line(schedule.text),
-        schedule.time_zone,
-        state.next_due,
-        sanitize_line(state.schedule_error),
-        state.run.host if state.run else None,
-        state.run.due if state.run else None,
-        tuple(map(_last_run, state.history)),
-        host_down=state.run is not None and state.run.host not in live,
-    )
-
-
-def _last_run(run: PastRun) -> JobRun:
-    return JobRun(
-        run.due, run.result, run.host or None, sanitize_line(run.reason), run.started_at, run.duration, run.exit_code
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,6 +191,7 @@ class ServiceHealth:
         awaits: The services whose health or release command its new version needs. Empty once that version may start.
         postponed_reason: Set instead of `waiting_reason` while it keeps its old version because a dependency was reverted.
         shortage: What the workers lack for its instances. Unless it is temporary, it is also the `waiting_reason`.
+        has_drained_hosts: Whether any host of the cluster is drained.
     """
 
     name: str
@@ -327,6 +211,7 @@ class ServiceHealth:
     awaits: tuple[str, ...] = ()
     postponed_reason: str = ""
     shortage: Shortage | None = None
+    has_drained_hosts: bool = False
 
     @property
     def is_reverted(self) -> bool:
@@ -353,21 +238,28 @@ class ServiceHealth:
         return [sanitize_line(f"{self.name} is delayed: {self.shortage.describe()}")]
 
     @property
+    def verdict(self) -> ServiceVerdict:
+        """Whether it has enough passing instances. The alerts use the same verdict."""
+        return evaluate_service(
+            self.desired, self.instances, shortfall=self.shortfall, has_drained_hosts=self.has_drained_hosts
+        )
+
+    @property
     def passing(self) -> int:
         """The number of passing instances."""
-        return sum(i.passing for i in self.instances)
+        return self.verdict.passing
 
     @property
     def expected(self) -> int:
         """The number of instances that should be running now."""
-        return len(self.instances) if self.desired is None else self.desired - self.shortfall
+        return self.verdict.expected
 
     @property
     def is_converged(self) -> bool:
         """Whether it has exactly the expected instances, all passing and current except those on paused hosts."""
-        if self.awaits:
+        if self.awaits or (self.desired is not None and len(self.instances) != self.expected):
             return False
-        return len(self.instances) == self.expected and all(i.paused or (i.passing and i.current) for i in self.instances)
+        return all(i.paused or (i.passing and i.current) for i in self.instances)
 
     @property
     def rollout_failed(self) -> bool:
@@ -521,34 +413,22 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         if key.startswith(keys.VOLUMES)
     }
     services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
-    stale = stale_hosts(reports, valid_entries(float, values.get(keys.STALE_REPORTS)))
-    instances: dict[str, list[InstanceHealth]] = {}
-    for host, assignment in sorted(assignments.items()):
-        for instance in sorted(_names(assignment), key=keys.slot_of):
-            name, assigned = keys.service_of(instance), assignment.services.get(instance)
-            unobserved = InstanceHealth(
-                host,
-                InstanceState.UNKNOWN,
-                passing=False,
-                current=False,
-                paused=host in paused,
-                host_down=host not in live,
-                slot=keys.slot_of(instance),
-                address=sanitize_line(assigned.address) if assigned and assigned.address else None,
-            )
-            report = reports.get(host, WorkerReport()).services.get(instance, InstanceReport())
-            instances.setdefault(name, []).append(
-                _with_report(unobserved, desired.services.get(name), report, host in stale)
-            )
+    instances = assigned_instances(assignments, reports, live, valid_entries(float, values.get(keys.STALE_REPORTS)))
+    drained = parse_drained_hosts(
+        values,
+        requests,
+        {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
+        {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
+    )
     for name in sorted({*_names(desired), *instances}):
         update = updates.get(name, Update())
         spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
-        count = _desired_count(spec, replica_counts.get(name))
+        count = desired_count(spec, replica_counts.get(name)) if spec else 0
         services.append(
             ServiceHealth(
                 name,
                 count,
-                () if name in jobs else tuple(instances.get(name, ())),
+                () if name in jobs else tuple(_instance_health(i, spec, i.host in paused) for i in instances.get(name, ())),
                 backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
                 waiting_reason="" if update.is_postponed else reason,
                 postponed_reason=reason if update.is_postponed else "",
@@ -557,7 +437,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 ),
                 job=jobs.get(name),
                 is_static=spec is not None and spec.is_static_site and bool(spec.static_sha256),
-                shortfall=min(_as_count(requests.missing_replicas.get(name)), count or 0),
+                shortfall=min(as_count(requests.missing_replicas.get(name)), count or 0),
                 anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
                 held_volume=_held_volume(spec, volumes),
                 address=network.service_address(name),
@@ -565,15 +445,10 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
                 rollout=update.rollout,
                 awaits=tuple(map(sanitize_line, update.awaits)),
                 shortage=shortages.get(name),
+                has_drained_hosts=bool(drained),
             )
         )
-    drained = parse_drained_hosts(
-        values,
-        requests,
-        {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
-        {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
-    )
-    epoch = _as_count(try_from_data(int, values.get(keys.EPOCH)))
+    epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))
     drill_hold = parse_drill_hold(values)
     hosts = network.hosts.hosts if network.hosts else {}
     return ServicesHealth(
@@ -634,34 +509,31 @@ def _parse_primary(entries: Sequence[Mapping[str, Any]]) -> str | None:
     return lock.host if lock else None
 
 
-def _desired_count(spec: ServiceSpec | None, scaled: int | None) -> int | None:
-    """Return the desired number of instances. `scaled` is the autoscaler's count, and applies only with a CPU target."""
-    if spec is None:
-        return 0
-    if spec.replicas.all:
-        return None
-    return _as_count(scaled if scaled is not None and spec.replicas.cpu is not None else spec.replicas.min)
-
-
-def _with_report(
-    instance: InstanceHealth, spec: ServiceSpec | None, report: InstanceReport, is_stale: bool
-) -> InstanceHealth:
-    """Add a worker's report to an assigned instance. `spec` is the desired version."""
-    state, note, restarts = report.state, report.note, _recent_restarts(report)
-    current = spec is not None and (report.revision, report.address) == (spec.revision, instance.address)
-    instance = replace(instance, current=current, restarts=restarts)
-    if instance.host_down or is_stale:  # the last report stays in the KV store, but no longer describes the present
-        return replace(instance, note="" if instance.host_down else _STALE_NOTE)
-    wait_reason = report.wait_reason
-    loop = restarts is not None and restarts.crash_loop
-    if restarts and loop:
+def _instance_health(assigned: AssignedInstance, spec: ServiceSpec | None, is_paused: bool) -> InstanceHealth:
+    """Describe an assigned instance. `spec` is the desired version."""
+    report, restarts = assigned.report, _recent_restarts(assigned.report)
+    address = sanitize_line(assigned.spec.address) if assigned.spec and assigned.spec.address else None
+    instance = InstanceHealth(
+        assigned.host,
+        InstanceState.UNKNOWN,
+        passing=assigned.passing,
+        current=spec is not None and (report.revision, report.address) == (spec.revision, address),
+        paused=is_paused,
+        restarts=restarts,
+        host_down=assigned.host_down,
+        slot=keys.slot_of(assigned.name),
+        address=address,
+    )
+    if not assigned.is_observed:
+        return replace(instance, note="" if assigned.host_down else _STALE_NOTE)
+    state, note, wait_reason = report.state, report.note, report.wait_reason
+    if restarts and restarts.crash_loop:
         note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
         state = InstanceState.CRASH_LOOP if state in (InstanceState.RUNNING, InstanceState.STARTING) else state
         wait_reason = None  # the end of the wait does not end the crash loop
     return replace(
         instance,
         state=state,
-        passing=bool(report.passing) and state in SERVING_STATES and not loop,
         note=note,
         wait_reason=wait_reason,
         layers=(report.pulled_layers, report.total_layers) if report.total_layers > 0 else None,
@@ -672,9 +544,9 @@ def _with_report(
 def _recent_restarts(report: InstanceReport) -> RecentRestarts | None:
     """Return None if there were no restarts."""
     recent = report.recent_restarts
-    if recent is None or not _as_count(recent.count):
+    if recent is None or not as_count(recent.count):
         return None
-    return RecentRestarts(recent.count, sanitize_line(recent.causes), recent.crash_loop, _as_count(recent.unplanned))
+    return RecentRestarts(recent.count, sanitize_line(recent.causes), recent.crash_loop, as_count(recent.unplanned))
 
 
 def _release_command_host(spec: ServiceSpec | None, release: ReleaseRecord | None) -> str:
@@ -706,8 +578,3 @@ def decode_value(entry: Mapping[str, Any]) -> Any:
         return parse_json(base64.b64decode(entry.get("Value") or ""))
     except ValueError:
         return None
-
-
-def _as_count(value: int | None) -> int:
-    """Return `value`, or 0 if it is missing or out of range. Python refuses to format extremely large integers."""
-    return value if value is not None and 0 <= value < 10**18 else 0

@@ -8,7 +8,8 @@ from nexus_agents.protocol import keys
 
 from ..common.formatting import format_local_time
 from ..console.output import print_table
-from .services import HOST_DOWN_LABEL, JobHealth, ServiceHealth, ServicesHealth, summarize_places
+from .jobs import JobHealth
+from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -25,7 +26,7 @@ def describe_job_schedule(job: JobHealth) -> str:
 def job_run_lines(health: ServicesHealth) -> list[str]:
     """Return one line for each recent run of each job, newest first."""
     return [
-        f"{service.name} at {format_local_time(run.due, _TIME_FORMAT)}: {run.text}"
+        f"{service.name} at {format_local_time(run.due, _TIME_FORMAT)}: {run.describe()}"
         for service in health.services
         if service.job
         for run in service.job.recent_runs

@@ -140,7 +140,7 @@ def _stop_job_run(cluster: Cluster, name: str) -> None:
     if run.result == "stopped":
         print_message(f"{run.host} is stopping the run of {name}. The schedule is unchanged.")
     else:
-        print_message(f"The run of {name} had already ended: {run.text}")
+        print_message(f"The run of {name} had already ended: {run.describe()}")
 
 
 def _scale(cluster: Cluster, name: str, count: int, yes: bool) -> None:
@@ -201,7 +201,7 @@ def start(c: Context, name: str, detach: bool = False, inventory_: str = "", deb
         if detach:
             return
         run = jobs.wait_for_run(fleet, name, due)
-    print_message(f"{name}: {run.text}")
+    print_message(f"{name}: {run.describe()}")
     if run.result != "ok":
         raise Exit(code=1)
 

@@ -6,14 +6,15 @@ import time
 from collections.abc import Iterator
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.jobs import PastRun
 
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
+from ..health.jobs import JobHealth
 from ..health.primary import fetch_events
 from ..health.queries import fetch_service_health, manager_remotes
-from ..health.services import JobHealth, JobRun
 from ..health.wait import POLL_INTERVAL, poll
 from ..ssh.fleet import Fleet
 
@@ -51,18 +52,18 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
     raise HostError("cluster", f"no primary responded within {RESPONSE_TIMEOUT:.0f} s", "inv status")
 
 
-def wait_for_run(fleet: Fleet, name: str, due: float) -> JobRun:
+def wait_for_run(fleet: Fleet, name: str, due: float) -> PastRun:
     """Wait for the run that was due at `due` to finish. There is no timeout."""
     return next(filter(None, _poll_result(fleet, name, due)))
 
 
-def _poll_result(fleet: Fleet, name: str, due: float) -> Iterator[JobRun | None]:
+def _poll_result(fleet: Fleet, name: str, due: float) -> Iterator[PastRun | None]:
     """Yield the result of the run that was due at `due`, or None while it has not ended."""
     for job in poll(lambda: _read_job(fleet, name)):
         yield next((run for run in job.recent_runs if run.due == due and run.host), None)
 
 
-def stop_run(fleet: Fleet, name: str) -> JobRun:
+def stop_run(fleet: Fleet, name: str) -> PastRun:
     """Stop the current run, and return its result. The worker then has `stop_timeout` to end the process.
 
     Raises:

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nexus_agents.protocol.rollouts import RolloutState
+from nexus_agents.protocol.service_health import SERVING_STATES
 from nexus_agents.protocol.spec import CheckKind
 
 from ...common.formatting import sanitize_line
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
-from ...health.services import SERVING_STATES, ServiceHealth, ServicesHealth
+from ...health.services import ServiceHealth, ServicesHealth
 
 
 def ineligible_services(

@@ -7,10 +7,12 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum
 
+from nexus_agents.protocol.service_health import Availability
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.formatting import format_local_time, with_count
-from ...health.services import InstanceHealth, JobHealth, ServiceHealth
+from ...health.jobs import JobHealth
+from ...health.services import InstanceHealth, ServiceHealth
 from .hosts import Level
 from .state import EvaluatedState, Traffic
 
@@ -114,11 +116,12 @@ def _service_row(
 
 
 def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:
-    if not service.expected:
+    availability = service.verdict.availability
+    if availability is Availability.STOPPED:
         return "off", ServiceState.STOPPED
-    if not service.passing:
+    if availability is Availability.DOWN:
         return "bad", ServiceState.DOWN
-    if service.passing < service.expected or service.waiting_reason:
+    if availability is Availability.DEGRADED or service.waiting_reason:
         return "bad", ServiceState.DEGRADED
     if service.rollout and service.rollout.has_failed:
         return "warn", ServiceState.REVERTED if service.is_reverted else ServiceState.UPDATE_FAILED
@@ -147,13 +150,13 @@ def _service_notes(service: ServiceHealth) -> Iterator[str]:
 
 
 def _job_row(name: str, job: JobHealth, version: str) -> ServiceRow:
-    last = f"last: {job.recent_runs[0].text}" if job.recent_runs else "has not run yet"
+    last = f"last: {job.recent_runs[0].describe()}" if job.recent_runs else "has not run yet"
     next_run = f"next: {format_local_time(job.next_due, '%Y-%m-%d %H:%M')}" if job.next_due else ""
     level: Level = "ok"
     state = ServiceState.JOB_RUNNING if job.running_on else ServiceState.JOB
     if job.host_down:
         level, state = "warn", ServiceState.JOB_HOST_DOWN
-    earlier = f"earlier: {job.failure.text}" if job.failure and job.failure is not job.recent_runs[0] else ""
+    earlier = f"earlier: {job.failure.describe()}" if job.failure and job.failure is not job.recent_runs[0] else ""
     lines = tuple(filter(None, (job.error, last, earlier, next_run)))
     return ServiceRow(
         name, level if job.ok else "bad", state, job.schedule, version=version, notes=lines, job_host=job.running_on or ""

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ..common.consul import Consul, KvSnapshot
 from ..protocol import keys
 from ..protocol.assignments import Assignment
+from ..protocol.hosts import HostRequestStatus
 from ..protocol.leadership import PrimaryLock
-from ..protocol.reports import WaitReason, WorkerReport, stale_hosts
+from ..protocol.reports import WorkerReport, stale_hosts
+from ..protocol.rollouts import Rollout, running_spec
+from ..protocol.service_health import AssignedInstance, ServiceVerdict, assigned_instances, desired_count, evaluate_service
 from ..protocol.spec import DesiredServices
 from .certificates import ServedCertificates
 
@@ -42,14 +44,12 @@ class ClusterState:
     Attributes:
         values: The relevant part of the KV store.
         alive: For each host in the catalog, whether Consul considers it alive.
-        passing: For each service, the number of assigned instances that a live worker reports as passing.
         primary: The holder of the primary lock (host and epoch only), or None if the lock is free.
         certificates: The certificates that the load balancers serve.
     """
 
     values: KvSnapshot = field(default_factory=KvSnapshot)
     alive: Mapping[str, bool] = field(default_factory=dict)
-    passing: Mapping[str, int] = field(default_factory=dict)
     primary: PrimaryLock | None = None
     certificates: ServedCertificates = None
 
@@ -75,15 +75,7 @@ def read_cluster_state(consul: Consul, certificates: ServedCertificates, previou
     values = KvSnapshot(entries, previous)
     lock = values.primary()
     primary = PrimaryLock(host=lock.host, epoch=lock.epoch) if lock else None
-    return ClusterState(
-        values=values, alive=alive, passing=_count_passing(values, alive), primary=primary, certificates=certificates
-    )
-
-
-def assigned_instances(values: KvSnapshot, host: str) -> set[str]:
-    """Return the names of a host's instances, including those with an unreadable spec."""
-    assignment = values.get(Assignment, keys.assignment_key(host))
-    return {*assignment.services, *(entry.key for entry in assignment.rejected)} if assignment else set()
+    return ClusterState(values=values, alive=alive, primary=primary, certificates=certificates)
 
 
 def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, WorkerReport]:
@@ -93,29 +85,27 @@ def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, 
     return {host: report for host, report in reports.items() if alive.get(host) and host not in stale}
 
 
-def _count_passing(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, int]:
-    reports = current_reports(values, alive)
-    return Counter(
-        keys.service_of(name)
-        for host, report in reports.items()
-        for name in assigned_instances(values, host) & report.services.keys()
-        if report.services[name].passing
-    )
+def service_instances(cluster: ClusterState) -> dict[str, list[AssignedInstance]]:
+    """Return the assigned instances of each service."""
+    values = cluster.values
+    assignments = values.below(Assignment, keys.ASSIGNMENTS, keys.ASSIGNMENT_SUFFIX)
+    reports = values.below(WorkerReport, keys.REPORTS, keys.REPORT_SUFFIX)
+    live = {host for host, is_alive in cluster.alive.items() if is_alive}
+    return assigned_instances(assignments, reports, live, values.mapping(float, keys.STALE_REPORTS))
 
 
-def assigned_hosts(cluster: ClusterState, name: str) -> list[str]:
-    """Return the hosts to which an instance of the service is assigned."""
-    return [host for host in sorted(cluster.alive) if name in map(keys.service_of, assigned_instances(cluster.values, host))]
-
-
-def is_stopped_for_backup(cluster: ClusterState, name: str) -> bool:
-    """Return whether a backup has stopped the service. One that had never started, or was crashing, still counts as down."""
-    reports = current_reports(cluster.values, cluster.alive)
-    return any(
-        keys.service_of(instance) == name
-        and report.wait_reason is WaitReason.BACKUP
-        and report.revision
-        and not report.failures
-        for host in reports.keys() & assigned_hosts(cluster, name)
-        for instance, report in reports[host].services.items()
-    )
+def service_verdicts(cluster: ClusterState) -> dict[str, ServiceVerdict]:
+    """Return the verdict of each desired service, sorted by name."""
+    values, instances = cluster.values, service_instances(cluster)
+    scaled = values.mapping(int, keys.REPLICA_COUNTS)
+    requests = values.get(HostRequestStatus, keys.HOST_REQUEST_STATUS) or HostRequestStatus()
+    has_drained_hosts = any(key.endswith(f"/{keys.DRAINED}") for key in values.names(keys.HOST_REQUESTS))
+    return {
+        name: evaluate_service(
+            desired_count(running_spec(spec, values.get(Rollout, keys.rollout_key(name))), scaled.get(name)),
+            instances.get(name, ()),
+            shortfall=requests.missing_replicas.get(name, 0),
+            has_drained_hosts=has_drained_hosts,
+        )
+        for name, spec in sorted(cluster.desired.services.items())
+    }

@@ -13,16 +13,15 @@ from ..protocol import keys
 from ..protocol.alerts import Condition, HostFacts
 from ..protocol.assignments import ReleaseRecord, ReleaseState
 from ..protocol.dns import DnsStatus
-from ..protocol.hosts import HostRequestStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.network import DesiredHosts
-from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts
-from ..protocol.rollouts import Rollout, RolloutState, running_spec
-from ..protocol.spec import ServiceSpec
+from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
+from ..protocol.rollouts import Rollout, RolloutState
+from ..protocol.service_health import AssignedInstance, Availability, failed_run
 from ..protocol.timing import format_duration
 from .certificates import Certificate
-from .cluster_state import ClusterState, assigned_hosts, current_reports, is_stopped_for_backup
+from .cluster_state import ClusterState, current_reports, service_instances, service_verdicts
 from .incidents import Incidents
 from .messages import single_line
 
@@ -165,21 +164,8 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
     Args:
         once_ready: The previous result of `once_ready_services`. Other services are new and may still be pulling images.
     """
-    for name, (passing, desired) in _replica_counts(cluster).items():
-        if passing < desired and "service_short" in rules and not is_stopped_for_backup(cluster, name):
-            down = f"service {name} is down: 0 of {desired} instances are healthy"
-            is_new = name not in once_ready
-            yield Condition(
-                id=f"service_short:{name}",
-                rule="service_short",
-                text=f"service {name}: {passing} of {desired} instances are healthy" if passing else down,
-                resolved_text=f"service {name} has all its instances again",
-                action=_shortage_action(cluster, name),
-                next_command=f"nexus service.logs {name}",
-                min_duration=max(rules["service_short"], NEW_SERVICE_GRACE if is_new else 0),
-                level=0 if passing else 1,
-                urgent=not passing,
-            )
+    if "service_short" in rules:
+        yield from _shortage_conditions(cluster, rules["service_short"], once_ready)
     if "loop" in rules:
         yield from _crash_conditions(cluster, rules["loop"])
     if "rollout" in rules:
@@ -197,6 +183,42 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
                 next_command=f"nexus service.logs {name}; nexus service.deploy runs it again",
                 min_duration=rules["release"],
             )
+
+
+def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready: Collection[str]) -> Iterator[Condition]:
+    """Yield a condition per service that is degraded or down, unless a backup has stopped it."""
+    instances = service_instances(cluster)
+    for name, verdict in service_verdicts(cluster).items():
+        if verdict.lacks_instances and not any(map(_is_stopped_for_backup, instances.get(name, ()))):
+            is_down = verdict.availability is Availability.DOWN
+            subject = f"service {name} is down" if is_down else f"service {name}"
+            yield Condition(
+                id=f"service_short:{name}",
+                rule="service_short",
+                text=f"{subject}: {verdict.passing} of {verdict.expected} instances are healthy",
+                resolved_text=f"service {name} has all its instances again",
+                action=_shortage_action(cluster, name, instances.get(name, ())),
+                next_command=f"nexus service.logs {name}",
+                min_duration=max(min_duration, 0 if name in once_ready else NEW_SERVICE_GRACE),
+                level=int(is_down),
+                urgent=is_down,
+            )
+
+
+def _is_stopped_for_backup(instance: AssignedInstance) -> bool:
+    """Return whether a backup has stopped the instance. One that had never started, or was crashing, does not count."""
+    report = instance.report
+    was_healthy = bool(report.revision) and not report.failures
+    return instance.is_observed and report.wait_reason is WaitReason.BACKUP and was_healthy
+
+
+def _shortage_action(cluster: ClusterState, name: str, instances: Sequence[AssignedInstance]) -> str:
+    if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
+        return f"{name} {reason}"
+    reports = current_reports(cluster.values, cluster.alive)
+    if hosts := sorted({i.host for i in instances if not i.host_down} - reports.keys()):
+        return f"no recent report from {', '.join(hosts)}; the instances there may still be serving"
+    return "workers restart failed instances; the primary tries other hosts"
 
 
 def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
@@ -222,11 +244,10 @@ def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Cond
     """Yield a condition per job that cannot be scheduled, or whose last run failed, timed out, was lost or was missed."""
     problems = {JobResult.FAILED: "failed", JobResult.LOST: "was lost", JobResult.MISSED: "missed a run"}
     for name, state in cluster.values.below(JobState, keys.JOBS).items():
-        # A skipped or stopped run does not show that the job works again.
-        last = next((run for run in state.history if run.result in (JobResult.OK, *problems)), None)
         if state.schedule_error:
             text = f"job {name} cannot be scheduled: {single_line(state.schedule_error)}"
-        elif last and (problem := problems.get(last.result)):
+        elif last := failed_run(state.history):
+            problem = problems.get(last.result, "ended with an unknown result")
             code = f" with exit code {last.exit_code}" if last.exit_code else ""
             text = f"job {name} {problem}{code}: {single_line(last.reason)}".removesuffix(": ")
         else:
@@ -251,43 +272,8 @@ def _is_desired(cluster: ClusterState, name: str, revision: str) -> bool:
 def once_ready_services(cluster: ClusterState, previous: Collection[str]) -> list[str]:
     """Return the services that have had all their instances ready at least once since they were deployed."""
     unreadable = [entry.key for entry in cluster.desired.rejected if entry.key in previous]
-    return sorted(
-        [
-            *unreadable,
-            *(
-                name
-                for name, (passing, desired) in _replica_counts(cluster).items()
-                if passing >= desired or name in previous
-            ),
-        ]
-    )
-
-
-def _replica_counts(cluster: ClusterState) -> dict[str, tuple[int, int]]:
-    """Return the passing and the desired instances of each service, not counting those lost to drained hosts."""
-    status = cluster.values.get(HostRequestStatus, keys.HOST_REQUEST_STATUS)
-    drained = status.missing_replicas if status else {}
-    desired = {name: _desired_replicas(cluster, name, spec) for name, spec in sorted(cluster.desired.services.items())}
-    return {n: (cluster.passing.get(n, 0), d - drained.get(n, 0)) for n, d in desired.items()}
-
-
-def _desired_replicas(cluster: ClusterState, name: str, spec: ServiceSpec) -> int:
-    if spec.is_job or spec.is_static_site:
-        return 0  # no long-running instances
-    spec = running_spec(spec, cluster.values.get(Rollout, keys.rollout_key(name)))
-    if spec.replicas.all:
-        return _desired_global_replicas(cluster, name)
-    return cluster.values.mapping(int, keys.REPLICA_COUNTS).get(name, spec.replicas.min)
-
-
-def _desired_global_replicas(cluster: ClusterState, name: str) -> int:
-    """Count the live workers that are assigned the service.
-
-    The result is at least 1, so that a service without instances counts as down, unless a drain removed the last one.
-    """
-    hosts = assigned_hosts(cluster, name)
-    is_draining = any(key.endswith(f"/{keys.DRAINED}") for key in cluster.values.names(keys.HOST_REQUESTS))
-    return sum(cluster.alive.get(host, False) for host in hosts) or len(hosts) or int(not is_draining)
+    ready = [name for name, verdict in service_verdicts(cluster).items() if name in previous or not verdict.lacks_instances]
+    return sorted([*unreadable, *ready])
 
 
 def _crash_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
@@ -319,15 +305,6 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
         min_duration=min_duration,
         level=int(loop),
     )
-
-
-def _shortage_action(cluster: ClusterState, name: str) -> str:
-    if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
-        return f"{name} {reason}"
-    reports = current_reports(cluster.values, cluster.alive)
-    if hosts := [host for host in assigned_hosts(cluster, name) if cluster.alive[host] and host not in reports]:
-        return f"no recent report from {', '.join(hosts)}; the instances there may still be serving"
-    return "workers restart failed instances; the primary tries other hosts"
 
 
 def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:

@@ -48,6 +48,13 @@ class PastRun:
     duration: float | None = field(default=None, metadata=wire(omit=True, lenient=True))  # seconds
     exit_code: int | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
+    def describe(self) -> str:
+        """Return a summary such as `failed on w1 after 12 s with exit code 3: disk full`."""
+        location = f"on {self.host}" if self.host else ""
+        duration = "" if self.duration is None else f"after {self.duration:.0f} s"
+        parts = (self.result, location, duration, f"with exit code {self.exit_code}" if self.exit_code else "")
+        return " ".join(filter(None, parts)) + (f": {self.reason}" if self.reason else "")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobState:

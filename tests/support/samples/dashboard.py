@@ -13,9 +13,10 @@ from fabfile.dashboard.model.state import DashboardState, DrillSummary, HostRead
 from fabfile.doctor.model import Certificate
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics
 from fabfile.health.history import LoggedEvent
-from fabfile.health.services import InstanceHealth, JobHealth, JobRun, RecentRestarts, ServiceHealth, ServicesHealth
+from fabfile.health.jobs import JobHealth
+from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.jobs import JobResult
+from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
@@ -173,8 +174,8 @@ def restarting(now: float) -> DashboardState:
     loop = RecentRestarts(7, "out of memory at the limit of 48M; exit code 3", True, 7)
     looping = InstanceHealth("w2", InstanceState.CRASH_LOOP, False, True, f"crash loop: {loop.text}", restarts=loop)
     runs = (
-        JobRun(now - 60, JobResult.STOPPED, "w1", "an operator requested it"),
-        JobRun(now - DAY, JobResult.FAILED, "w2", exit_code=3),
+        PastRun(due=now - 60, result=JobResult.STOPPED, host="w1", reason="an operator requested it"),
+        PastRun(due=now - DAY, result=JobResult.FAILED, host="w2", exit_code=3),
     )
     services = (
         replace(SHOP[0], instances=(once, SHOP[0].instances[1])),

@@ -15,13 +15,14 @@ from fabfile.doctor.model import AutoFix, Certificate, ConsulMember, Diagnostics
 from fabfile.facts.diagnostics import ClockOffset, Disk, MaintenanceHistory
 from fabfile.facts.manifest import File, Manifest, Unit
 from fabfile.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
+from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.network import NetworkHealth, TableConfirmation
 from fabfile.health.problems import Problem, ProblemKind
-from fabfile.health.services import HeldVolume, InstanceHealth, JobHealth, JobRun, ServiceHealth, ServicesHealth
+from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
-from nexus_agents.protocol.jobs import JobResult
+from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
@@ -564,7 +565,7 @@ def test_every_check_has_a_test_case() -> None:
 
 
 def test_failed_job_is_reported_with_fix_steps() -> None:
-    job = JobHealth("daily", recent_runs=(JobRun(5.0, JobResult.FAILED, "w1", "disk full"),))
+    job = JobHealth("daily", recent_runs=(PastRun(due=5.0, result=JobResult.FAILED, host="w1", reason="disk full"),))
     [finding] = diagnose(make_diagnostics(**services(WEB, ServiceHealth("nightly", 0, (), job=job)))).findings
     assert (finding.check, finding.line) == ("job", "job nightly: failed on w1: disk full")
     assert finding.fix_steps == ("inv service.logs nightly", "inv service.start nightly")

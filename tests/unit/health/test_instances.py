@@ -15,20 +15,41 @@ from fabfile.health import queries, wait
 from fabfile.health.services import ServicesHealth, parse_services_health
 from fabfile.health.views import print_instance_table, print_service_table
 from fabfile.services.commands import _select_instance
-from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state
+from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state, service_verdicts
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import Assignment
+from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.network import HostHealth, TableVersion
-from nexus_agents.protocol.reports import WorkerReport
+from nexus_agents.protocol.reports import InstanceState, RecentRestarts, WorkerReport
+from nexus_agents.protocol.service_health import Availability, ServiceVerdict
+from nexus_agents.protocol.spec import DesiredServices, Replicas
+from tests.support.messages import make_spec
 from tests.support.samples.network import REPORTED_AT, SERVICE_ADDRESS, VERSION, cluster_values
 from tests.unit.health.test_services import checks, entry
 
 ALIVE = "@w1 @w2 @lb1"
 BALANCER = keys.confirmation_key("lb1", "balancer")
+CRASH_LOOP = RecentRestarts(count=3, crash_loop=True)
+ON_EVERY_WORKER: dict[str, Any] = {
+    keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec(replicas=Replicas(all=True))})
+}
+UNASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={}) for host in ("w1", "w2")}
 
 
 def read(changes: Mapping[str, Any] | None = None, health: str = ALIVE, per_host: int = 2) -> ServicesHealth:
     values = {**cluster_values(per_host), **(changes or {})}
     return parse_services_health([entry(key, value) for key, value in values.items()], checks(health))
+
+
+def alert_verdict(changes: dict[str, Any], health: str) -> ServiceVerdict:
+    """Evaluate the cluster of `read` as the alert agent does."""
+    results = [{"KV": entry(k, value)} for k, value in (cluster_values() | changes).items() if k.startswith(_KV_PREFIXES)]
+    consul = Mock(put=lambda *_: {"Results": results}, get=lambda _: (1, checks(health)))
+    return service_verdicts(read_cluster_state(consul, None))["web"]
+
+
+def shortfall(count: int) -> dict[str, HostRequestStatus]:
+    return {keys.HOST_REQUEST_STATUS: HostRequestStatus(missing_replicas={"web": count})}
 
 
 def reporting(name: str, **fields: Any) -> dict[str, WorkerReport]:
@@ -45,6 +66,8 @@ def reporting(name: str, **fields: Any) -> dict[str, WorkerReport]:
         pytest.param({}, f"{ALIVE} web@w1!critical", "w1 w1/2 w2 w2/2", id="forged failing check"),
         pytest.param(reporting("web", passing=None), f"{ALIVE} web@w1", "w1/2 w2 w2/2", id="forged passing check"),
         pytest.param(reporting("web.2", passing=False), ALIVE, "w1 w2 w2/2", id="failing"),
+        pytest.param(reporting("web.2", state=InstanceState.STOPPING), ALIVE, "w1 w2 w2/2", id="stopping"),
+        pytest.param(reporting("web.2", recent_restarts=CRASH_LOOP), ALIVE, "w1 w2 w2/2", id="between crashes"),
         pytest.param(reporting("web.3"), ALIVE, "w1 w1/2 w2 w2/2", id="unassigned"),
         pytest.param({}, "@w1!critical @w2", "w2 w2/2", id="host down"),
         pytest.param({keys.STALE_REPORTS: {"w1": REPORTED_AT}}, ALIVE, "w2 w2/2", id="stale"),
@@ -54,9 +77,31 @@ def reporting(name: str, **fields: Any) -> dict[str, WorkerReport]:
 def test_status_and_alerts_count_the_same_instances(changes: dict[str, Any], health: str, passing: str) -> None:
     [web] = read(changes, health).services
     assert [i.place for i in web.instances if i.passing] == passing.split()
-    results = [{"KV": entry(k, value)} for k, value in (cluster_values() | changes).items() if k.startswith(_KV_PREFIXES)]
-    consul = Mock(put=lambda *_: {"Results": results}, get=lambda _: (1, checks(health)))
-    assert read_cluster_state(consul, None).passing == {"web": web.passing}
+    assert alert_verdict(changes, health) == web.verdict
+
+
+@pytest.mark.parametrize(
+    ("changes", "health", "expected", "availability"),
+    [
+        pytest.param({}, "@w1", 4, Availability.DEGRADED, id="host down"),
+        pytest.param({keys.REPLICA_COUNTS: {"web": 9}}, ALIVE, 4, Availability.HEALTHY, id="no longer autoscaled"),
+        pytest.param(shortfall(2), "@w1", 2, Availability.HEALTHY, id="drained"),
+        pytest.param(shortfall(9), "", 0, Availability.STOPPED, id="shortfall above desired"),
+        pytest.param(shortfall(-1), ALIVE, 4, Availability.HEALTHY, id="negative shortfall"),
+        pytest.param(ON_EVERY_WORKER, "@w1", 2, Availability.HEALTHY, id="all, host down"),
+        pytest.param(ON_EVERY_WORKER, "", 4, Availability.DOWN, id="all, every host down"),
+        pytest.param(ON_EVERY_WORKER | UNASSIGNED, ALIVE, 1, Availability.DOWN, id="all, unassigned"),
+        pytest.param(
+            ON_EVERY_WORKER | UNASSIGNED | {keys.drain_key("w1"): {}}, ALIVE, 0, Availability.STOPPED, id="all, drained"
+        ),
+    ],
+)
+def test_status_and_alerts_expect_the_same_instances(
+    changes: dict[str, Any], health: str, expected: int, availability: Availability
+) -> None:
+    [web] = read(changes, health).services
+    assert (web.expected, web.verdict.availability) == (expected, availability)
+    assert alert_verdict(changes, health) == web.verdict
 
 
 def test_addresses_come_from_the_primary() -> None:

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.health.services import JobHealth, JobRun, parse_jobs, parse_services_health
+from fabfile.health.jobs import JobHealth, parse_jobs
+from fabfile.health.services import parse_services_health
 from fabfile.health.views import describe_job_schedule
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
@@ -39,10 +40,10 @@ def test_job_run_is_not_counted_as_instance() -> None:
         "",
         "w2",
         1500,
-        (JobRun(1000, JobResult.FAILED, "w1", "disk full", 1001.5, 12.4, 3),),
+        (FAILED,),
     )
     assert not service.job.ok
-    assert service.job.recent_runs[0].text == "failed on w1 after 12 s with exit code 3: disk full"
+    assert service.job.recent_runs[0].describe() == "failed on w1 after 12 s with exit code 3: disk full"
     assert service.json()["job"]["history"][0]["exit_code"] == 3
 
 
@@ -52,6 +53,7 @@ def test_job_run_is_not_counted_as_instance() -> None:
         ("ok failed", ""),
         ("missed ok", "missed"),
         ("lost failed", "lost"),
+        ("unknown ok", "unknown"),
         ("stopped", ""),
         ("stopped skipped ok", ""),
         ("stopped failed", "failed"),
@@ -59,7 +61,7 @@ def test_job_run_is_not_counted_as_instance() -> None:
     ],
 )
 def test_skipped_and_stopped_runs_do_not_change_a_jobs_health(newest_first: str, problem: str) -> None:
-    job = JobHealth("@daily", recent_runs=tuple(JobRun(1, JobResult(result)) for result in newest_first.split()))
+    job = JobHealth("@daily", recent_runs=tuple(PastRun(due=1, result=JobResult(result)) for result in newest_first.split()))
     assert (job.problem, job.ok) == (problem, not problem)
 
 

@@ -9,14 +9,17 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.health import wait
-from fabfile.health.services import JobHealth, JobRun
+from fabfile.health.jobs import JobHealth
 from fabfile.services import jobs
-from nexus_agents.protocol.jobs import JobResult
+from nexus_agents.protocol.jobs import JobResult, PastRun
 
 RUNNING = JobHealth(
-    "@daily", running_on="w1", since=20, recent_runs=(JobRun(20, JobResult.MISSED), JobRun(10, JobResult.OK, "w1"))
+    "@daily",
+    running_on="w1",
+    since=20,
+    recent_runs=(PastRun(due=20, result=JobResult.MISSED), PastRun(due=10, result=JobResult.OK, host="w1")),
 )
-STOPPED = JobHealth("@daily", recent_runs=(JobRun(20, JobResult.STOPPED, "w1"), *RUNNING.recent_runs))
+STOPPED = JobHealth("@daily", recent_runs=(PastRun(due=20, result=JobResult.STOPPED, host="w1"), *RUNNING.recent_runs))
 
 
 def fake_job_readings(monkeypatch: pytest.MonkeyPatch, readings: Iterable[JobHealth | HostError]) -> None:

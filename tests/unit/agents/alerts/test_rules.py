@@ -13,9 +13,10 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.hosts import Drain
+from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
-from nexus_agents.protocol.reports import InstanceReport, WaitReason, WorkerReport
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
@@ -37,10 +38,10 @@ def test_replicas_all_service_is_down_without_live_workers(
     values: dict[str, Any], passing: int, expected: list[str]
 ) -> None:
     desired = DesiredServices(services={"web": make_spec(replicas=Replicas(all=True))})
+    report = WorkerReport(services={"web": InstanceReport(state=InstanceState.RUNNING, passing=True)})
     cluster = ClusterState(
-        kv_snapshot({keys.DESIRED_SERVICES: desired, **values}),
+        kv_snapshot({keys.DESIRED_SERVICES: desired, keys.report_key("w1"): report, **values}),
         alive={"w1": bool(passing), "w2": False},
-        passing={"web": passing},
     )
     assert [condition.text for condition in service_conditions(cluster, {"service_short": 60}, ["web"])] == expected
 
@@ -84,9 +85,19 @@ def test_unmaintained_dns_records_raise_one_condition(
     assert [condition.id for condition in dns_conditions(cluster, {"dns": 60})] == expected
 
 
+@pytest.mark.parametrize(
+    ("newest", "text"),
+    [(JobResult.UNKNOWN, "job report ended with an unknown result"), (JobResult.STOPPED, "job report was lost")],
+)
+def test_job_alert_names_the_last_conclusive_run(newest: JobResult, text: str) -> None:
+    state = JobState(history=(PastRun(due=2, result=newest), PastRun(due=1, result=JobResult.LOST)))
+    cluster = ClusterState(kv_snapshot({keys.job_key("report"): state}))
+    assert [condition.text for condition in service_conditions(cluster, {"job": 0}, [])] == [text]
+
+
 @pytest.mark.parametrize(("host", "failures", "is_down"), [("w1", 0, False), ("w1", 3, True), ("unassigned", 0, True)])
 def test_stop_for_a_backup_is_not_an_outage(host: str, failures: int, is_down: bool) -> None:
     report = WorkerReport(services={"web": InstanceReport(revision="r1", wait_reason=WaitReason.BACKUP, failures=failures)})
     values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.report_key(host): report}
-    cluster = ClusterState(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True}, passing={})
+    cluster = ClusterState(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True})
     assert any(service_conditions(cluster, {"service_short": 60}, ["web"])) == is_down

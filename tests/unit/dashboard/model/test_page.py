@@ -11,8 +11,9 @@ from fabfile.dashboard.model.page import Page, build_page
 from fabfile.dashboard.model.services import ServiceState, short_version
 from fabfile.dashboard.model.state import HostReading, Traffic
 from fabfile.health.history import parse_event
+from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
-from fabfile.health.services import JobHealth, ServiceHealth, ServicesHealth
+from fabfile.health.services import ServiceHealth, ServicesHealth
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import CASES, six_hosts
