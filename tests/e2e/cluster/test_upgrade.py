@@ -15,7 +15,7 @@ import pytest
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.lab.compose import container_name
 from fabfile.workspace.state import StateDirectory
-from tests.e2e.hosts.test_hosts_under_load import is_serving
+from tests.e2e.hosts.test_membership import is_serving
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
 from tests.support.caddy.binaries import caddy_binary

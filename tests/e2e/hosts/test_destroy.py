@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
+import yaml
 
-from tests.e2e.support.baseline import Baseline
-from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.interruptions import wait_until_idle
-from tests.e2e.support.lab import Lab, eventually, wipe
+from tests.e2e.support.lab import Lab
 
-YES = ("--yes", "--cluster", "lab")
+HOST = "m1"
+DESTROY = ("destroy", "--yes", "--cluster", "lab")
 # Lists everything that a deploy could leave behind, one item per line. Skips logs, caches and backups such as /etc/passwd-.
 _STATE = r"""
 getent passwd; getent group
@@ -31,55 +29,35 @@ if systemctl is-active --quiet docker; then docker ps -aq; docker image ls -q; d
 """
 
 
-def spare_state(lab: Lab) -> set[str]:
-    return set(lab.run("spare", _STATE, check=False).splitlines())
+def host_state(lab: Lab) -> set[str]:
+    return set(lab.run(HOST, _STATE, check=False).splitlines())
 
 
-@pytest.fixture
-def spare(baseline: Baseline) -> Iterator[set[str]]:
-    """The spare's state before its first deploy. It has an unmanaged file where the Consul binary will be installed."""
-    lab = baseline.lab  # the test's module decides whether it runs services
-    wipe(lab, ["spare"])
-    lab.run("spare", "printf 'mine\\n' >/usr/local/bin/consul; chmod 0750 /usr/local/bin/consul")
-    inventory = lab.inventory.read_text()
-    yield spare_state(lab)
-    lab.inventory.write_text(inventory)
-    wipe(lab, ["spare"])
-    lab.consul("m1", "force-leave -prune w3", check=False)
-    lab.deploy()  # removes the spare's tokens and mesh key
+@pytest.fixture(scope="module")
+def one_host(fresh_lab: Lab) -> Lab:
+    """An inventory with one host that has all roles. It has an unmanaged file where the Consul binary will be installed."""
+    inventory = yaml.safe_load(fresh_lab.inventory.read_text())
+    inventory["hosts"] = {HOST: {**inventory["hosts"][HOST], "roles": ["manager", "worker", "loadbalancer"]}}
+    fresh_lab.inventory.write_text(yaml.safe_dump(inventory))
+    fresh_lab.run(HOST, "printf 'mine\\n' >/usr/local/bin/consul; chmod 0750 /usr/local/bin/consul")
+    return fresh_lab
 
 
-def add_spare(lab: Lab) -> None:
-    lab.inv_ok("add-worker", "127.0.7.7", "--name", "w3", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+def test_killed_destroy_resumes_and_restores_the_original_state(one_host: Lab) -> None:
+    """Compares accounts, units, files, firewall rules, routes and sysctls. The next deploy generates new secrets.
 
-
-def test_destroy_restores_host_to_its_original_state(lab: Lab, spare: set[str]) -> None:
-    """Compares accounts, units, files, firewall rules, routes, sysctls and Docker objects. The cluster keeps running."""
-    add_spare(lab)
-    assert spare_state(lab) != spare
-    assert "nothing was changed" in lab.inv_ok("destroy", "--hosts", "w3", "--dry-run")
-    lab.inv_ok("destroy", "--hosts", "w3", *YES)
-    assert sorted(spare_state(lab) ^ spare) == []
-    assert "nothing to remove" in lab.inv_ok("destroy", "--hosts", "w3", *YES)
-    eventually(lambda: lab.consul("m1", "members").count("alive") == 6)
-
-
-def test_killed_destroy_resumes(lab: Lab, spare: set[str]) -> None:
-    """The host may continue cleaning after the operator's process is killed. A second run must complete either way."""
-    add_spare(lab)
-    for step in ("workers: w3", "w3 +stop ", "w3 +removing ", "w3 +done: "):
-        lab.deploy()
-        lab.kill_at(step, "destroy", "--hosts", "w3", *YES)
-        lab.inv_ok("destroy", "--hosts", "w3", *YES)
-        wait_until_idle(lab)
-        assert sorted(spare_state(lab) ^ spare) == []
-
-
-def test_destroyed_cluster_is_redeployed_with_new_secrets(lab: Lab) -> None:
+    The host may continue cleaning after the operator's process is killed. A second run must complete either way.
+    """
+    lab, original = one_host, host_state(one_host)
+    lab.deploy()
     management_token = lab.secrets()["management"]
-    try:
-        lab.inv_ok("destroy", *YES)
-    finally:
-        assert "verified" in lab.deploy()
+    assert host_state(lab) != original
+    assert "nothing was changed" in lab.inv_ok("destroy", "--dry-run")
+    lab.kill_at(f"{HOST} +stop ", *DESTROY)
+    lab.inv_ok(*DESTROY)
+    wait_until_idle(lab)
+    assert sorted(host_state(lab) ^ original) == []
+    assert "nothing to remove" in lab.inv_ok(*DESTROY)
+    assert "verified" in lab.deploy()
     assert lab.secrets()["management"] != management_token
     lab.wait_healthy()

@@ -120,13 +120,13 @@ def test_services_that_use_all_the_cpu_cause_no_election(small: Lab) -> None:
 
 
 @pytest.mark.parametrize(
-    ("service", "script"),
-    [("container", _FILL_PAGE_CACHE), ("container", _EAT_MEMORY), ("command", _EAT_MEMORY)],
-    ids=["page-cache", "container", "command"],
+    ("services", "script"),
+    [(["container"], _FILL_PAGE_CACHE), (["container", "command"], _EAT_MEMORY)],
+    ids=["page-cache", "anonymous"],
 )
-def test_service_that_uses_all_the_memory_causes_no_election(small: Lab, service: str, script: str) -> None:
+def test_service_that_uses_all_the_memory_causes_no_election(small: Lab, services: list[str], script: str) -> None:
     before = {host: limit_hits(small, host) for host in MANAGERS}
-    with load(small, script, service):
+    with load(small, script, *services):
         assert all(limit_hits(small, host) > before[host] for host in MANAGERS)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.config.model.network import BRIDGE_DEVICE, LAB_RANGE, MESH_DEVICE
@@ -14,7 +14,7 @@ from fabfile.lab.compose import SPARE
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.leadership import PrimaryLock
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually
 from tests.support.primary_history import check_history
 
 WORKERS = ("m1", "w1", "w2")
@@ -106,6 +106,19 @@ def mesh_peers(lab: Lab, node: str) -> set[str]:
 def mesh_key(lab: Lab, node: str) -> str:
     """Return the public key that the node's WireGuard interface uses."""
     return lab.run(node, f"wg show {MESH_DEVICE} public-key").strip()
+
+
+def members(lab: Lab) -> set[str]:
+    """Return the names of Consul's members, alive or not."""
+    return {line.split()[0] for line in lab.run("m1", "consul members").splitlines()[1:]}
+
+
+def assert_members(lab: Lab, hosts: Collection[str]) -> None:
+    """Wait until exactly these hosts are members of Consul, and assert that they have no other mesh peers."""
+    eventually(lambda: members(lab) == set(hosts), describe=lambda: members(lab))
+    public_keys = {host: mesh_key(lab, host) for host in hosts}
+    for host, own in public_keys.items():
+        assert mesh_peers(lab, host) == set(public_keys.values()) - {own}, host
 
 
 def network_leftovers(lab: Lab, node: str) -> list[str]:

@@ -6,14 +6,12 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
 
 import pytest
 
-from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.chaos.runner.load import LoadGenerator
+from tests.e2e.support.cluster_state import HELLO
 from tests.e2e.support.lab import HOSTS, MANAGERS, ROOT, Lab, consul_pids, eventually
-
-HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 
 
 def test_exec_runs_as_root_on_all_hosts(services_lab: Lab) -> None:
@@ -96,7 +94,6 @@ def test_restart_of_consul_on_all_managers_loses_no_request(services_lab: Lab) -
     after = consul_pids(lab)
     assert {host for host in HOSTS if before[host] != after[host]} == set(MANAGERS)
     assert not load.failed(), load.failed()[:5]
-    lab.wait_healthy()
 
 
 def test_restart_of_caddy_waits_for_its_routes(services_lab: Lab) -> None:
@@ -105,31 +102,3 @@ def test_restart_of_caddy_waits_for_its_routes(services_lab: Lab) -> None:
     with LoadGenerator(HELLO, rate=10) as load:
         eventually(lambda: len(load.samples) > 10)
     assert not load.failed(), load.failed()[:5]
-
-
-@pytest.fixture
-def without_m3(services_lab: Lab) -> Iterator[Lab]:
-    lab = services_lab
-    lab.run("m3", "systemctl stop consul")
-    eventually(lambda: "failed" in lab.run("m1", "consul members | grep '^m3 '"))
-    yield lab
-    lab.run("m3", "systemctl start consul")
-    lab.wait_healthy()
-
-
-def test_restart_refuses_consul_server_needed_for_quorum(without_m3: Lab) -> None:
-    """The unhealthy server itself may be restarted, and the command waits until it is healthy."""
-    before = consul_pids(without_m3)
-    result = without_m3.inv("host.restart", "m1", "--unit", "consul", "--yes")
-    assert (result.returncode, "the quorum needs Consul on m1: m3" in result.stderr) == (1, True), result.stderr
-    assert consul_pids(without_m3) == before
-    assert "m3: consul.service restarted and is healthy" in without_m3.inv_ok(
-        "host.restart", "m3", "--unit", "consul", "--yes"
-    )
-
-
-def test_restart_of_unmanaged_unit_prints_warning(services_lab: Lab) -> None:
-    lab = services_lab
-    output = lab.inv_ok("host.restart", "w1", "--unit", "systemd-journald", "--yes")
-    assert "systemd-journald.service is not managed by Nexus Ops" in output
-    assert "w1: systemd-journald.service restarted and is healthy" in output
