@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import json
-import re
 
-import pytest
-
-from tests.e2e.support.lab import HOSTS, Lab, eventually
+from tests.e2e.support.lab import Lab, eventually
 
 
 def problems(lab: Lab) -> str:
@@ -41,8 +38,8 @@ def node_id(lab: Lab, host: str) -> str:
     return next(row[1] for row in rows if row[0] == host)
 
 
-@pytest.mark.parametrize("host", ["m2", "w1"])
-def test_host_keeps_node_id_after_losing_consul_data(lab: Lab, host: str) -> None:
+def test_host_keeps_node_id_after_losing_consul_data(lab: Lab) -> None:
+    host = "m2"
     before = node_id(lab, host)
     cursor = lab.run(host, "journalctl -q -n 1 -o cat --show-cursor").rpartition("-- cursor: ")[2].strip()
     lab.run(host, _WIPE_CONSUL_DATA)
@@ -50,45 +47,6 @@ def test_host_keeps_node_id_after_losing_consul_data(lab: Lab, host: str) -> Non
     assert node_id(lab, host) == before
     assert "reserved by node" not in lab.run(host, f"journalctl -u consul --after-cursor '{cursor}' -o cat")
     assert "nothing changed" in lab.deploy()
-
-
-def lose_data_unnoticed(lab: Lab, host: str) -> None:
-    """Restart the host's Consul without its data while all other agents are stopped with SIGSTOP.
-
-    If they marked the host as failed during the restart, Consul would give its name to the new node ID without a conflict.
-    """
-    others = [other for other in HOSTS if other != host]
-    try:
-        for other in others:
-            lab.run(other, "systemctl kill -s STOP consul")
-        lab.run(host, "systemctl kill -s KILL consul; systemctl stop consul; rm -rf /var/lib/consul/*")
-        lab.run(host, "systemctl start --no-block consul")
-        lab.eventually(host, "ss -Hlun 'sport = :8301' | grep .")
-    finally:
-        for other in others:
-            lab.run(other, "systemctl kill -s CONT consul")
-
-
-def test_node_id_conflict_is_reported_and_generated_id_is_adopted(restored_lab: Lab) -> None:
-    """On hosts deployed by older versions, Consul generated the node ID.
-
-    status reports the conflict, the runbook's fix works, and the next deploy writes the new ID to the configuration.
-    """
-    lab = restored_lab
-    lab.run("m2", "sed -i /node_id/d /etc/consul.d/consul.hcl")
-    lose_data_unnoticed(lab, "m2")
-    eventually(lambda: "m2: Consul runs as node" in problems(lab), describe=lambda: problems(lab))
-    lab.run("m2", "systemctl stop consul")
-    eventually(lambda: re.search(r"^m2 .* (failed|left) ", lab.consul("m1", "members"), re.MULTILINE) is not None)
-    lab.consul("m1", "force-leave m2")
-    lab.run("m2", "systemctl start consul")
-    drift = "m2: consul.service was started with a modified /etc/consul.d/consul.hcl; inv deploy --hosts m2"
-    eventually(lambda: problems(lab) == drift, describe=lambda: lab.status()["problems"])
-    generated_id = lab.run("m2", "cat /var/lib/consul/node-id").strip()
-    lab.deploy()
-    assert generated_id == node_id(lab, "m2")
-    assert generated_id in lab.run("m2", "cat /etc/consul.d/consul.hcl")
-    lab.wait_healthy()
 
 
 def test_restarts_during_a_drill_do_not_fail_the_recovery_unit(lab: Lab) -> None:

@@ -1,38 +1,44 @@
-"""The shipped services that `inv demo` deploys: a program from source, and its database with a volume and a secret."""
+"""`inv demo` on new hosts, and its services: a program from source, and its database with a volume and a secret."""
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Iterator
+import math
 
 import pytest
+from rich.text import Text
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
+from fabfile.lab.demo_services import DEMO_SECRET_NAME
+from fabfile.workspace.hosts_file import load_hosts_file
+from fabfile.workspace.vault.service_secrets import load_service_secrets
 from tests.e2e.support.instances import instance
 from tests.e2e.support.lab import ROOT, Lab, eventually, service_hosts
+from tests.support.terminal_recording import run_in_terminal
 
 VISITS = LoadTarget("127.0.7.6", "visits.lab.test")
 
 
 @pytest.fixture(scope="module")
-def shipped_lab(services_lab: Lab) -> Iterator[Lab]:
-    """All of the shipped services, deployed."""
-    lab, directory = services_lab, services_lab.inventory.parent
-    before = (directory / "services.yml").read_text()
-    for source in ("examples/hello", "examples/visits"):
-        shutil.copytree(ROOT / source, directory / source, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "services.yml", directory / "services.yml")
-    (directory / "password").write_text("of-the-lab")
-    lab.inv_ok("secrets.set", "REDIS_PASSWORD", "--file", str(directory / "password"))
-    try:
-        lab.inv_ok("service.deploy", "--yes")
-        yield lab
-    finally:
-        (directory / "services.yml").write_text(before)
-        lab.deploy_accepting_risks()
-        lab.inv_ok("secrets.unset", "REDIS_PASSWORD")
-        eventually(lambda: lab.inv("volume.remove", "visits", "--yes").returncode == 0)
-        shutil.rmtree(directory / "examples")
+def demo_output(fresh_lab: Lab) -> str:
+    """Run the demo in a terminal of 80 columns, and return the text on the screen."""
+    env = fresh_lab.env({"NEXUS_VERBOSE": "0", "NEXUS_STATE": str(fresh_lab.state.parent)})
+    code, screen = run_in_terminal(fresh_lab.argv("demo"), env, ROOT, timeout=400, columns=80)
+    text = Text.from_ansi(screen).plain
+    assert code == 0, text
+    return text
+
+
+@pytest.fixture
+def shipped_lab(fresh_lab: Lab, demo_output: str) -> Lab:
+    """The cluster that the demo deployed."""
+    return fresh_lab
+
+
+def test_demo_fits_in_60_lines_of_80_columns(demo_output: str) -> None:
+    print(demo_output)
+    for part in ("deployed: 6 of 6 hosts changed", "checks passed", "https://visits.lab.test/ via lb1: 200"):
+        assert part in demo_output
+    assert sum(math.ceil(len(line) / 80) or 1 for line in demo_output.splitlines()) <= 60
 
 
 def visit() -> tuple[int, str]:
@@ -46,7 +52,8 @@ def test_visit_count_is_shared_and_survives_redis_crash(shipped_lab: Lab) -> Non
     eventually(lambda: seen.add(visit()[1]) or len(seen) == 2, describe=lambda: seen)  # type: ignore[func-returns-value]
     assert seen == set(service_hosts(shipped_lab, "visits"))
     count, [redis_host] = visit()[0], service_hosts(shipped_lab, "redis")
-    assert "of-the-lab" not in shipped_lab.run(redis_host, "ps -eo args")
+    cluster, _ = load_hosts_file(str(shipped_lab.inventory), {}, ROOT)
+    assert load_service_secrets(cluster).values[DEMO_SECRET_NAME].value not in shipped_lab.run(redis_host, "ps -eo args")
     shipped_lab.run(redis_host, "systemctl kill -s KILL nexus-svc-redis")
     eventually(lambda: visit()[0] > count)
     eventually(lambda: service_hosts(shipped_lab, "redis") == [redis_host])

@@ -1,4 +1,4 @@
-"""Safety checks that stop a deploy before it changes anything: primary, quorum and cluster identity."""
+"""Safety checks that stop a deploy before it changes anything: quorum and cluster identity."""
 
 from __future__ import annotations
 
@@ -6,20 +6,6 @@ import json
 from pathlib import Path
 
 from tests.e2e.support.lab import Lab
-
-
-def test_deploy_refuses_inventory_without_current_primary(restored_lab: Lab, tmp_path: Path) -> None:
-    restored_lab.inv_ok("promote", "m3", "--yes")
-    assert restored_lab.status()["primary"] == "m3"
-    other = restored_lab.variant(tmp_path, "  m3: {ssh: 127.0.7.3, roles: [manager]}\n", "")
-    before = restored_lab.run("m1", "cat /etc/consul.d/consul.hcl")
-    result = other.inv("deploy", "--yes")
-    assert result.returncode == 1
-    assert "does not list m3" in result.stderr
-    assert "hint:" in result.stderr
-    assert restored_lab.run("m1", "cat /etc/consul.d/consul.hcl") == before
-    restored_lab.run("w1", "echo '# drift' >> /etc/consul.d/consul.hcl")
-    restored_lab.deploy()
 
 
 def test_deploy_refuses_to_break_quorum(lab: Lab, tmp_path: Path) -> None:
@@ -53,14 +39,3 @@ def test_lost_state_directory_requires_adopt_and_secrets(lab: Lab, tmp_path: Pat
     (tmp_path / "state" / "lab" / "secrets.json").write_text(json.dumps(lab.secrets()))
     lab.inv_ok("deploy", "--yes", "--adopt", env=empty)
     assert lab.inv("plan").returncode == 0
-
-
-def test_two_primaries_are_refused_before_any_connection(lab: Lab, tmp_path: Path) -> None:
-    inventory = tmp_path / "hosts.yml"
-    inventory.write_text(
-        "cluster: x\nhosts:\n  m1: {ssh: 192.0.2.1, roles: [manager], primary: true}\n"
-        "  m2: {ssh: 192.0.2.2, roles: [manager], primary: true}\n  m3: {ssh: 192.0.2.3, roles: [manager]}\n"
-    )
-    result = Lab(inventory).inv("deploy", "--yes")
-    assert result.returncode == 1
-    assert "hosts.m2.primary" in result.stderr

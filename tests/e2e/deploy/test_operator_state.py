@@ -1,50 +1,47 @@
-"""The operator's hosts.yml and secrets against a running cluster: mistakes, interruptions and lost files."""
+"""The operator's hosts.yml and secrets against a running cluster: mistakes, interruptions, lost files and sharing."""
 
 from __future__ import annotations
 
 import json
 import signal
 import time
-
-import pytest
+from pathlib import Path
 
 from tests.e2e.support.lab import Lab
 from tests.e2e.support.security_checks import assert_no_secrets, deployed_files, secret_values
 
 
-def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(
-    restored_lab: Lab, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    before = restored_lab.secrets()
-    without = restored_lab.variant(tmp_path_factory.mktemp("without"), "  w2: {", "  # w2: {")
+def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(lab: Lab, tmp_path: Path) -> None:
+    before = lab.secrets()
+    without = lab.variant(tmp_path, "  w2: {", "  # w2: {")
     assert without.inv("plan").returncode == 2  # the other hosts' peer lists change
-    assert restored_lab.secrets()["tokens"] == before["tokens"]
-    assert restored_lab.inv("plan").returncode == 0
-    assert restored_lab.secrets() == before
+    assert lab.secrets()["tokens"] == before["tokens"]
+    assert lab.inv("plan").returncode == 0
+    assert lab.secrets() == before
     without.deploy()
-    after = restored_lab.secrets()
+    after = lab.secrets()
     revoked = before["tokens"].keys() - after["tokens"].keys()
     assert revoked == {"agent/w2", "metrics/w2", "router/w2", "worker/w2"}
-    accessors = restored_lab.consul("m1", "acl token list")
+    accessors = lab.consul("m1", "acl token list")
     assert before["tokens"]["agent/w2"]["accessor"] not in accessors
     assert before["tokens"]["agent/w1"]["accessor"] in accessors
-    restored_lab.deploy()
-    assert restored_lab.secrets()["tokens"]["agent/w2"] != before["tokens"]["agent/w2"]
+    lab.deploy()
+    assert lab.secrets()["tokens"]["agent/w2"] != before["tokens"]["agent/w2"]
 
 
-def test_sigterm_during_add_worker_restores_hosts_yml(restored_lab: Lab) -> None:
+def test_sigterm_during_add_worker_restores_hosts_yml(lab: Lab) -> None:
     """The signal arrives before any host has changed. The cluster lock must be released too."""
-    before = restored_lab.inventory.read_bytes()
-    key = restored_lab.run("spare", "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
-    process = restored_lab.start_inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", key)
+    before = lab.inventory.read_bytes()
+    key = lab.run("spare", "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
+    process = lab.start_inv("add-worker", "127.0.7.7", "--yes", "--fingerprint", key)
     deadline = time.monotonic() + 120
-    while restored_lab.inventory.read_bytes() == before:
+    while lab.inventory.read_bytes() == before:
         assert time.monotonic() < deadline
         time.sleep(0.02)
     process.send_signal(signal.SIGTERM)
     assert process.wait(120) == 128 + signal.SIGTERM
-    assert restored_lab.inventory.read_bytes() == before
-    assert restored_lab.run("m1", "ls /var/lib/nexus/lock", check=False) == ""
+    assert lab.inventory.read_bytes() == before
+    assert lab.run("m1", "ls /var/lib/nexus/lock", check=False) == ""
 
 
 def test_missing_or_corrupt_secrets_stop_commands_before_any_change(lab: Lab) -> None:
@@ -75,4 +72,25 @@ def test_missing_or_corrupt_secrets_stop_commands_before_any_change(lab: Lab) ->
     finally:
         backup.replace(file)
     assert deployed_files(lab) == before
+    assert lab.inv("plan").returncode == 0
+
+
+def test_operator_with_outdated_secrets_is_refused_until_sync(lab: Lab, tmp_path: Path) -> None:
+    """After the other operator rotates a secret, nothing can be planned or changed until both have run secrets.sync."""
+    other = {"NEXUS_STATE": str(tmp_path / "state")}
+    (tmp_path / "pass").write_text("correct horse battery staple\n")
+    sync = ("secrets.sync", "--passphrase-file", str(tmp_path / "pass"))
+    file = lab.inventory.with_name("lab.secrets.age")
+    try:
+        assert "Commit it" in lab.inv_ok(*sync)
+        lab.inv_ok(*sync, env=other)
+        assert lab.inv("plan", env=other).returncode == 0
+        lab.inv_ok("secrets.rotate", "gossip", "--yes", env=other)
+        for args in (("plan",), ("deploy", "--yes"), ("secrets.rotate", "tokens", "--yes")):
+            refused = lab.inv(*args)
+            assert (refused.returncode, "inv secrets.sync" in refused.stderr) == (1, True), args
+    finally:
+        lab.inv_ok(*sync, env=other)
+        lab.inv_ok(*sync)
+        file.unlink()
     assert lab.inv("plan").returncode == 0

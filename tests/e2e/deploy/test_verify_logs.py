@@ -35,15 +35,16 @@ def _discard_injected_errors(lab: Lab) -> Iterator[None]:
     StateDirectory(lab.state).save_verified_at(time.time())
 
 
-def test_verify_ignores_harmless_log_lines_and_counts_errors(restored_lab: Lab) -> None:
+def test_verify_ignores_harmless_log_lines_and_counts_errors(lab: Lab) -> None:
     """Caddy's reload message is harmless. Consul's errors are counted from a baseline, as other tests may leave some."""
-    write_log(restored_lab, "lb1", "caddy.service", CADDY_RELOAD_LINE)
-    assert "caddy.service" not in logs_line(restored_lab)
-    before = error_count(logs_line(restored_lab))
+    write_log(lab, "lb1", "caddy.service", CADDY_RELOAD_LINE)
+    line = logs_line(lab)
+    assert "caddy.service" not in line
+    before = error_count(line)
     for _ in range(2):
-        write_log(restored_lab, "w1", "consul.service", "[ERROR] agent: made up")
-    eventually(lambda: error_count(logs_line(restored_lab)) >= before + 2, describe=lambda: logs_line(restored_lab))
-    after = logs_line(restored_lab)
+        write_log(lab, "w1", "consul.service", "[ERROR] agent: made up")
+    eventually(lambda: error_count(logs_line(lab)) >= before + 2, describe=lambda: logs_line(lab))
+    after = logs_line(lab)
     assert after.startswith("FAIL")
     assert error_count(after) == before + 2
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import urllib.request
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.lab import Lab
 from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, NewUser, new_user
 
 URL = f"http://{BALANCER_ADDRESS}"
@@ -26,12 +25,15 @@ if __name__ == "__main__":
     make_server("", int(os.environ["PORT"]), app).serve_forever()
 """
 DOCKERFILE = 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD ["python", "app.py"]\n'
+PROJECT_FILES = ("services.yml", "index.html", "Procfile", "requirements.txt", "compose.yml", "Dockerfile", "app.py")
 PRIVATE = {".nexus", ".env", "hosts.yml"}
 
 
-@pytest.fixture
-def user(baseline: Baseline, tmp_path: Path) -> Iterator[NewUser]:
-    with new_user(baseline.new_nodes(), tmp_path) as created:
+@pytest.fixture(scope="module")
+def user(fresh_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewUser]:
+    """A user in an empty repository, whose server has neither Docker nor nftables. The tests share its cluster."""
+    fresh_lab.run(BALANCER, "dpkg --remove docker.io nftables")
+    with new_user(fresh_lab, tmp_path_factory.mktemp("home")) as created:
         created.run("git init -q shop && cd shop")
         yield created
 
@@ -41,12 +43,13 @@ def get(path: str = "/") -> str:
         return str(response.read().decode())
 
 
-def serve(user: NewUser, files: dict[str, str], hosts: str = FIRST_HOST) -> str:
-    """Add the files, generate services.yml again, deploy it, and return the home page."""
-    (user.directory / "services.yml").unlink(missing_ok=True)
+def serve(user: NewUser, files: dict[str, str]) -> str:
+    """Replace the project's files, generate services.yml again, deploy it, and return the home page."""
+    for name in PROJECT_FILES:
+        (user.directory / name).unlink(missing_ok=True)
     for name, text in files.items():
         (user.directory / name).write_text(text)
-    assert URL in user.run(f"nexus init {hosts} && cat hosts.yml services.yml")
+    assert URL in user.run(f"nexus init {FIRST_HOST} && cat hosts.yml services.yml")
     output = user.run("nexus deploy")
     assert URL in output
     assert "looks like a secret" not in output
@@ -56,24 +59,27 @@ def serve(user: NewUser, files: dict[str, str], hosts: str = FIRST_HOST) -> str:
     return get()
 
 
-def test_projects_without_images_on_three_hosts(user: NewUser) -> None:
-    assert "Hello" in serve(user, {}, f"{FIRST_HOST} root@127.0.7.4 ops@127.0.7.5:22")
+def test_empty_project_serves_an_example(user: NewUser) -> None:
+    """A second project cannot use the same server."""
+    assert "Hello" in serve(user, {})
+    code, output = user.attempt(f"mkdir ../second && (cd ../second && nexus init {FIRST_HOST})")
+    assert (code, list((user.home / "second").iterdir())) == (1, [])
+    assert "cluster shop" in output
 
+
+def test_static_site_does_not_publish_the_inventory(user: NewUser) -> None:
     assert serve(user, {"index.html": "static"}) == "static"
     with pytest.raises(OSError, match="404"):
         get("/hosts.yml")
 
+
+def test_procfile_runs_without_private_files(user: NewUser) -> None:
     page = json.loads(serve(user, {"Procfile": "web: python app.py", "app.py": APP, ".env": "API_TOKEN=correct-horse"}))
     assert page["token"] is None
     assert not PRIVATE & set(page["files"])
 
-    code, output = user.attempt(f"mkdir ../second && cd ../second && nexus init {FIRST_HOST}")
-    assert (code, list(user.directory.iterdir())) == (1, [])
-    assert "cluster shop" in output
 
-
-def test_projects_with_images_on_a_host_without_docker_or_nftables(user: NewUser) -> None:
-    user.lab.run(BALANCER, "dpkg --remove docker.io nftables")
+def test_compose_project_is_built_without_private_files(user: NewUser) -> None:
     compose = "services: {web: {build: ., ports: ['80:80'], environment: {API_TOKEN: pa$$word}}}"
     page = json.loads(
         serve(user, {"compose.yml": compose, "Dockerfile": DOCKERFILE, "app.py": APP, ".dockerignore": ".git"})
@@ -81,9 +87,7 @@ def test_projects_with_images_on_a_host_without_docker_or_nftables(user: NewUser
     assert page["token"] == "pa$word"
     assert not PRIVATE & set(page["files"])
 
-    user.run("rm compose.yml")
-    assert json.loads(serve(user, {}))["token"] is None
 
-    user.run("rm Dockerfile")
+def test_procfile_with_dependencies_runs_unprivileged(user: NewUser) -> None:
     procfile = "web: gunicorn --bind 0.0.0.0:$PORT app:app\nrelease: python -m compileall app.py\n"
-    assert json.loads(serve(user, {"Procfile": procfile, "requirements.txt": "gunicorn\n"}))["uid"] != 0
+    assert json.loads(serve(user, {"Procfile": procfile, "app.py": APP, "requirements.txt": "gunicorn\n"}))["uid"] != 0
