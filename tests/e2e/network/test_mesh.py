@@ -13,6 +13,7 @@ from fabfile.chaos.runner.load import LoadGenerator
 from fabfile.config.model.network import LAB_RANGE, MESH_DEVICE, MESH_PORT
 from fabfile.lab import compose, demo_services
 from fabfile.lab.compose import SPARE
+from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import (
     HELLO,
     fingerprint,
@@ -24,7 +25,7 @@ from tests.e2e.support.cluster_state import (
     running_instances,
 )
 from tests.e2e.support.instances import instances
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, consul_pids, eventually, wipe
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, consul_pids, eventually
 from tests.e2e.support.security_checks import (
     ADDRESS,
     CONSUL_PORTS,
@@ -109,27 +110,15 @@ def nothing_changed(lab: Lab) -> Iterator[None]:
     assert state() == before
 
 
-@pytest.fixture
-def lab_with_spare(services_lab: Lab) -> Iterator[Lab]:
-    """The lab, for tests that add the spare as w3. It is removed afterwards."""
-    lab, before = services_lab, services_lab.inventory.read_text()
-    yield lab
-    if lab.inventory.read_text() != before:
-        lab.inv_ok("host.remove", "w3", "--yes", "--allow-downtime")
-    wipe(lab, [SPARE])
-
-
-@pytest.fixture
-def without_wireguard(lab_with_spare: Lab) -> Iterator[Lab]:
-    """`lab_with_spare`, with the WireGuard packages purged from the spare."""
-    lab = lab_with_spare
-    if not lab.run(
-        SPARE, f"apt-get update -qq >/dev/null && apt-get install -qqdy --reinstall {PACKAGES} && echo ok", False
-    ):
+@pytest.fixture(scope="module")
+def without_wireguard(services_lab: Lab) -> Lab:
+    """The lab, with the WireGuard packages purged from the spare."""
+    lab = services_lab
+    download = f"apt-get update -qq >/dev/null && apt-get install -qqdy --reinstall {PACKAGES} && echo ok"
+    if not lab.run(SPARE, download, check=False):
         pytest.skip("the lab's hosts cannot reach a package mirror")
     lab.run(SPARE, f"dpkg --purge {PACKAGES} && apt-get clean")
-    yield lab
-    lab.run(SPARE, f"DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends {PACKAGES}")
+    return lab
 
 
 def test_consul_and_services_are_reachable_only_through_the_mesh(services_lab: Lab) -> None:
@@ -202,29 +191,6 @@ def test_no_packet_leaves_unencrypted_while_the_mesh_is_stopped(services_lab: La
     wait_until_connected(lab, "w2")
 
 
-def test_host_whose_own_address_changes_rejoins_without_a_consul_restart(services_lab: Lab) -> None:
-    """There is no deploy, as after a new DHCP lease. The peers learn the address from the host's packets."""
-    lab, new = services_lab, "198.18.7.114"
-    pids, key = consul_pids(lab), mesh_key(lab, "w1")
-    default_route = lab.run("w1", "ip route show default").strip()
-
-    def move(source: str, target: str) -> None:
-        change = f"address delete {source}/24 dev eth0\naddress add {target}/24 dev eth0\n"
-        lab.run("w1", "ip -batch -", stdin=change + (f"route replace {default_route}\n" if default_route else ""))
-
-    move(ADDRESS["w1"], new)
-    try:
-        wait_until_connected(lab, "w1")
-        assert reaches(lab, "m1", "w1")
-        assert f"{key}\t{new}:{MESH_PORT}" in lab.run("m1", f"wg show {MESH_DEVICE} endpoints")
-        eventually(lambda: member_address(lab, "w1") == lab.mesh_address("w1"))
-    finally:
-        move(new, ADDRESS["w1"])  # the operator's SSH connections are forwarded to this address
-    wait_until_connected(lab, "w1")
-    lab.wait_healthy()
-    assert consul_pids(lab) == pids
-
-
 def test_mesh_starts_at_boot_without_consul_servers(services_lab: Lab) -> None:
     lab = services_lab
     try:
@@ -232,7 +198,7 @@ def test_mesh_starts_at_boot_without_consul_servers(services_lab: Lab) -> None:
             lab.run(host, "systemctl stop consul")
         docker("restart", "--time", "2", node="w1")
         wait_until_connected(lab, "w1")
-        assert all(consul_pids(lab)[host] == "0" for host in MANAGERS)
+        assert {lab.run(host, "systemctl show -P MainPID consul").strip() for host in MANAGERS} == {"0"}
     finally:
         for host in MANAGERS:
             lab.run(host, "systemctl start --no-block consul")
@@ -240,8 +206,8 @@ def test_mesh_starts_at_boot_without_consul_servers(services_lab: Lab) -> None:
     lab.wait_healthy()
 
 
-def test_overlapping_route_is_refused(lab_with_spare: Lab) -> None:
-    lab, route = lab_with_spare, "198.19.128.0/24"
+def test_overlapping_route_is_refused(services_lab: Lab) -> None:
+    lab, route = services_lab, "198.19.128.0/24"
     lab.run(SPARE, f"ip route add {route} dev eth0")
     try:
         with nothing_changed(lab):
@@ -267,25 +233,15 @@ def test_unavailable_packages_are_refused_before_any_change(without_wireguard: L
     assert installed_packages(lab) == set()
 
 
-def test_missing_packages_are_installed_and_removed_with_the_host(without_wireguard: Lab) -> None:
+def test_worker_joins_while_a_host_is_off_and_leaves_nothing_behind(without_wireguard: Lab) -> None:
+    """The worker gets its missing packages. The host that was off learns the new peer from the next deploy."""
     lab, needed = without_wireguard, needed_packages(without_wireguard)
-    assert f"+ {' '.join(needed)} on w3" in lab.inv_ok(*add_spare_arguments(lab), timeout=300)
-    assert installed_packages(lab) == set(needed)
-    assert reaches(lab, SPARE, *HOSTS)
-    assert MESH_DEVICE in network_leftovers(lab, SPARE)
-    lab.inv_ok("host.remove", "w3", "--yes")
-    assert network_leftovers(lab, SPARE) == []
-    assert installed_packages(lab) == set()
-
-
-def test_worker_joins_while_another_host_is_off(lab_with_spare: Lab) -> None:
-    """The host that was off learns the new peer from the next deploy."""
-    lab = lab_with_spare
     demo_services.ensure_demo_image([SPARE])  # an instance may move there
     docker("kill", node="w2")
     try:
         lab.eventually("m1", "consul members | grep '^w2 .* failed '")
-        lab.inv_ok(*add_spare_arguments(lab), timeout=300)
+        assert f"+ {' '.join(needed)} on w3" in lab.inv_ok(*add_spare_arguments(lab), timeout=300)
+        assert installed_packages(lab) == set(needed)
         assert reaches(lab, SPARE, *(host for host in HOSTS if host != "w2"))
     finally:
         docker("start", node="w2")
@@ -295,3 +251,23 @@ def test_worker_joins_while_another_host_is_off(lab_with_spare: Lab) -> None:
     lab.deploy()
     assert reaches(lab, "w2", "w3")
     lab.wait_healthy()
+
+    assert MESH_DEVICE in network_leftovers(lab, SPARE)
+    lab.inv_ok("host.remove", "w3", "--yes", "--allow-downtime")
+    assert network_leftovers(lab, SPARE) == []
+    assert installed_packages(lab) == set()
+
+
+def test_host_whose_own_address_changes_rejoins_without_a_consul_restart(services_lab: Lab, baseline: Baseline) -> None:
+    """There is no deploy, as after a new DHCP lease. The peers learn the address from the host's packets."""
+    lab, new = services_lab, "198.18.7.114"
+    pids, key = consul_pids(lab), mesh_key(lab, "w1")
+    default_route = lab.run("w1", "ip route show default").strip()
+    baseline.destroyed = True  # the operator's SSH connections are forwarded to the old address
+    change = f"address delete {ADDRESS['w1']}/24 dev eth0\naddress add {new}/24 dev eth0\n"
+    lab.run("w1", "ip -batch -", stdin=change + (f"route replace {default_route}\n" if default_route else ""))
+    wait_until_connected(lab, "w1")
+    assert reaches(lab, "m1", "w1")
+    assert f"{key}\t{new}:{MESH_PORT}" in lab.run("m1", f"wg show {MESH_DEVICE} endpoints")
+    eventually(lambda: member_address(lab, "w1") == lab.mesh_address("w1"))
+    assert consul_pids(lab) == pids
