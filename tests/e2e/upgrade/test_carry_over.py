@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
+from tests.e2e.support.backups import write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.instances import http_get, instance
-from tests.e2e.support.lab import Lab, service_lines
+from tests.e2e.support.lab import Lab
 from tests.support.toolkit_releases import checked_out
 
 _OLD_COMMIT = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
-_HOSTS = "\nhosts:\n  m1: {ssh: 127.0.7.1, roles: [manager, worker, loadbalancer]}\n"
+_ROLES = {"m1": ["manager", "worker", "loadbalancer"]}
+_REPOSITORIES = "/srv/backups"
 _STORE = {
     "command": ["busybox", "httpd", "-f", "-p", "8090", "-h", "/srv/data"],
     "port": 8090,
-    "volumes": ["data:/srv/data"],
+    "volumes": [{"source": "data", "target": "/srv/data", "backup": {"every": "1d", "keep": "7d", "live": True}}],
 }
 _WRITE = ("service.exec", "store", "--", "sh", "-c")
 _COMMANDS = (
@@ -39,10 +42,13 @@ def assert_refused(lab: Lab) -> None:
     assert (lab.run("m1", checksums), lab.secrets()) == before
 
 
+def served_note(lab: Lab) -> str:
+    return http_get(lab, instance(lab, "store"), "/note").strip()
+
+
 def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baseline, tmp_path: Path) -> None:
     lab = baseline.new_nodes()
-    lab.inventory.write_text(lab.inventory.read_text().partition("\nhosts:")[0] + _HOSTS)
-    lab.inventory.with_name("services.yml").write_text("services:\n" + service_lines({"store": _STORE}))
+    write_project(lab, roles=_ROLES, backups={"nearby": {"host": "m1", "path": _REPOSITORIES}}, services={"store": _STORE})
     passphrase, backup = tmp_path / "passphrase", str(tmp_path / "data.tar.gz")
     passphrase.touch(0o600)
     passphrase.write_text("a long passphrase for the export\n")
@@ -53,6 +59,9 @@ def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baselin
         lab.inv_from(old, "secrets.set", "PASSWORD", "--file", str(passphrase))
         secrets = lab.secrets()
         assert_refused(lab)
+        lab.inv_from(old, *_WRITE, "echo archived >/srv/data/note")
+        archived, _ = json.JSONDecoder().raw_decode(lab.inv_from(old, "volume.backup", "data", "--json"))
+        lab.eventually("m1", f"ls {_REPOSITORIES}/consul/snapshots | grep -q .")
         lab.inv_from(old, *_WRITE, "echo saved >/srv/data/note")
         lab.inv_from(old, "volume.backup", "data", backup, "--live", "--yes")
         lab.inv_from(old, *_WRITE, "echo latest >/srv/data/note")
@@ -62,8 +71,19 @@ def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baselin
         lab.inv_from(old, "destroy", "--yes", "--cluster", "lab")
 
     lab.inv_ok("secrets.import", *export)
+    for command, hint in (("deploy", "snapshot.restore none"), ("snapshot.restore latest", "from an older version")):
+        refused = lab.inv(*command.split(), "--yes")
+        assert (refused.returncode, hint in refused.stderr) == (1, True), refused.stderr
+    lab.inv_ok("snapshot.restore", "none", "--yes")
     lab.inv_ok("deploy", "--yes")
     assert all(lab.secrets()[key] == secrets[key] for key in ("services", "snapshots"))
-    assert http_get(lab, instance(lab, "store"), "/note").strip() == "latest"
+    assert served_note(lab) == "latest"
     lab.inv_ok("volume.restore", "data", backup, "--yes")
-    assert http_get(lab, instance(lab, "store"), "/note").strip() == "saved"
+    assert served_note(lab) == "saved"
+    lab.inv_ok("volume.restore", "data", "--at", archived["backups"][0]["id"], "--yes")
+    assert served_note(lab) == "archived"
+    lab.inv_ok("takeover", "--yes")
+    lab.inv_ok("volume.backup", "data")
+    lab.wait_healthy()
+    lab.inv_ok("verify")
+    lab.inv_ok("volume.list")
