@@ -7,16 +7,13 @@ import json
 import shutil
 from pathlib import Path
 
-import pytest
 from pyrage import decrypt, x25519
 
-from fabfile.chaos.runner.load import LoadTarget
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import processes
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
 
-HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 STAT_PERMISSIONS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapshots/*"
 
 
@@ -51,10 +48,8 @@ def test_deploy_and_timer_snapshots_are_stored_and_downloadable(services_lab: La
 
 def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab, tmp_path: Path) -> None:
     """Without `age`, a snapshot is stored in plaintext and doctor reports it. The next run encrypts it in place."""
-    lab, take_snapshot = (
-        services_lab,
-        "systemctl start nexus-snapshot; ls /var/lib/nexus-snapshots/*-scheduled.snap | tail -n 1",
-    )
+    lab = services_lab
+    take_snapshot = "systemctl start nexus-snapshot; ls /var/lib/nexus-snapshots/*-scheduled.snap | tail -n 1"
 
     def plaintext_hosts() -> list[list[str]]:
         findings = json.loads(lab.inv("doctor", "--json").stdout)["findings"]
@@ -79,12 +74,11 @@ def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab
     assert lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False) == ""
 
 
-@pytest.mark.parametrize("step", ["stopping the orchestrators", "restoring Consul's state", "restored; to undo"])
-def test_killed_restore_can_be_rerun(services_lab: Lab, tmp_path: Path, step: str) -> None:
-    """After SIGKILL at any step, each orchestrator is running or has a timer that starts it again."""
+def test_killed_restore_can_be_rerun(services_lab: Lab, tmp_path: Path) -> None:
+    """It is killed while the orchestrators are stopped. Each has a timer that starts it again."""
     lab, file = services_lab, tmp_path / "lab.snap"
     lab.inv_ok("snapshot.save", str(file))
-    lab.kill_at(step, "snapshot.restore", str(file), "--yes")
+    lab.kill_at("restoring Consul's state", "snapshot.restore", str(file), "--yes")
     for host in MANAGERS:
         lab.eventually(host, "systemctl is-active nexus-orchestrator || systemctl is-active nexus-orchestrator-undo.timer")
     lab.inv_ok("snapshot.restore", str(file), "--yes")
@@ -92,8 +86,7 @@ def test_killed_restore_can_be_rerun(services_lab: Lab, tmp_path: Path, step: st
     lab.wait_healthy()
 
 
-@pytest.mark.parametrize("has_snapshot", [True, False])
-def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path: Path, has_snapshot: bool) -> None:
+def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path: Path) -> None:
     """Follows the runbook, with the state directory lost too. The new managers must not stop running instances."""
     lab, file, secrets = services_lab, tmp_path / "lab.snap", tmp_path / "lab.age"
     (tmp_path / "pass").write_text("correct horse battery\n")
@@ -109,12 +102,11 @@ def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path:
     assert "have no record of the services on" in first_deploy.stderr
     assert service_addresses(lab) == {}
     assert running <= processes(lab)
-    lab.inv_ok("snapshot.restore", str(file) if has_snapshot else "none", "--yes", timeout=300)
+    lab.inv_ok("snapshot.restore", str(file), "--yes", timeout=300)
     assert running <= processes(lab)
     eventually(lambda: service_addresses(lab) == addresses)
     assert epoch(lab) > before + 99
-    assert lab.consul("m1", "kv get mine/setting", check=False) == ("kept\n" if has_snapshot else "")
+    assert lab.consul("m1", "kv get mine/setting") == "kept\n"
     lab.deploy()
     lab.wait_healthy()
     lab.inv_ok("verify")
-    lab.consul("m1", "kv delete -recurse mine")

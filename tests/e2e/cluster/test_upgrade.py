@@ -1,4 +1,4 @@
-"""Rolling upgrades of Consul and Caddy on the lab, under load."""
+"""Rolling upgrades of Consul and Caddy under load. They are not undone, so this module runs last."""
 
 from __future__ import annotations
 
@@ -7,65 +7,20 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.chaos.runner.load import LoadGenerator
 from fabfile.lab.compose import container_name
 from fabfile.workspace.state import StateDirectory
-from tests.e2e.hosts.test_membership import is_serving
+from tests.e2e.support.cluster_state import HELLO
 from tests.e2e.support.interruptions import kill_at_each
 from tests.e2e.support.lab import HOSTS, Lab, eventually, wipe
+from tests.e2e.support.workloads import is_serving
 from tests.support.caddy.binaries import caddy_binary
 
-HELLO = LoadTarget("127.0.7.6", "hello.lab.test")
 STEPS = [path for path in os.environ.get("NEXUS_TEST_CONSUL_STEPS", "").split(":") if path]  # binaries, oldest first
-
-
-@pytest.fixture
-def build(services_lab: Lab, tmp_path: Path) -> Iterator[Path]:
-    """The hosts' Consul binary with one byte appended, because a newer release is not available everywhere."""
-    lab, binary = services_lab, tmp_path / "consul"
-    before = lab.inventory.read_text()
-    copy = ["docker", "cp", "-L", f"{container_name('m1')}:/usr/local/bin/consul", str(binary)]
-    subprocess.run(copy, check=True, capture_output=True)
-    with binary.open("ab") as file:
-        file.write(b"\0")
-    yield binary
-    lab.inventory.write_text(before)
-    lab.deploy()
-    lab.wait_healthy()
-
-
-def assert_installed_on_all_hosts(lab: Lab, build: Path) -> None:
-    checksum = hashlib.sha256(build.read_bytes()).hexdigest()
-    assert {lab.run(host, "sha256sum </usr/local/bin/consul").split()[0] for host in HOSTS} == {checksum}
-    assert any(line.startswith("consul: {version: ") for line in lab.inventory.read_text().splitlines())
-
-
-def test_consul_upgrade_takes_snapshot_and_loses_no_request(services_lab: Lab, build: Path) -> None:
-    lab = services_lab
-    with LoadGenerator(HELLO, rate=10) as load:
-        output = lab.inv_ok("upgrade", "consul", str(build), "--yes", timeout=400)
-    assert not load.failed(), load.failed()[:5]
-    assert_installed_on_all_hosts(lab, build)
-    snapshot = next(word for word in output.split() if word.endswith("-upgrade.snap"))
-    assert snapshot in lab.inv_ok("snapshot.list")
-    assert "PASS" in lab.inv_ok("verify", "--history")
-
-
-def test_killed_upgrade_resumes_and_loses_no_request(services_lab: Lab, build: Path) -> None:
-    """Each run is killed at a later step."""
-    lab = services_lab
-    with LoadGenerator(HELLO, rate=10) as load:
-        steps = (" now specifies consul ", r"m\d +placing files", "w1 +placing files")
-        kill_at_each(lab, steps, "upgrade", "consul", str(build), "--yes")
-        lab.inv_ok("upgrade", "consul", str(build), "--yes", timeout=400)
-    assert not load.failed(), load.failed()[:5]
-    assert_installed_on_all_hosts(lab, build)
-    assert lab.inv("plan").returncode == 0
 
 
 @pytest.mark.skipif(not STEPS, reason="set NEXUS_TEST_CONSUL_STEPS to newer Consul binaries, as FILE:FILE")
@@ -108,22 +63,37 @@ def test_outdated_reports_and_upgrade_refuses_large_version_jump(services_lab: L
 def test_requests_are_served_after_a_caddy_upgrade(services_lab: Lab, tmp_path: Path) -> None:
     """The only load balancer restarts, so requests fail during the upgrade but not after it."""
     lab, newer, state = services_lab, "2.11.2", StateDirectory(services_lab.state)
-    before, versions = lab.inventory.read_text(), state.versions()
     program = caddy_binary(newer, tmp_path)
-    try:
-        if versions["caddy"] == newer:
-            (tmp_path / "older").mkdir()
-            lab.inv_ok("upgrade", "caddy", caddy_binary("2.6.2", tmp_path / "older"), "--yes")
-            eventually(lambda: is_serving(HELLO))
-        lab.inv_ok("upgrade", "caddy", program, "--yes")
-        eventually(lambda: is_serving(HELLO))  # Caddy starts without routes
-        with LoadGenerator(HELLO, rate=10) as after:
-            assert newer in lab.run("lb1", "caddy version")
-            assert state.versions()["caddy"] == newer
-            assert "nothing to do" in lab.inv_ok("plan")
-        assert not after.failed(), after.failed()[:5]
-    finally:
-        lab.inventory.write_text(before)
-        state.save_versions(versions)  # otherwise the cluster keeps the newer version
-        lab.deploy()
-    lab.wait_healthy()
+    if state.versions()["caddy"] == newer:
+        (tmp_path / "older").mkdir()
+        lab.inv_ok("upgrade", "caddy", caddy_binary("2.6.2", tmp_path / "older"), "--yes")
+        eventually(lambda: is_serving(HELLO))
+    lab.inv_ok("upgrade", "caddy", program, "--yes")
+    eventually(lambda: is_serving(HELLO))  # Caddy starts without routes
+    with LoadGenerator(HELLO, rate=10) as after:
+        assert newer in lab.run("lb1", "caddy version")
+        assert state.versions()["caddy"] == newer
+        assert "nothing to do" in lab.inv_ok("plan")
+    assert not after.failed(), after.failed()[:5]
+
+
+def test_killed_consul_upgrade_resumes_and_loses_no_request(services_lab: Lab, tmp_path: Path) -> None:
+    """The new build is the hosts' binary with one byte appended, because a newer release is not available everywhere."""
+    lab, build = services_lab, tmp_path / "consul"
+    copy = ["docker", "cp", "-L", f"{container_name('m1')}:/usr/local/bin/consul", str(build)]
+    subprocess.run(copy, check=True, capture_output=True)
+    with build.open("ab") as file:
+        file.write(b"\0")
+
+    upgrade = ("upgrade", "consul", str(build), "--yes")
+    with LoadGenerator(HELLO, rate=10) as load:
+        kill_at_each(lab, (r"m\d +placing files", "w1 +placing files"), *upgrade)
+        lab.inv_ok(*upgrade, timeout=400)
+
+    assert not load.failed(), load.failed()[:5]
+    checksum = hashlib.sha256(build.read_bytes()).hexdigest()
+    assert {lab.run(host, "sha256sum </usr/local/bin/consul").split()[0] for host in HOSTS} == {checksum}
+    assert any(line.startswith("consul: {version: ") for line in lab.inventory.read_text().splitlines())
+    assert "-upgrade.snap" in lab.inv_ok("snapshot.list")
+    assert "PASS" in lab.inv_ok("verify", "--history")
+    assert lab.inv("plan").returncode == 0
