@@ -65,20 +65,8 @@ def observed(fresh_lab: Lab) -> Observations:
     lab = fresh_lab
     for host in ("w1", "m1"):
         lab.run(host, "rm -f /run/watch.*; cat >/run/watch.py", stdin=_WATCH)
-        subprocess.run(
-            [
-                "docker",
-                "exec",
-                "--detach",
-                compose.container_name(host),
-                "python3",
-                "/run/watch.py",
-                "/etc/consul.d",
-                "/var/lib/nexus",
-                "/var/lib/consul",
-            ],
-            check=True,
-        )
+        watch = ["python3", "/run/watch.py", "/etc/consul.d", "/var/lib/nexus", "/var/lib/consul"]
+        subprocess.run(["docker", "exec", "--detach", compose.container_name(host), *watch], check=True)
     local_processes: set[bytes] = set()
     local_readable: set[str] = set()
     sample_count = 0

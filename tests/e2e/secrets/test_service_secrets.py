@@ -6,13 +6,13 @@ import base64
 import hashlib
 import json
 import secrets
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 
 from fabfile.lab import demo_services
+from tests.e2e.support.backups import set_secret
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import http_get, instance, instances
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, service_lines
@@ -48,15 +48,6 @@ class SecretServices:
         """The values that must not leak. The key is split into lines, because most formats would escape its newlines."""
         return [self.password, *self.key.split()]
 
-    def set_secret(self, name: str, value: str) -> str:
-        """Set a secret from a file, because an argument would be visible in the process list."""
-        path = self.directory / "value"
-        path.write_text(value)
-        try:
-            return self.lab.inv_ok("secrets.set", name, "--file", str(path))
-        finally:
-            path.unlink()
-
     def files_with_secrets(self, host: str, user: str = "root") -> str:
         """Return the paths, one per line, in which the user can find any of the values."""
         search = "grep -rlsaF -D skip -f - /etc /run /srv /tmp /usr/local /var/lib/nexus* /var/log /var/tmp"
@@ -87,15 +78,19 @@ class SecretServices:
 
 
 @pytest.fixture(scope="module")
-def consumers(services_lab: Lab) -> Iterator[SecretServices]:
-    consumers = SecretServices(services_lab)
-    file = consumers.directory / "services.yml"
-    before = file.read_text()
+def consumers(fresh_lab: Lab) -> SecretServices:
+    consumers = SecretServices(fresh_lab)
     url = {"LAB_URL": "postgres://lab:${secret:LAB_PW}@db:5432/$${secret:LAB_PW}"}
     files = ["greeting.conf:/etc/lab/greeting.conf"]
     common = {"env": url, "secrets": ["LAB_PW"], "secret_files": ["LAB_KEY"], "files": files}
     entries = {
-        "keeper": {"command": ["sh", "-c", _COMMAND_SCRIPT], "port": 8091, "replicas": 4, **common},  # two share a host
+        "keeper": {
+            "command": ["sh", "-c", _COMMAND_SCRIPT],
+            "port": 8091,
+            "replicas": 2,
+            "labels": {"host": "w1"},
+            **common,
+        },
         "boxkeeper": {
             "image": demo_services.DEMO_IMAGE,
             "args": ["/bin/busybox", "sh", "-c", _CONTAINER_SCRIPT],
@@ -104,22 +99,15 @@ def consumers(services_lab: Lab) -> Iterator[SecretServices]:
         },
     }
     (consumers.directory / "greeting.conf").write_text(consumers.greeting)
-    file.write_text(before + service_lines(entries))
-    try:
-        refused = services_lab.inv("deploy", "--yes")
-        assert (refused.returncode, "inv secrets.set LAB_PW" in refused.stderr) == (1, True)
-        consumers.set_secret("LAB_PW", consumers.password + "\n")
-        consumers.set_secret("LAB_KEY", consumers.key)
-        services_lab.deploy()
-        consumers.wait_until_current()
-        yield consumers
-    finally:
-        file.write_text(before)
-        services_lab.deploy()
-        for name in ("LAB_PW", "LAB_KEY"):
-            services_lab.inv("secrets.unset", name)
-        for host in WORKERS:
-            services_lab.run(host, "rm -rf /etc/lab; ! grep -rqs . /etc/nexus/services")
+    (consumers.directory / "services.yml").write_text("services:\n" + service_lines(entries))
+    demo_services.ensure_demo_image()
+    refused = fresh_lab.inv("deploy", "--yes")
+    assert (refused.returncode, "inv secrets.set LAB_PW" in refused.stderr) == (1, True)
+    set_secret(fresh_lab, "LAB_PW", consumers.password + "\n")
+    set_secret(fresh_lab, "LAB_KEY", consumers.key)
+    fresh_lab.deploy()
+    consumers.wait_until_current()
+    return consumers
 
 
 def test_consul_stores_no_secret_value(consumers: SecretServices) -> None:
@@ -165,17 +153,16 @@ def test_no_secret_value_appears_in_output_or_logs(consumers: SecretServices) ->
     lab, old = consumers.lab, consumers.password
     for host in HOSTS:
         assert_no_secrets(lab.run(host, "journalctl --no-pager -o cat -n 100000"), consumers.values, f"{host}'s journal")
-    consumers.set_secret("LAB_PW", "lab-for-a-plan-only")
+    set_secret(consumers.lab, "LAB_PW", "lab-for-a-plan-only")
     try:
         for args in (("plan",), ("plan", "--json"), ("secrets.list",), ("service.list", "--json"), ("events", "--json")):
             result = lab.inv(*args)
             assert_no_secrets(result.stdout + result.stderr, [*consumers.values, "lab-for-a-plan-only"], f"inv {args[0]}")
         assert "(secret, not shown)" in lab.inv("plan").stdout
     finally:
-        consumers.set_secret("LAB_PW", old)
+        set_secret(consumers.lab, "LAB_PW", old)
     # Restoring the old value restores the old revision, so no service changes.
     assert json.loads(lab.inv("plan", "--json").stdout)["services"] == []
-    lab.deploy()
 
 
 def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) -> None:
@@ -192,25 +179,12 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
     assert_no_secrets(inspected, consumers.key.split(), "docker inspect, for a secret that is only mounted as a file")
 
 
-def test_changed_secret_replaces_the_instances(consumers: SecretServices) -> None:
-    """Afterwards, not even root can find the old value in a process."""
+def test_changed_secrets_and_files_replace_the_instances(consumers: SecretServices) -> None:
+    """The plan shows a file's diff. Afterwards, not even root can find the old value in a process."""
     old = consumers.values
     consumers.password, consumers.key = SecretServices(consumers.lab).password, SecretServices(consumers.lab).key
-    consumers.set_secret("LAB_PW", consumers.password)
-    consumers.set_secret("LAB_KEY", consumers.key)
-    consumers.lab.deploy()
-    consumers.wait_until_current()
-
-    def hosts_with_old_values() -> list[str]:
-        command = "cat /proc/[0-9]*/environ 2>/dev/null | tr '\\0' ' '; find /run/nexus-worker -type f -exec cat {} +"
-        return [host for host in WORKERS if any(value in consumers.lab.run(host, command, check=False) for value in old)]
-
-    eventually(
-        lambda: hosts_with_old_values() == [], describe=hosts_with_old_values
-    )  # the last old instance may still be stopping
-
-
-def test_changed_file_is_shown_as_a_diff_and_replaces_instances(consumers: SecretServices) -> None:
+    set_secret(consumers.lab, "LAB_PW", consumers.password)
+    set_secret(consumers.lab, "LAB_KEY", consumers.key)
     consumers.greeting = "greeting = two\n"
     (consumers.directory / "greeting.conf").write_text(consumers.greeting)
     plan = consumers.lab.inv("plan").stdout
@@ -219,6 +193,13 @@ def test_changed_file_is_shown_as_a_diff_and_replaces_instances(consumers: Secre
     assert "+greeting = two" in plan
     consumers.lab.deploy()
     consumers.wait_until_current()
+
+    def hosts_with_old_values() -> list[str]:
+        command = "cat /proc/[0-9]*/environ 2>/dev/null | tr '\\0' ' '; find /run/nexus-worker -type f -exec cat {} +"
+        return [host for host in WORKERS if any(value in consumers.lab.run(host, command, check=False) for value in old)]
+
+    # The last old instance may still be stopping.
+    eventually(lambda: hosts_with_old_values() == [], describe=hosts_with_old_values)
 
 
 def test_secrets_reach_a_new_worker_and_are_deleted_on_removal(consumers: SecretServices) -> None:
