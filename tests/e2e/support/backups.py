@@ -40,13 +40,23 @@ _WRITE_INTERVAL = 0.02  # seconds
 
 
 def write_project(
-    lab: Lab, *, roles: Mapping[str, Sequence[str]], backups: Mapping[str, Any], services: Mapping[str, Any]
+    lab: Lab,
+    *,
+    roles: Mapping[str, Sequence[str]],
+    backups: Mapping[str, Any],
+    services: Mapping[str, Any],
+    labels: Mapping[str, Mapping[str, str]] | None = None,
 ) -> None:
-    """Write hosts.yml with only the nodes in `roles`, and services.yml. Other settings of hosts.yml are preserved."""
+    """Write hosts.yml with only the nodes in `roles`, and services.yml. Other settings of hosts.yml are preserved.
+
+    Args:
+        labels: The custom labels of each host that has any.
+    """
     settings = yaml.safe_load(lab.inventory.read_text())
     settings = {key: value for key, value in settings.items() if key not in ("hosts", "backups")}
     nodes = {node.name: node for node in compose.NODES}
     hosts = {name: {"ssh": nodes[name].ssh, "roles": list(own), "user": nodes[name].users[0]} for name, own in roles.items()}
+    hosts |= {name: {**hosts[name], "labels": dict(own)} for name, own in (labels or {}).items()}
     lines = (f"  {name}: {yaml.safe_dump(host, default_flow_style=True, width=200)}" for name, host in hosts.items())
     settings |= {"backups": dict(backups)} if backups else {}
     lab.inventory.write_text(f"{yaml.safe_dump(settings, sort_keys=False)}hosts:\n{''.join(lines)}")
@@ -124,11 +134,11 @@ def _is_listening(address: str, port: int) -> bool:
         return probe.connect_ex((address, port)) == 0
 
 
-def postgres_service(lab: Lab, nodes: Iterable[str], backup: Mapping[str, Any]) -> dict[str, Any]:
+def postgres_service(lab: Lab, nodes: Iterable[str], backup: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Load the database image on the nodes, set its password, and return the entry for a service named `db`.
 
     Args:
-        backup: The backup policy of its volume.
+        backup: The backup policy of its volume, if it has one.
     """
     if not database_image.can_build():
         pytest.skip("building the database image requires root on Debian or Ubuntu")
@@ -136,7 +146,7 @@ def postgres_service(lab: Lab, nodes: Iterable[str], backup: Mapping[str, Any]) 
     return {
         "image": database_image.ensure_database_image(log, nodes),
         "port": 5432,
-        "volumes": [{"source": VOLUME, "target": "/var/lib/postgresql", "backup": dict(backup)}],
+        "volumes": [{"source": VOLUME, "target": "/var/lib/postgresql", "backup": dict(backup) if backup else False}],
         "secret_files": ["DB_PASSWORD"],
         "env": {"PASSWORD_FILE": "/run/secrets/DB_PASSWORD"},
         "check": {"exec": ["pg_isready", "-h", "127.0.0.1", "-U", "postgres"]},

@@ -45,5 +45,10 @@ def volume_host(lab: Lab) -> str:
     return host
 
 
+def other_worker(host: str) -> str:
+    """Return the one of w1 and w2 that is not `host`."""
+    return "w1" if host == "w2" else "w2"
+
+
 def try_remove(lab: Lab, name: str, host: str) -> bool:
     return lab.inv("volume.remove", name, "--host", host, "--yes").returncode == 0
