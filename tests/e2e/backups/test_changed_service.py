@@ -3,73 +3,47 @@
 from __future__ import annotations
 
 import gzip
-import json
 from pathlib import Path
-from typing import Any
 
-from tests.e2e.support.backups import write_project
-from tests.e2e.support.lab import Lab, eventually
+import yaml
 
-VOLUMES = "/var/lib/nexus-volumes"
-
-
-def configure(lab: Lab, volume: str, *others: str, version: str = "2") -> None:
-    db = {
-        "command": ["sleep", "infinity"],
-        "env": {"VERSION": version},
-        "volumes": [{"source": volume, "target": "/srv/data", "backup": {"every": "1d", "keep": "7d"}}, *others],
-        "release": ["sh", "-c", "echo released >>/srv/data/note"],
-        "backup": ["cat", "/srv/data/note"],
-        "restore": ["tee", "/srv/data/note"],
-    }
-    write_project(lab, roles={"m1": ["manager", "worker"]}, backups={"nearby": {"host": "m1"}}, services={"db": db})
+from tests.e2e.support.backups import VOLUMES, stored_backups
+from tests.e2e.support.lab import Lab, eventually, service_host, service_lines
 
 
-def run(lab: Lab, *arguments: str) -> str:
-    result = lab.inv(*arguments)
-    print("$", *arguments, f"\n{result.stderr}{result.stdout}")
-    assert result.returncode == 0
-    return result.stdout
+def set_volumes(lab: Lab, name: str, *others: str) -> None:
+    """Edit services.yml: give the volume of `journal` this name, and add other volumes."""
+    file = lab.inventory.with_name("services.yml")
+    services = yaml.safe_load(file.read_text())["services"]
+    services["journal"]["volumes"] = [{**services["journal"]["volumes"][0], "source": name}, *others]
+    file.write_text("services:\n" + service_lines(services))
 
 
-def backups(lab: Lab, volume: str) -> Any:
-    return json.loads(lab.inv("volume.backups", volume, "--json").stdout)["backups"]
-
-
-def test_dump_outlives_a_killed_rename_and_a_second_volume(fresh_lab: Lab, tmp_path: Path) -> None:
-    lab, rename = fresh_lab, ("volume.rename", "data", "notes", "--yes")
-    configure(lab, "data", version="1")
-    lab.deploy()
-    eventually(lambda: backups(lab, "data"))
-    (first,) = backups(lab, "data")
-    configure(lab, "data")
-    lab.deploy()
+def test_dump_outlives_a_killed_rename_and_a_second_volume(cluster: Lab, tmp_path: Path) -> None:
+    lab, host, rename = cluster, service_host(cluster, "journal"), ("volume.rename", "data", "pages", "--yes")
+    (first,) = stored_backups(lab, "data")
 
     lab.kill_at("copying the backups", *rename)
     lab.kill_at("is still assigned|is (active|deactivating)|has it open|renamed to", *rename)
-    configure(lab, "notes")
-    run(lab, *rename)
+    set_volumes(lab, "pages")
+    lab.inv_ok(*rename)
 
-    assert lab.run("m1", f"ls {VOLUMES}; cat {VOLUMES}/notes/note").split() == ["notes", "released", "released"]
-    run(lab, "plan")  # its exit code is 0 only without changes
-    eventually(lambda: len(backups(lab, "notes")) == 2 and lab.inv("volume.list").returncode == 0)
-    copied = backups(lab, "notes")[0]
+    assert lab.run(host, f"test ! -e {VOLUMES}/data && cat {VOLUMES}/pages/note") == "released\n"
+    lab.inv_ok("plan")  # its exit code is 0 only without changes
+    eventually(lambda: len(stored_backups(lab, "pages")) == 2 and lab.inv("volume.list").returncode == 0)
+    copied = stored_backups(lab, "pages")[0]
     assert copied["at"] == first["at"]
-    run(lab, "service.rollback", "db", "--yes")
-    run(lab, "volume.rename", "notes", "ledger", "--yes")
-    configure(lab, "ledger")
-    run(lab, "plan")
 
-    configure(lab, "ledger", "data:/srv/other")
-    lab.deploy()
-    assert lab.run("m1", f"ls -A {VOLUMES}/data") == ""
-    dump = backups(lab, "ledger")[0]["id"]
-    run(lab, "volume.restore", "ledger", "--at", dump, "--yes")
-    assert lab.run("m1", f"cat {VOLUMES}/ledger/note").split() == ["released"]
+    set_volumes(lab, "pages", "data:/srv/other")
+    lab.deploy()  # runs the release command, which adds a line to the note
+    assert lab.run(host, f"ls -A {VOLUMES}/data") == ""
+    lab.inv_ok("volume.restore", "pages", "--at", copied["id"], "--yes")
+    assert lab.run(host, f"cat {VOLUMES}/pages/note") == "released\n"
 
     lab.run("m1", "systemctl stop consul")
     try:
-        run(lab, "volume.download", "ledger", str(tmp_path / "dump.gz"), "--at", dump)
+        lab.inv_ok("volume.download", "pages", str(tmp_path / "dump.gz"), "--at", copied["id"])
     finally:
         lab.run("m1", "systemctl start consul")
     assert gzip.decompress((tmp_path / "dump.gz").read_bytes()) == b"released\n"
+    lab.wait_healthy()

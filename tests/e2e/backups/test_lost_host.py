@@ -129,16 +129,8 @@ def test_replace_restores_on_the_new_machine_only_once(cluster: Lab) -> None:
     lab, host = cluster, service_host(cluster, "store")
     power_off(lab, host)
     await_member(lab, host, "failed")
-    arguments = (
-        "host.replace",
-        host,
-        "127.0.7.7",
-        "--dead",
-        "--restore",
-        "--yes",
-        "--fingerprint",
-        fingerprint(lab, "spare"),
-    )
+    options = ("--dead", "--restore", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+    arguments = ("host.replace", host, "127.0.7.7", *options)
     lab.kill_at("and in service", *arguments)
     lab.inv_ok(*arguments)
     lab.eventually("spare", client(lab, "spare", "replaced"))

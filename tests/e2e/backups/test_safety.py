@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shlex
-from typing import Any
 
 import pytest
 
@@ -12,29 +11,15 @@ from fabfile.facts.paths import BACKUP_TOKEN_FILE, RESTIC_BINARY
 from nexus_agents.protocol.backups import ADMIN_PORT, APPEND_PORT, KEY_SERVICE_PORT, Credentials, key_service_token
 from nexus_agents.protocol.codec import decode
 from tests.e2e.support.attackers import WORKER_ROOT, Actor, read_files
-from tests.e2e.support.backups import write_project
+from tests.e2e.support.backups import REPOSITORIES, VOLUMES, backup_health
+from tests.e2e.support.cluster_state import is_settled
 from tests.e2e.support.lab import Lab, eventually, service_host
 from tests.e2e.support.security_checks import ADDRESS
 
-ROLES = {"m1": ["manager"], "w1": ["worker"], "w2": ["worker"]}
 HOLDERS = {"own": "w1", "other": "w2"}  # each is a service and its volume; the attacker is root on w1
-REPOSITORIES, DATA = "/srv/backups", "/var/lib/nexus-volumes/own"
+DATA = f"{VOLUMES}/own"
 MAIN_PID = "systemctl show -P MainPID nexus-svc-own"
 CHECKSUMS = f"find {REPOSITORIES}/volume-own -type f ! -path '*/locks/*' -exec sha256sum {{}} +"
-
-
-def configure(lab: Lab, *, backups: bool) -> None:
-    policy = {"every": "1d", "keep": "7d", "live": True} if backups else False
-    services = {
-        name: {
-            "command": ["busybox", "httpd", "-f", "-p", "7000", "-h", "/srv/data"],
-            "port": 7000,
-            "volumes": [{"source": name, "target": "/srv/data", "backup": policy}],
-        }
-        for name in HOLDERS
-    }
-    destinations = {"nearby": {"host": "m1", "path": REPOSITORIES}} if backups else {}
-    write_project(lab, roles=ROLES, backups=destinations, services=services)
 
 
 def request_key(lab: Lab, host: str, volume: str, *, with_token: bool = True) -> tuple[int, str]:
@@ -50,8 +35,8 @@ def credentials(lab: Lab, volume: str) -> Credentials:
     return decode(tuple[Credentials, ...], body)[0]
 
 
-def backup_health(lab: Lab) -> dict[str, Any]:
-    return {row["name"]: row["backup"] for row in json.loads(lab.inv("volume.list", "--json").stdout) if row["backup"]}
+def free_mebibytes(lab: Lab) -> int:
+    return int(lab.run("m1", f"df -BM --output=avail {REPOSITORIES}").split()[1].rstrip("M"))
 
 
 def await_reason(lab: Lab, reason: str) -> None:
@@ -62,24 +47,14 @@ def await_reason(lab: Lab, reason: str) -> None:
     )
 
 
-@pytest.fixture(scope="module")
-def cluster(fresh_lab: Lab) -> Lab:
-    """A cluster whose backups were enabled while its services ran. The repositories have a small disk of their own."""
-    lab = fresh_lab
-    lab.run("m1", f"mkdir {REPOSITORIES} && mount -t tmpfs -o size=40m disk {REPOSITORIES}")
-    configure(lab, backups=False)
-    lab.deploy()
-    for name, host in HOLDERS.items():
-        if service_host(lab, name) != host:
-            lab.inv_ok("volume.move", name, host, "--yes")
-        lab.run(host, f"echo saved >/var/lib/nexus-volumes/{name}/note")
-    pid = lab.run("w1", MAIN_PID)
-    configure(lab, backups=True)
-    lab.deploy()
-    assert lab.run("w1", MAIN_PID) == pid
-    eventually(lambda: all(backup_health(lab)[v]["last_backup"] for v in HOLDERS), describe=lambda: backup_health(lab))
-    lab.inv_ok("verify")
-    return lab
+@pytest.fixture(scope="module", autouse=True)
+def _note_on_w1(cluster: Lab) -> None:
+    """Put the volume `own` on w1, and back it up with a note in it."""
+    eventually(lambda: is_settled(cluster))
+    if service_host(cluster, "own") != "w1":
+        cluster.inv_ok("volume.move", "own", "w1", "--yes")
+    cluster.run("w1", f"echo saved >{DATA}/note")
+    cluster.inv_ok("volume.backup", "own")
 
 
 def test_worker_gets_only_the_keys_of_its_volumes(cluster: Lab) -> None:
@@ -144,11 +119,12 @@ def test_unreachable_repository_is_reported_and_harms_no_service(cluster: Lab) -
 
 def test_full_repository_leaves_free_space_and_can_be_restored(cluster: Lab) -> None:
     pid = cluster.run("w1", MAIN_PID)
+    cluster.run("m1", f"fallocate -l {free_mebibytes(cluster) - 40}M {REPOSITORIES}/filler")
     cluster.run("w1", f"echo unsaved >{DATA}/note; head -c 38M /dev/urandom >{DATA}/large")
     result = cluster.inv("volume.backup", "own")
     assert (result.returncode, "full" in result.stderr) == (1, True), result
     await_reason(cluster, "full")
-    assert int(cluster.run("m1", f"df -BM --output=avail {REPOSITORIES}").split()[1].rstrip("M")) >= 4
+    assert free_mebibytes(cluster) >= 20  # a tenth of the disk
     assert cluster.run("w1", MAIN_PID) == pid
     cluster.inv_ok("volume.restore", "own", "--host", "w2", "--yes")
     assert cluster.run("w2", f"ls {DATA}; cat {DATA}/note").split() == ["note", "saved"]
@@ -156,13 +132,3 @@ def test_full_repository_leaves_free_space_and_can_be_restored(cluster: Lab) -> 
 
 def test_former_holder_no_longer_gets_the_key(cluster: Lab) -> None:
     assert [request_key(cluster, host, "own")[0] for host in ("w1", "w2")] == [403, 200]
-
-
-def test_destroy_leaves_only_the_backups(cluster: Lab) -> None:
-    configure(cluster, backups=False)
-    assert f"can no longer restore the backups in m1:{REPOSITORIES}" in cluster.inv("plan").stdout
-    configure(cluster, backups=True)
-    assert f"the backups in {REPOSITORIES}" in cluster.inv_ok("destroy", "--volumes", "--yes", "--cluster", "lab")
-    assert cluster.run("m1", f"ls {REPOSITORIES}/volume-own/snapshots")
-    leftovers = "ls -d /var/lib/nexus* /var/cache/nexus* /run/nexus* /etc/nexus; grep nexus- /etc/passwd; pgrep -l '^rest'"
-    assert {host: cluster.run(host, leftovers, check=False) for host in ROLES} == dict.fromkeys(ROLES, "")

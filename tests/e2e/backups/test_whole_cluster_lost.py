@@ -13,7 +13,16 @@ from typing import Any
 
 from fabfile.lab import compose
 from fabfile.lab.power import find_power_switch
-from tests.e2e.support.backups import VOLUME, CommitWriter, S3Server, postgres_service, s3_server, stored_rows, write_project
+from tests.e2e.support.backups import (
+    VOLUME,
+    VOLUMES,
+    CommitWriter,
+    S3Server,
+    postgres_service,
+    s3_server,
+    stored_rows,
+    write_project,
+)
 from tests.e2e.support.lab import ROOT, Lab, eventually
 from tests.e2e.support.public_dns import dns_server
 from tests.support.markdown import code_blocks
@@ -22,7 +31,6 @@ RUNBOOK = ROOT / "docs/runbook/whole-cluster-lost.md"
 NODES = {node.name: node for node in compose.NODES}
 REPLACEMENTS = {"m1": "m2", "w1": "m3"}  # host name -> the node that takes its place
 POLICY = {"every": "1h", "keep": "1d"}
-VOLUMES = "/var/lib/nexus-volumes"
 DOMAIN = "files.lab.test"
 FILES = {
     "port": 8000,

@@ -1,4 +1,4 @@
-"""Small projects, an S3 server and a PostgreSQL writer for tests of backups."""
+"""Small projects, queries, an S3 server and a PostgreSQL writer for tests of backups."""
 
 from __future__ import annotations
 
@@ -24,6 +24,9 @@ import pytest
 import yaml
 
 from fabfile.lab import compose
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import BackupReport
+from nexus_agents.protocol.codec import decode
 from tests.e2e.support import database_image
 from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import Lab, eventually, service_lines
@@ -32,11 +35,16 @@ from tests.support.local_servers import free_ports, install_from_conda
 from tests.support.platforms import skip_unless_linux
 
 VOLUME, BUCKET = "ledger", "backups"
+VOLUMES, REPOSITORIES = "/var/lib/nexus-volumes", "/srv/backups"
 SEAWEEDFS_VERSION = "4.18"
 PSQL = ("psql", "-U", "postgres", "-qAt", "-v", "ON_ERROR_STOP=1")
 _PSQL_IN_DB = ("docker", "exec", "--interactive", "nexus-svc-db", *PSQL)
 _GATEWAY = str(IPv4Network(compose.SUBNET)[1])  # this machine's address on the lab's network
 _WRITE_INTERVAL = 0.02  # seconds
+_STAGING_LEFTOVERS = (
+    f"{{ ls -A {VOLUMES} /etc/tmpfiles.d /run/systemd/system /run/nexus-worker; systemctl list-units --all;"
+    " docker ps -a; docker volume ls; cat /proc/mounts; } | grep -e staging- -e '[.]copy-'; pgrep -afx 'sleep 600'"
+)
 
 
 def write_project(
@@ -68,6 +76,39 @@ def set_secret(lab: Lab, name: str, value: str) -> None:
         file.write(value)
         file.flush()
         lab.inv_ok("secrets.set", name, "--file", file.name)
+
+
+def backup_health(lab: Lab) -> dict[str, Any]:
+    """Return what `volume.list` shows about the backups of each volume."""
+    return {row["name"]: row["backup"] for row in json.loads(lab.inv("volume.list", "--json").stdout) if row["backup"]}
+
+
+def stored_backups(lab: Lab, volume: str) -> list[Any]:
+    """Return the volume's backups in the repositories, oldest first."""
+    return list(json.loads(lab.inv("volume.backups", volume, "--json").stdout)["backups"])
+
+
+def backup_report(lab: Lab, host: str, volume: str) -> BackupReport:
+    return decode(BackupReport, lab.consul("m1", f"kv get {keys.backup_report_key(host, volume)}"))
+
+
+def drill_record(lab: Lab, volume: str) -> dict[str, Any]:
+    """Return the stored results of the volume's restore drills, or {} if there has been none."""
+    return dict(json.loads(lab.consul("m1", f"kv get {keys.drill_record_key(volume)}", check=False) or "{}"))
+
+
+def await_staging_cleanup(lab: Lab, host: str) -> None:
+    """Wait until the host has no file, unit, container, mount or process of a restore or a drill."""
+
+    def leftovers() -> str:
+        return lab.run(host, _STAGING_LEFTOVERS, check=False)
+
+    eventually(lambda: not leftovers(), 20, leftovers)
+
+
+def run_when(lab: Lab, host: str, condition: str, action: str) -> None:
+    """Run a shell command on the host as soon as the shell condition holds, which must be within 60 s."""
+    lab.run(host, "timeout 60 sh", stdin=f"until {condition}; do sleep 0.05; done; {action}")
 
 
 @dataclass(frozen=True)

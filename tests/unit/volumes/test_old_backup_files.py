@@ -40,7 +40,7 @@ with volume_hosts(root) as hosts:
     with writing(str(root / "dump.gz")) as write:
         Sink(write, Progress(0, print)).fill_with_output(hosts.fleet["w1"], "db", ["cat", str(root / "rows")])
 """
-# The part of `load_dump` that reads the file. The isolated copy needs systemd: see tests/e2e/backups/test_restore.py.
+# The part of `load_dump` that reads the file. The isolated copy needs systemd: see tests/e2e/volumes/test_database.py.
 LOAD = """
 from subprocess import PIPE, Popen
 from nexus_agents.backups.staging import _write_dump, pipe_dump
