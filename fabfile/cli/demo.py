@@ -55,7 +55,7 @@ def _verify(cluster: Cluster) -> None:
     with Fleet(cluster) as fleet, collapsed_output("verify") as output:
         for check in run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check.passed)
-            output(f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {check.detail}")
+            output(check.line)
         if not all(results):
             raise Exit(code=1)
     print_line(f"verify: {len(results)} checks passed", success=True)

@@ -38,7 +38,7 @@ from ..facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
 from ..health.capacity import failover_shortages
 from ..health.model import ClusterHealth
 from ..health.queries import cluster_health_from_facts
-from ..health.verify import run_read_only_checks
+from ..health.verify import run_probes
 from ..monitoring.alerts import read_notifications
 from ..monitoring.model import Notification
 from ..network.links import Link, measure_links
@@ -93,7 +93,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         {name: vitals for name, (vitals, _) in results.items()},
         {error.host: error.short_reason for error in query_errors},
         {name: clock for name, (_, clock) in results.items() if clock},
-        tuple(problem for check in run_read_only_checks(fleet, health) for problem in check.problems),
+        tuple(problem for check in run_probes(fleet, health) for problem in check.problems),
         members,
         specs,
         domains,

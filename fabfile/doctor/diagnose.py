@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ..health.problems import ProblemKind, ProblemSpec
 from .checks import addresses, capacity, certificates, cluster, hosts, mesh, risks, status
-from .model import Check, Diagnosis, Diagnostics, Issue, group_findings
+from .model import Diagnosis, Diagnostics, Issue, group_findings
 
-ALL_CHECKS: tuple[Check[Diagnostics], ...] = (
-    *hosts.HOST_CHECKS,
-    *mesh.MESH_CHECKS,
-    *status.STATUS_CHECKS,
+_CAUSE_CHECKS = (*hosts.HOST_CHECKS, *mesh.MESH_CHECKS)
+_OTHER_CHECKS = (
     *cluster.CLUSTER_CHECKS,
     *addresses.ADDRESS_CHECKS,
     *certificates.CERTIFICATE_CHECKS,
     *capacity.CAPACITY_CHECKS,
     *risks.RISK_CHECKS,
 )
+ALL_CHECKS: tuple[ProblemSpec, ...] = (*_CAUSE_CHECKS, *(kind.value for kind in ProblemKind), *_OTHER_CHECKS)
 _CHECKS_OF_UNDEPLOYED_HOSTS = ("deployed", "mesh link")  # a failed link can be what stopped the deploy
 
 
@@ -33,15 +33,14 @@ def diagnose(diagnostics: Diagnostics) -> Diagnosis:
     )
 
 
-def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[Check[Diagnostics], Issue]]:
+def _run_checks(diagnostics: Diagnostics) -> Iterator[tuple[ProblemSpec, Issue]]:
     """Run the host and mesh checks first, so that within a severity a cause (a host is down) precedes its effects."""
-    causes = (*hosts.HOST_CHECKS, *mesh.MESH_CHECKS)
-    results = [(check, issue) for check in ALL_CHECKS if check.find for issue in check.find(diagnostics)]
-    yield from (pair for pair in results if pair[0] in causes)
+    yield from status.find_unreachable_hosts(diagnostics)
+    yield from ((check, issue) for check in _CAUSE_CHECKS for issue in check.find(diagnostics))
     yield from status.find_status_issues(diagnostics)
-    yield from (pair for pair in results if pair[0] not in causes)
+    yield from ((check, issue) for check in _OTHER_CHECKS for issue in check.find(diagnostics))
 
 
-def _is_relevant(pair: tuple[Check[Diagnostics], Issue], undeployed: set[str]) -> bool:
+def _is_relevant(pair: tuple[ProblemSpec, Issue], undeployed: set[str]) -> bool:
     check, issue = pair
     return check.name in _CHECKS_OF_UNDEPLOYED_HOSTS or not issue.hosts or not undeployed.issuperset(issue.hosts)

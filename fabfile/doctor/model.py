@@ -6,24 +6,21 @@ into a `Finding`, and a `Diagnosis` lists the findings by severity.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import IntEnum
 from typing import Any, Generic, Literal, TypeVar
 
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.formatting import sanitize_line
 from ..consul_client.unknown_credentials import UnknownCredential
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
 from ..health.backups import backups_json
 from ..health.capacity import Shortages
 from ..health.model import ClusterHealth
-from ..health.problems import Problem, ProblemKind
+from ..health.problems import Problem, ProblemSpec, Severity
 from ..monitoring.model import Notification
 from ..network.links import Link
 
@@ -72,7 +69,7 @@ class Diagnostics:
         now: The operator's clock, in Unix seconds.
         facts: By host name, like `vitals` and `clocks`.
         vitals_errors: Why a host that is reachable over SSH returned no vitals, by host name.
-        failed_verifications: The problems that `inv verify` found and `health` does not include.
+        failed_verifications: The problems that the probes of `inv verify` found.
         members: Consul's members, or None if no server responds.
         specs: The published services by name, or those in services.yml if Consul is unreachable.
         domains: The domains that the load balancers serve.
@@ -116,29 +113,6 @@ class Diagnostics:
     disposable_volumes: Collection[str] = ()
 
 
-class Severity(IntEnum):
-    """The severity of a finding, most severe first. A risk does not count as a problem."""
-
-    DOWN = 0
-    BROKEN = 1
-    SOON = 2
-    UNKNOWN = 3
-    RISK = 4
-
-    @property
-    def label(self) -> str:
-        return self.name.lower()
-
-
-SEVERITY_DESCRIPTIONS: Mapping[Severity, str] = {
-    Severity.DOWN: "requests are not served, or the cluster cannot recover from failures",
-    Severity.BROKEN: "a component has failed, and others are covering for it",
-    Severity.SOON: "the cluster works, but something will fail soon",
-    Severity.UNKNOWN: "a check could not run because a host or Consul does not respond",
-    Severity.RISK: "nothing has failed, but a failure or the passage of time could cause harm",
-}
-
-
 @dataclass(frozen=True, slots=True)
 class AutoFix:
     """A fix that `--fix` can apply.
@@ -160,7 +134,7 @@ class Issue:
         values: The values for the placeholders in the check's text and fix steps.
         severity: Overrides the check's severity.
         since: When the problem began, in Unix seconds.
-        auto_fix: Overrides the check's automatic fix.
+        auto_fix: The fix that `--fix` applies, if there is a safe one.
         hint: A step to show before those of the check. Unlike `values`, it is not quoted for a shell.
     """
 
@@ -173,27 +147,14 @@ class Issue:
 
 
 @dataclass(frozen=True, slots=True)
-class Check(Generic[T]):
-    """The definition of a check on input of type `T`, usually `Diagnostics`.
+class Check(ProblemSpec, Generic[T]):
+    """A problem that only `doctor` looks for, in input of type `T`, usually `Diagnostics`.
 
     Attributes:
-        name: The stable identifier used in `--json`.
-        description: The condition that holds if the check passes, for the documentation.
-        text: The template of the finding. `{NAME}` is a value of the issue, and `{hosts}` its hosts.
-        fix_steps: The template of the suggested steps, one per line, with the same placeholders.
         find: The function that yields the issues.
-        kind: If there is no `find`, the kind of problem from `status` and `verify` that the check handles.
-        auto_fix: The automatic fix for each of its issues.
     """
 
-    name: str
-    description: str
-    severity: Severity
-    text: str
-    fix_steps: str
-    find: Callable[[T], Iterable[Issue]] | None = None
-    kind: ProblemKind | None = None
-    auto_fix: AutoFix | None = None
+    find: Callable[[T], Iterable[Issue]]
 
 
 def host_exec_steps(*commands: str) -> str:
@@ -238,9 +199,9 @@ class Finding:
         }
 
 
-def group_findings(results: Iterable[tuple[Check[T], Issue]]) -> tuple[Finding, ...]:
+def group_findings(results: Iterable[tuple[ProblemSpec, Issue]]) -> tuple[Finding, ...]:
     """Merge issues that differ only in their hosts into findings, most severe first."""
-    groups: dict[object, tuple[Check[T], list[Issue]]] = {}
+    groups: dict[object, tuple[ProblemSpec, list[Issue]]] = {}
     for check, issue in results:
         key = (
             check.name,
@@ -255,18 +216,16 @@ def group_findings(results: Iterable[tuple[Check[T], Issue]]) -> tuple[Finding, 
     return tuple(sorted((_build_finding(check, issues) for check, issues in groups.values()), key=lambda f: f.severity))
 
 
-def _build_finding(check: Check[T], issues: Sequence[Issue]) -> Finding:
+def _build_finding(check: ProblemSpec, issues: Sequence[Issue]) -> Finding:
     first, hosts = issues[0], tuple(dict.fromkeys(host for issue in issues for host in issue.hosts))
-    values = {key: sanitize_line(value) for key, value in {**first.values, "hosts": ",".join(hosts)}.items()}
-    quoted = {key: shlex.quote(value) for key, value in values.items()}  # operators paste the steps into a shell
     return Finding(
         check.name,
         check.severity if first.severity is None else first.severity,
-        check.text.format(**values),
-        (*sanitize_line(first.hint).splitlines(), *check.fix_steps.format(**quoted).splitlines()),
+        check.format_text(first.values, hosts),
+        check.format_steps(first.values, hosts, first.hint),
         hosts,
         min((issue.since for issue in issues if issue.since is not None), default=None),
-        first.auto_fix or check.auto_fix,
+        first.auto_fix,
     )
 
 

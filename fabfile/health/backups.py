@@ -5,6 +5,7 @@ Other health modules import this one late, so that a deploy does not load the ba
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -19,7 +20,6 @@ from nexus_agents.protocol.backup_health import (
 from nexus_agents.protocol.backups import Failure
 from nexus_agents.protocol.codec import try_from_data
 
-from ..common.formatting import sanitize_line
 from .problems import Problem, ProblemKind
 from .services import decode_value
 
@@ -49,10 +49,10 @@ def backup_problems(health: BackupHealth) -> Iterator[Problem]:
 
 
 def finding_problems(repository: RepositoryHealth) -> Iterator[Problem]:
-    """Yield a problem for each finding. Its value `command` is the next step."""
+    """Yield a problem for each finding. Its hint is the next command."""
     for finding in repository.findings:
-        text = sanitize_line(repository.describe_finding(finding))
-        yield Problem(ProblemKind.BACKUP_FINDING, text, {"what": text, "command": repository.next_command(finding)})
+        command = shlex.join(["inv", *repository.next_command(finding).split()])
+        yield Problem(ProblemKind.BACKUP_FINDING, {"what": repository.describe_finding(finding)}, hint=command)
 
 
 def findings_json(repository: RepositoryHealth) -> list[dict[str, Any]]:
@@ -64,8 +64,7 @@ def findings_json(repository: RepositoryHealth) -> list[dict[str, Any]]:
 
 
 def _problem(kind: ProblemKind, source: RepositoryHealth | DrillHealth, now: float) -> Problem:
-    text = sanitize_line(source.describe_problem(now))
-    return Problem(kind, text, {"name": source.volume, "what": text})
+    return Problem(kind, {"name": source.volume, "what": source.describe_problem(now)})
 
 
 def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[str]]:

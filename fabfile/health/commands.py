@@ -46,10 +46,7 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
         for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check)
             if not json:
-                print(
-                    f"{'PASS' if check.passed else 'FAIL'}  {check.name}: {substitute_program_name(check.detail)}",
-                    flush=True,
-                )
+                print(substitute_program_name(check.line), flush=True)
     if json:
         print_json([check.json() for check in results])
     if not all(check.passed for check in results):

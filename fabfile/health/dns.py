@@ -38,7 +38,7 @@ def record_problems(health: ServicesHealth, expected: Collection[str] = ()) -> I
         if not domain.state.is_ok:
             by_reason.setdefault(domain.describe_problem(name), []).append(name)
     for reason, names in by_reason.items():
-        yield Problem.plain(ProblemKind.DNS_RECORDS, sanitize_line(f"DNS for {join_truncated(names, _MAX_NAMES)}: {reason}"))
+        yield Problem.plain(ProblemKind.DNS_RECORDS, f"DNS for {join_truncated(names, _MAX_NAMES)}: {reason}")
 
 
 def awaits_adoption(settings: DnsSettings, name: str, domain: DomainStatus) -> bool:
@@ -80,8 +80,7 @@ def dns_problems(health: ServicesHealth) -> Iterator[Problem]:
         elif status.balancers.get(host) is BalancerState.UNRESPONSIVE:
             yield Problem.plain(ProblemKind.DNS_RECORDS, "Caddy fails the health check for DNS", host)
         elif names := sorted(name for name, domain in status.domains.items() if host in domain.without_certificate):
-            text = sanitize_line(f"no certificate for {join_truncated(names, _MAX_NAMES)} yet")
-            yield Problem.plain(ProblemKind.NO_CERTIFICATE, text, host)
+            yield Problem(ProblemKind.NO_CERTIFICATE, {"domains": join_truncated(names, _MAX_NAMES)}, host)
 
 
 def describe_records(health: ServicesHealth) -> Iterator[str]:

@@ -62,7 +62,6 @@ class HostHealth:
         agent_errors: The status text of each agent that cannot read from or write to Consul, by unit name.
         faults: The drill faults that are active on the host.
         firewalls: Other firewalls that filter packets on the host.
-        token_rejected: The units in `agent_errors` whose token Consul rejects.
     """
 
     host: Host
@@ -75,7 +74,6 @@ class HostHealth:
     agent_errors: Mapping[str, str] = field(default_factory=dict)
     faults: tuple[LeftoverFault, ...] = ()
     firewalls: tuple[UnmanagedFirewall, ...] = ()
-    token_rejected: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +88,7 @@ class ClusterHealth:
     @property
     def problems(self) -> tuple[str, ...]:
         """One line for each problem; empty when the cluster is healthy."""
-        return tuple(problem.line for problem in self.typed_problems)
+        return tuple(problem.line_with_fix for problem in self.typed_problems)
 
     @property
     def typed_problems(self) -> tuple[Problem, ...]:
@@ -222,7 +220,6 @@ def _host_health(
         agent_errors,
         facts.faults,
         facts.unmanaged_firewalls or (),
-        frozenset(name for name in agent_errors if failures[name] is ConsulAccess.DENIED),
     )
 
 
@@ -240,62 +237,46 @@ def _quorum_problems(consul: ConsulStatus, cluster: Cluster) -> Iterator[Problem
     elif consul.leader is None:
         yield Problem.plain(ProblemKind.NO_QUORUM, "the cluster has no Raft leader")
     elif len(consul.voters) < len(managers):
-        missing = sorted({m.name for m in managers} - set(consul.voters))
-        text = f"{len(consul.voters)} of {len(managers)} managers are Raft voters (missing: {', '.join(missing)})"
-        yield Problem.plain(ProblemKind.MISSING_VOTERS, text)
+        missing = ", ".join(sorted({m.name for m in managers} - set(consul.voters)))
+        values = {"voters": str(len(consul.voters)), "managers": str(len(managers)), "missing": missing}
+        yield Problem(ProblemKind.MISSING_VOTERS, values)
 
 
 def _registration_problems(consul: ConsulStatus) -> Iterator[Problem]:
-    for line in consul.acl_drift:
-        yield Problem(ProblemKind.ACL_DRIFT, f"Consul ACLs have drifted: {line}; run inv deploy", {"what": line})
+    yield from (Problem.plain(ProblemKind.ACL_DRIFT, line) for line in consul.acl_drift)
     for name, (agent_id, catalog_id) in sorted(consul.node_id_conflicts.items()):
-        text = (
-            f"Consul runs as node {agent_id} and cannot update its catalog entry: the name is reserved for node {catalog_id}"
-        )
-        yield Problem.plain(ProblemKind.NODE_ID_CONFLICT, text, name)
+        yield Problem(ProblemKind.NODE_ID_CONFLICT, {"agent_id": agent_id, "catalog_id": catalog_id}, name)
 
 
 def _primary_problems(consul: ConsulStatus) -> Iterator[Problem]:
     if consul.leader is not None and consul.services_health.primary is None:
-        yield Problem(ProblemKind.NO_PRIMARY, "no orchestrator is primary")
+        yield Problem(ProblemKind.NO_PRIMARY)
 
 
 def _host_problems(health: HostHealth) -> Iterator[Problem]:
     name = health.host.name
     if not health.reachable:
-        yield Problem(ProblemKind.HOST_UNREACHABLE, health.error or "unreachable", host=name)
+        yield Problem.plain(ProblemKind.HOST_UNREACHABLE, health.error or "unreachable", name)
     if health.consul in ("failed", "absent"):
-        yield Problem(ProblemKind.MEMBER_DOWN, f"Consul member is {health.consul}", {"state": health.consul}, name)
+        yield Problem(ProblemKind.MEMBER_DOWN, {"state": health.consul}, name)
     for unit, state in health.units.items():
-        if state in ("active", "unknown"):
-            continue
-        text = f"{unit} is {state}"
-        if unit.endswith(".service"):
-            yield Problem(ProblemKind.UNIT_INACTIVE, text, {"unit": unit, "state": state}, name)
-        else:
-            yield Problem.plain(ProblemKind.OTHER, text, name)
-    for line in health.drift:
-        yield Problem(ProblemKind.DRIFT, f"{line}; inv deploy --hosts {name}", {"what": line}, name)
+        if state not in ("active", "unknown"):
+            yield Problem(ProblemKind.UNIT_INACTIVE, {"unit": unit, "state": state}, name)
+    yield from (Problem.plain(ProblemKind.DRIFT, line, name) for line in health.drift)
     for fault in health.faults:
         if fault.is_abandoned:
-            description = f"{fault.fault} ({fault.undo_status_text})"
-            text = f"leftover fault from a drill: {description}; inv chaos.heal"
-            yield Problem(ProblemKind.LEFTOVER_FAULT, text, {"fault": description}, name)
+            yield Problem(ProblemKind.LEFTOVER_FAULT, {"fault": f"{fault.fault} ({fault.undo_status_text})"}, name)
 
 
 def _drill_notes(health: HostHealth) -> Iterator[Problem]:
     for fault in health.faults:
         if not fault.is_abandoned:
-            active = f"{fault.fault}, {fault.remaining_text}"
-            yield Problem(
-                ProblemKind.DRILL_RUNNING, f"a drill is in progress: {active}", {"fault": active}, health.host.name
-            )
+            yield Problem(ProblemKind.DRILL_RUNNING, {"fault": f"{fault.fault}, {fault.remaining_text}"}, health.host.name)
 
 
 def _firewall_notes(health: HostHealth) -> Iterator[Problem]:
     if names := " and ".join(blocking_firewalls(health.firewalls)):
-        text = f"{names} blocks incoming traffic by default; inv verify tests whether the cluster is affected"
-        yield Problem(ProblemKind.OTHER_FIREWALL, text, {"firewalls": names}, health.host.name)
+        yield Problem(ProblemKind.OTHER_FIREWALL, {"firewalls": names}, health.host.name)
 
 
 def agent_failures(facts: Facts) -> dict[str, ConsulAccess]:
@@ -310,9 +291,7 @@ def agent_failures(facts: Facts) -> dict[str, ConsulAccess]:
 def _agent_problems(health: HostHealth) -> Iterator[Problem]:
     """Yield a problem for each agent that is running but cannot read from or write to Consul."""
     for unit, error in health.agent_errors.items():
-        agent = unit.removesuffix(".service")
-        text = f"{agent} {error}" + ("; run inv deploy to fix its token" * (unit in health.token_rejected))
-        yield Problem(ProblemKind.AGENT_FAILING, text, {"agent": agent, "why": error}, health.host.name)
+        yield Problem(ProblemKind.AGENT_FAILING, {"agent": unit.removesuffix(".service"), "why": error}, health.host.name)
 
 
 def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
@@ -322,33 +301,25 @@ def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
     if service.waiting_reason:
         yield _waiting_problem(service)
     if service.job and not service.job.ok:
-        yield Problem(
-            ProblemKind.JOB_FAILED, f"job {name}: {service.job.problem}", {"name": name, "why": service.job.problem}
-        )
+        yield Problem(ProblemKind.JOB_FAILED, {"name": name, "why": service.job.problem})
     yield from (_instance_problem(name, note) for note in service.notes())
 
 
 def _rollout_problem(service: ServiceHealth) -> Problem:
-    values = {"name": service.name, "what": service.rollout_note}
-    return Problem(ProblemKind.ROLLOUT_FAILED, f"service {service.name}: {service.rollout_note}", values)
+    return Problem(ProblemKind.ROLLOUT_FAILED, {"name": service.name, "what": service.rollout_note})
 
 
 def _missing_instances(name: str, passing: int, expected: int) -> Problem:
-    count = f"{passing} of {expected}"
     kind = ProblemKind.SERVICE_DEGRADED if passing else ProblemKind.SERVICE_DOWN
-    return Problem(
-        kind, f"service {name}: {count} instances passing", {"name": name, "count": count, "expected": str(expected)}
-    )
+    return Problem(kind, {"name": name, "passing": str(passing), "expected": str(expected)})
 
 
 def _waiting_problem(service: ServiceHealth) -> Problem:
-    text = f"service {service.name} {service.waiting_reason}"
+    values = {"name": service.name, "why": service.waiting_reason}
     if held := service.held_volume:
-        return Problem(ProblemKind.VOLUME_LOCKED, text, {"name": service.name, "volume": held.name, "command": held.command})
-    kind = ProblemKind.NO_CAPACITY if service.shortage else ProblemKind.SERVICE_WAITING
-    return Problem(kind, text, {"name": service.name, "why": service.waiting_reason})
+        return Problem(ProblemKind.VOLUME_LOCKED, values | {"command": held.command})
+    return Problem(ProblemKind.NO_CAPACITY if service.shortage else ProblemKind.SERVICE_WAITING, values)
 
 
 def _instance_problem(name: str, note: InstanceNote) -> Problem:
-    values = {"name": name, "where": note.host, "note": note.text}
-    return Problem(ProblemKind.INSTANCE, f"service {name} on {note.places}: {note.text}", values)
+    return Problem(ProblemKind.INSTANCE, {"name": name, "places": note.places, "what": note.text})

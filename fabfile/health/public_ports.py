@@ -51,6 +51,5 @@ def _connect(target: Target) -> Problem | None:
         socket.create_connection((address, port), _TIMEOUT).close()
     except OSError as error:
         if error.errno not in _NO_LOCAL_ROUTE:
-            text = f"DNS sends users to {address}, but this machine cannot connect to its TCP port {port}"
-            return Problem.plain(ProblemKind.PUBLIC_PORT_CLOSED, text, host)
+            return Problem(ProblemKind.PUBLIC_PORT_CLOSED, {"address": address, "port": str(port)}, host)
     return None

@@ -14,7 +14,8 @@ from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, resolver_address
 
 from ..common.errors import HostError, parsing_host_data
-from ..common.formatting import join_truncated, sanitize_line
+from ..common.formatting import join_truncated
+from ..facts.paths import ROUTER_UNIT
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .network import NetworkHealth
@@ -58,7 +59,7 @@ def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth
         time.sleep(POLL_INTERVAL)
         network = fetch_services_health([fleet[n] for n in reachable if fleet[n].host.has_role("manager")]).network
     problems = [
-        _problem(ProblemKind.TABLE_UNCONFIRMED, c.host, c.agent, f"nexus-{c.agent} has not confirmed the network table")
+        Problem(ProblemKind.TABLE_UNCONFIRMED, {"agent": c.agent, "unit": f"nexus-{c.agent}.service"}, c.host)
         for c in behind
     ]
     probes, errors = probe_routers([fleet[name] for name in reachable], network)
@@ -68,8 +69,7 @@ def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth
     results, connect_errors = for_each_host(routers, lambda remote: probe_endpoints(remote, targets))
     for host, reasons in sorted(results.items()):
         if failed := [f"{t.description} at {t.address}:{t.port} ({r})" for t, r in zip(targets, reasons, strict=True) if r]:
-            text = f"cannot connect to {join_truncated(failed, _MAX_LISTED)}"
-            problems.append(Problem.plain(ProblemKind.SERVICE_UNREACHABLE, sanitize_line(text), host))
+            problems.append(Problem(ProblemKind.SERVICE_UNREACHABLE, {"targets": join_truncated(failed, _MAX_LISTED)}, host))
     problems += [Problem.plain(ProblemKind.ROUTING_UNKNOWN, e.short_reason, e.host) for e in (*errors, *connect_errors)]
     names = max((len(probe.answers) for probe in probes.values()), default=0)
     return problems, f"{names} names and {len(targets)} service addresses on {len(probes)} hosts"
@@ -106,13 +106,11 @@ def find_probe_problems(network: NetworkHealth, probes: Mapping[str, RoutingProb
     for host, probe in sorted(probes.items()):
         expected = expected_answers(network.table, host)
         if probe.missing_tables:
-            text = f"nftables rules are missing: {', '.join(probe.missing_tables)}"
-            yield _problem(ProblemKind.RULES_MISSING, host, "router", text)
+            yield Problem(ProblemKind.RULES_MISSING, {"tables": ", ".join(probe.missing_tables), "unit": ROUTER_UNIT}, host)
         elif probe.dns_error:
-            yield _problem(ProblemKind.DNS_FAILING, host, "dns", f"the DNS server does not respond ({probe.dns_error})")
+            yield _dns_problem(host, f"the DNS server does not respond ({probe.dns_error})")
         elif wrong := [name for name, address in expected.items() if probe.answers.get(name) != address]:
-            text = f"DNS returns no address, or the wrong one, for {join_truncated(wrong, _MAX_LISTED)}"
-            yield _problem(ProblemKind.DNS_FAILING, host, "dns", text)
+            yield _dns_problem(host, f"DNS returns no address, or the wrong one, for {join_truncated(wrong, _MAX_LISTED)}")
     yield from find_loopback_listeners(network, probes)
 
 
@@ -131,11 +129,8 @@ def find_loopback_listeners(network: NetworkHealth, probes: Mapping[str, Routing
             if port in listeners.loopback and port not in listeners.reachable:
                 places.setdefault(port, set()).add(keys.instance_place(endpoint.host, keys.slot_of(endpoint.instance)))
         for port, found in places.items():
-            text = sanitize_line(
-                f"service {name} on {join_truncated(sorted(found), _MAX_LISTED)} listens only on localhost:{port}, "
-                f"where clients cannot reach it: make it listen on 0.0.0.0:{port}"
-            )
-            yield Problem.plain(ProblemKind.LOOPBACK_ONLY, text)
+            values = {"name": name, "places": join_truncated(sorted(found), _MAX_LISTED), "port": str(port)}
+            yield Problem(ProblemKind.LOOPBACK_ONLY, values)
 
 
 def service_targets(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) -> list[Endpoint]:
@@ -152,6 +147,5 @@ def service_targets(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) 
     return targets
 
 
-def _problem(kind: ProblemKind, host: str, agent: str, text: str) -> Problem:
-    """Create a problem that the unit `nexus-AGENT` causes."""
-    return Problem(kind, sanitize_line(text), {"what": text, "cause": f"nexus-{agent}.service"}, host)
+def _dns_problem(host: str, what: str) -> Problem:
+    return Problem(ProblemKind.DNS_FAILING, {"what": what, "unit": "nexus-dns.service"}, host)

@@ -22,25 +22,6 @@ from .views import describe_placement, placement_backoff_lines
 
 _MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
 _DOCTOR = "inv doctor"
-_NEXT_COMMANDS = {
-    ProblemKind.HOST_UNREACHABLE: "inv detect --hosts {host}",
-    ProblemKind.NO_PRIMARY: "inv host.logs managers --unit nexus-orchestrator",
-    ProblemKind.UNIT_INACTIVE: "inv deploy --hosts {host}",
-    ProblemKind.MEMBER_DOWN: "inv deploy --hosts {host}",
-    ProblemKind.DRIFT: "inv deploy --hosts {host}",
-    ProblemKind.ACL_DRIFT: "inv deploy",
-    ProblemKind.LEFTOVER_FAULT: "inv chaos.heal",
-    ProblemKind.SERVICE_DOWN: "inv service.logs {name}",
-    ProblemKind.SERVICE_DEGRADED: "inv service.logs {name}",
-    ProblemKind.INSTANCE: "inv service.logs {name}",
-    ProblemKind.JOB_FAILED: "inv service.logs {name}",
-    ProblemKind.NO_CERTIFICATE: "inv host.logs {host} --unit caddy",
-    ProblemKind.BACKUP: "inv volume.backup {name}",
-    ProblemKind.RESTORE_DRILL: "inv chaos.restore-volume {name}",
-    ProblemKind.SNAPSHOT_UPLOAD: "inv host.logs managers --unit nexus-backup-manager",
-    ProblemKind.NOT_OWNER: "inv takeover, only if these hosts are to replace production",
-    ProblemKind.VOLUME_LOCKED: "inv volume.list",
-}
 
 
 def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbose: bool) -> None:
@@ -79,26 +60,24 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
 
 
 def next_command(problem: Problem, health: ClusterHealth) -> str:
-    """Return the command that fixes or explains a problem, or its cause if a host is unreachable or Consul is stopped."""
+    """Return the first fix step of a problem, or that of its cause if a host is unreachable or Consul is stopped."""
     hosts = {problem.host}
     if problem.kind is ProblemKind.AGENT_FAILING and any(
         host.host.name == problem.host and host.units.get("consul.service") != "active" for host in health.hosts
     ):
-        return _NEXT_COMMANDS[ProblemKind.UNIT_INACTIVE].format(host=problem.host)
+        return Problem(ProblemKind.UNIT_INACTIVE, host=problem.host).first_step
     if problem.kind in (ProblemKind.SERVICE_DOWN, ProblemKind.SERVICE_DEGRADED):
         service = next((s for s in health.consul.services_health.services if s.name == problem.values["name"]), None)
         if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs
             return _DOCTOR
         hosts = {instance.host for instance in service.instances if instance.host_down}
-    if problem.kind is ProblemKind.BACKUP_FINDING:
-        return f"inv {problem.values['command']}"
     if problem.kind is ProblemKind.BACKUP:
         hosts = {health.consul.services_health.workload.volume_hosts.get(problem.values["name"], "")}
     unreachable = [host.host.name for host in health.hosts if not host.reachable]
     if hosts.intersection(unreachable):
         selector = "all" if len(unreachable) == len(health.hosts) else ",".join(unreachable)
-        return _NEXT_COMMANDS[ProblemKind.HOST_UNREACHABLE].format(host=selector)
-    return _NEXT_COMMANDS.get(problem.kind, _DOCTOR).format(host=problem.host, name=problem.values.get("name"))
+        return Problem(ProblemKind.HOST_UNREACHABLE, host=selector).first_step
+    return problem.first_step
 
 
 def summarize_units(states: Mapping[str, str]) -> str:
@@ -119,7 +98,7 @@ def _print_problems(health: ClusterHealth, problems: Sequence[Problem], limit: i
     print()
     for command, group in by_command.items():
         for problem in group:
-            _print_wrapped("problem: ", problem.line.removesuffix(f"; {command}"), "red")
+            _print_wrapped("problem: ", problem.line, "red")
         _print_wrapped("   hint: ", command, "cyan")
     if len(problems) > limit:
         _print_wrapped("", f"To see {len(problems) - limit} more: inv status --verbose")

@@ -1,6 +1,6 @@
 """Run the checks of `verify` against a running cluster.
 
-The checks cover Consul, units, drift, logs, certificates, service registration, DNS, and TCP connections between the hosts.
+Some checks only select problems that `status` observes. The others probe Consul's API, ports, service names and logs.
 For `verify --history`, this module fetches the events from Consul and the leadership log from each manager.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
@@ -26,7 +26,6 @@ from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import WARN_DAYS, days_left
 from ..workspace.vault.store import Vault
-from .dns import describe_records, dns_problems
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
 from .log_errors import (
@@ -50,16 +49,38 @@ from .routing import check_routing
 
 _REGISTRATION_TIMEOUT = 15.0  # seconds for the test service to appear or disappear
 _ERROR_PATTERN = r"\[ERR\]|\[ERROR\]|\[FATAL\]|\"level\":\"(error|fatal|panic)\"|^panic:"
+# The checks that need no probe, each with the other kinds of problem that fail it or prevent its observation.
+_STATUS_CHECKS = {
+    ProblemKind.NO_QUORUM: (),
+    ProblemKind.MEMBER_DOWN: (ProblemKind.NO_QUORUM,),
+    ProblemKind.UNIT_INACTIVE: (ProblemKind.HOST_UNREACHABLE,),
+    ProblemKind.DRIFT: (ProblemKind.HOST_UNREACHABLE,),
+    ProblemKind.AGENT_FAILING: (
+        ProblemKind.ACL_DRIFT,
+        ProblemKind.NODE_ID_CONFLICT,
+        ProblemKind.HOST_UNREACHABLE,
+        ProblemKind.NO_QUORUM,
+    ),
+    ProblemKind.LEFTOVER_FAULT: (ProblemKind.HOST_UNREACHABLE,),
+}
+_DNS_BLOCKERS = (ProblemKind.NO_CERTIFICATE, ProblemKind.NOT_OWNER, ProblemKind.NO_PRIMARY, ProblemKind.NO_QUORUM)
+
+Probe = Callable[[Fleet, ClusterHealth], tuple[Sequence[Problem], str]]  # returns the problems, and what it tested
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One line of `inv verify`. `problems` has the failures for `inv doctor` that `inv status` does not report."""
+    """One line of `inv verify`. `problems` has its failures for `inv doctor`, except unreachable hosts."""
 
     name: str
     passed: bool
     detail: str
     problems: tuple[Problem, ...] = ()
+
+    @property
+    def line(self) -> str:
+        """The verdict and the name, followed by the detail if there is one."""
+        return f"{'PASS' if self.passed else 'FAIL'}  {self.name}" + (f": {self.detail}" if self.detail else "")
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
@@ -68,32 +89,47 @@ class CheckResult:
 
 def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     """Run all checks in turn. A failed check does not affect the others."""
-    yield from run_read_only_checks(fleet, health)
-    reachable = [fleet[h.host.name] for h in health.hosts if h.reachable]
-    managers = [r for r in reachable if r.host.has_role("manager")]
-    name = "a test service registers, passes its check and deregisters"
-    yield _run_check(name, lambda: _check_service_registration(managers))
-
-
-def run_read_only_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
-    """Run the checks that change nothing. `inv doctor` runs these too."""
-    yield _check_servers_alive(health)
-    leader = health.consul.leader
-    yield CheckResult("the cluster has a leader", leader is not None, leader or "no Raft leader")
-    yield _check_units_active(health)
-    yield _check_no_drift(health)
-    yield _check_agents_connected(health)
-    yield _check_no_leftover_faults(health)
-    reachable = [fleet[h.host.name] for h in health.hosts if h.reachable]
-    managers = [r for r in reachable if r.host.has_role("manager")]
-    unreachable = [h.host.name for h in health.hosts if not h.reachable and h.host.has_role("manager")]
-    yield _check_api(managers, unreachable)
-    yield _check_ports(fleet, health)
-    yield _check_routing(fleet, health)
+    yield from (_select_problems(health, kind, others) for kind, others in _STATUS_CHECKS.items())
     if health.cluster.dns:
-        yield _check_public_dns(health)
-    yield _check_logs(fleet, health)
+        yield _select_problems(health, ProblemKind.DNS_RECORDS, _DNS_BLOCKERS)
+    yield from run_probes(fleet, health)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
+    name = "a test service registers, passes its check and deregisters"
+    yield _run_check(name, lambda: _check_service_registration(_reachable_managers(fleet, health)))
+
+
+def run_probes(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
+    """Run the probes, which change nothing. `inv doctor` runs these too."""
+    unreachable = _unreachable_hosts(health)
+    managers = [name for name in unreachable if health.cluster.host(name).has_role("manager")]
+
+    def run(kind: ProblemKind, probe: Probe, skipped: Sequence[str], error_kind: ProblemKind | None = None) -> CheckResult:
+        try:
+            problems, summary = probe(fleet, health)
+        except NexusError as error:
+            problems, summary = [Problem.plain(error_kind or kind, error.first_line)], ""
+        return _result(kind, problems, skipped, summary)
+
+    yield run(ProblemKind.API_FAILING, _probe_api, managers)
+    yield run(ProblemKind.PORTS_BLOCKED, probe_ports, unreachable)
+    yield run(ProblemKind.SERVICE_UNREACHABLE, _probe_routing, unreachable, ProblemKind.ROUTING_UNKNOWN)
+    if health.cluster.dns:
+        targets = list(public_targets(health.consul.services_health))
+        yield _result(ProblemKind.PUBLIC_PORT_CLOSED, find_closed_ports(targets), (), f"{len(targets)} ports probed")
+    yield run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable)
+
+
+def _select_problems(health: ClusterHealth, kind: ProblemKind, others: Sequence[ProblemKind]) -> CheckResult:
+    """Fail if `status` reports a problem of `kind` or of the `others`."""
+    problems = [p for p in health.typed_problems if p.kind in (kind, *others) and p.kind is not ProblemKind.HOST_UNREACHABLE]
+    return _result(kind, problems, _unreachable_hosts(health) if ProblemKind.HOST_UNREACHABLE in others else ())
+
+
+def _result(kind: ProblemKind, problems: Sequence[Problem], skipped: Sequence[str], summary: str = "") -> CheckResult:
+    """Return the result of the check for `kind`. It also fails if it `skipped` unreachable hosts."""
+    errors = [f"{', '.join(skipped)} could not be reached"] if skipped else []
+    errors += [problem.line_with_fix for problem in problems]
+    return CheckResult(kind.value.description, not errors, "; ".join(errors) or summary, tuple(problems))
 
 
 def _run_check(name: str, check: Callable[[], tuple[bool, str]]) -> CheckResult:
@@ -103,128 +139,37 @@ def _run_check(name: str, check: Callable[[], tuple[bool, str]]) -> CheckResult:
         return CheckResult(name, False, error.first_line)
 
 
-def _check_servers_alive(health: ClusterHealth) -> CheckResult:
-    states = {h.host.name: h.consul for h in health.hosts if h.host.has_role("manager")}
-    alive = [name for name, state in states.items() if state == "alive"]
-    detail = ", ".join(f"{name} {state}" for name, state in states.items())
-    return CheckResult("the servers are alive in the member list", len(alive) == len(states), detail)
+def _unreachable_hosts(health: ClusterHealth) -> list[str]:
+    return [h.host.name for h in health.hosts if not h.reachable]
 
 
-def _check_units_active(health: ClusterHealth) -> CheckResult:
-    inactive = [f"{h.host.name}: {u} {s}" for h in health.hosts for u, s in h.units.items() if s != "active"]
-    count = sum(len(h.units) for h in health.hosts)
-    return CheckResult(
-        "the units are active", not inactive, ", ".join(inactive) or f"{count} units on {len(health.hosts)} hosts"
-    )
+def _reachable_managers(fleet: Fleet, health: ClusterHealth) -> list[Remote]:
+    return [fleet[h.host.name] for h in health.hosts if h.reachable and h.host.has_role("manager")]
 
 
-def _check_no_drift(health: ClusterHealth) -> CheckResult:
-    drifted = [f"{h.host.name}: {line}" for h in health.hosts for line in h.drift]
-    detail = ", ".join([*drifted, *_skipped_hosts_note(health)])
-    return CheckResult("firewalls and units match the last deploy", not detail, detail or f"on {len(health.hosts)} hosts")
+def _probe_api(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+    managers = _reachable_managers(fleet, health)
+    _, errors = for_each_host(managers, lambda remote: Consul(remote).agent.self())
+    problems = [Problem(ProblemKind.API_FAILING, {"what": error.first_line, "manager": error.host}) for error in errors]
+    return problems, ", ".join(remote.host.name for remote in managers)
 
 
-def _check_agents_connected(health: ClusterHealth) -> CheckResult:
-    agent_errors = [f"{h.host.name}: {unit} {error}" for h in health.hosts for unit, error in h.agent_errors.items()]
-    acl_drift = [f"Consul ACLs: {line}" for line in health.consul.acl_drift]
-    conflicts = [f"{name}: Consul cannot update its catalog entry" for name in sorted(health.consul.node_id_conflicts)]
-    errors = [*agent_errors, *conflicts, *acl_drift, *_skipped_hosts_note(health)]
-    return CheckResult("the agents can read and write Consul", not errors, "; ".join(errors) or "all tokens are accepted")
-
-
-def _check_no_leftover_faults(health: ClusterHealth) -> CheckResult:
-    """Fail only for abandoned faults. A running drill reverts its own fault."""
-    faults = [(h.host.name, fault) for h in health.hosts for fault in h.faults]
-    abandoned = [f"{name}: {fault.fault} ({fault.undo_status_text})" for name, fault in faults if fault.is_abandoned]
-    running = [f"{name}: {fault.fault}, {fault.remaining_text}" for name, fault in faults if not fault.is_abandoned]
-    errors = [*([f"{', '.join(abandoned)}; inv chaos.heal"] if abandoned else []), *_skipped_hosts_note(health)]
-    detail = "; ".join(errors or running) or f"on {len(health.hosts)} hosts"
-    return CheckResult("no drill has left a fault behind", not errors, detail)
-
-
-def _failed(name: str, kind: ProblemKind, detail: str) -> CheckResult:
-    return CheckResult(name, False, detail, (Problem.plain(kind, detail),))
-
-
-def _check_api(managers: Sequence[Remote], unreachable: Sequence[str]) -> CheckResult:
-    name = "the API responds on every manager"
-    try:
-        for remote in managers:
-            Consul(remote).agent.self()
-    except NexusError as error:
-        values = {"what": error.first_line, "manager": error.host if isinstance(error, HostError) else ""}
-        return CheckResult(name, False, error.first_line, (Problem(ProblemKind.API_FAILING, error.first_line, values),))
-    return CheckResult(
-        name, not unreachable, _describe_unreachable_hosts(unreachable) or ", ".join(r.host.name for r in managers)
-    )
-
-
-def _check_ports(fleet: Fleet, health: ClusterHealth) -> CheckResult:
-    """Test connections between hosts. Health checks are local, so they pass even behind a firewall that blocks all."""
-    name = "the hosts reach each other's ports"
-    try:
-        report = check_reachability({h.host.name: fleet[h.host.name] for h in health.hosts if h.reachable}, health)
-    except NexusError as error:
-        return _failed(name, ProblemKind.PORTS_BLOCKED, error.first_line)
-    skipped = _skipped_hosts_note(health)
-    if report.passed:
-        return CheckResult(name, not skipped, "".join(skipped) or report.detail)
-    if report.missing_addresses:
-        problem = Problem(
-            ProblemKind.ADDRESS_UNKNOWN, report.detail, {"hosts_without_address": ", ".join(report.missing_addresses)}
-        )
-    else:
-        problem = Problem.plain(ProblemKind.PORTS_BLOCKED, report.detail)
-    return CheckResult(name, False, "; ".join([*skipped, report.detail]), (problem,))
-
-
-def _check_public_dns(health: ClusterHealth) -> CheckResult:
-    name, services = "the DNS records point to working load balancers", health.consul.services_health
-    if services.primary is None:
-        return CheckResult(name, False, "they are not updated without a primary")
-    closed = find_closed_ports(public_targets(services))
-    errors = [problem.line for problem in (*dns_problems(services), *closed)]
-    return CheckResult(name, not errors, "; ".join(errors or describe_records(services)) or "no managed domains", closed)
-
-
-def _check_routing(fleet: Fleet, health: ClusterHealth) -> CheckResult:
-    name, network = "service names resolve and connect", health.consul.services_health.network
-    if health.consul.leader is None:
-        return CheckResult(name, False, "the network table cannot be read without a Raft leader")
+def _probe_routing(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+    network = health.consul.services_health.network
+    if health.consul.leader is None:  # the network table cannot be read
+        return [problem for problem in health.typed_problems if problem.kind is ProblemKind.NO_QUORUM], ""
     if not any(h.units.get(ROUTER_UNIT) for h in health.hosts if h.reachable):
-        skipped = _skipped_hosts_note(health)
-        return CheckResult(name, not skipped, "".join(skipped) or "not tested: no host has a router")
+        return [], "not tested: no host has a router"
     if network.table is None or network.hosts is None:
-        return _failed(name, ProblemKind.ROUTING_UNKNOWN, "there is no network table yet: inv deploy --hosts all")
-    try:
-        problems, summary = check_routing(fleet, [h.host.name for h in health.hosts if h.reachable], network)
-    except NexusError as error:
-        return _failed(name, ProblemKind.ROUTING_UNKNOWN, error.first_line)
-    errors = [*_skipped_hosts_note(health), *(problem.line for problem in problems)]
-    return CheckResult(name, not errors, "; ".join(errors) or summary, tuple(problems))
+        return [Problem.plain(ProblemKind.ROUTING_UNKNOWN, "there is no network table yet: inv deploy --hosts all")], ""
+    return check_routing(fleet, [h.host.name for h in health.hosts if h.reachable], network)
 
 
-def _skipped_hosts_note(health: ClusterHealth) -> list[str]:
-    """Return a list with one message that names the unreachable hosts, or an empty list if there are none."""
-    unreachable = [h.host.name for h in health.hosts if not h.reachable]
-    return [_describe_unreachable_hosts(unreachable)] if unreachable else []
-
-
-def _describe_unreachable_hosts(unreachable: Sequence[str]) -> str:
-    return f"{', '.join(unreachable)} could not be reached" if unreachable else ""
-
-
-def _check_logs(fleet: Fleet, health: ClusterHealth) -> CheckResult:
-    """Fail if a log has an error that `log_errors` does not consider harmless, or if a log cannot be read."""
-    name = "no errors in the units' logs since the deploy"
-    try:
-        errors, harmless = _logged_errors(fleet, health)
-    except NexusError as error:
-        return _failed(name, ProblemKind.LOG_ERRORS, error.first_line)
-    if errors:
-        return _failed(name, ProblemKind.LOG_ERRORS, summarize_log_errors(errors, harmless))
-    skipped = _skipped_hosts_note(health)
-    return CheckResult(name, not skipped, "".join(skipped) or summarize_log_errors(errors, harmless))
+def _probe_logs(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+    """Find the logged errors that `log_errors` does not consider harmless."""
+    errors, harmless = _logged_errors(fleet, health)
+    summary = summarize_log_errors(errors, harmless)
+    return [Problem.plain(ProblemKind.LOG_ERRORS, summary)] if errors else [], summary
 
 
 def _logged_errors(fleet: Fleet, health: ClusterHealth) -> tuple[list[tuple[str, LogLine]], list[HarmlessPattern]]:
@@ -298,43 +243,30 @@ def _check_service_registration(managers: Sequence[Remote]) -> tuple[bool, str]:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class PortReport:
-    """The result of the port check.
+def probe_ports(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
+    """Probe over TCP the ports that each reachable host must reach. Return the problems, and what was tested.
 
-    Attributes:
-        passed: Whether every port responded.
-        detail: The errors, or a summary if there are none.
-        missing_addresses: The managers without a recorded address, if that is the only error.
+    Health checks cannot replace this: they are local, so they pass even behind a firewall that blocks everything.
     """
-
-    passed: bool
-    detail: str
-    missing_addresses: tuple[str, ...] = ()
-
-
-def check_reachability(remotes: Mapping[str, Remote], health: ClusterHealth) -> PortReport:
-    """Probe over TCP the ports that each host must reach. `remotes` has the hosts that are reachable over SSH, by name."""
+    problems: list[Problem] = []
     errors: list[str] = []
     instances: list[Endpoint] = []
     addresses = {name: address.cluster for name, address in StateDirectory(health.cluster.state).addresses().items()}
     if unknown := [h.name for h in health.cluster.hosts_with_role("manager") if h.name not in addresses]:
-        errors.append(f"the address of {', '.join(unknown)} is unknown: run inv plan to detect it")
+        problems.append(Problem(ProblemKind.ADDRESS_UNKNOWN, {"managers": ", ".join(unknown)}))
     if health.cluster.hosts_with_role("loadbalancer"):
         try:
-            managers = [h.name for h in health.cluster.hosts_with_role("manager") if h.name in remotes]
-            routed = query_first_server([remotes[name] for name in managers], _routed_services)
+            routed = query_first_server(_reachable_managers(fleet, health), _routed_services)
             instances = passing_endpoints(health.consul.services_health.network, routed)
         except HostError as error:
             errors.append(f"cannot list the passing instances: {error.first_line}")
     probes = endpoints_to_probe(health, addresses, instances)
     results, probe_errors = for_each_host(
-        [remotes[name] for name in probes], lambda r: probe_endpoints(r, probes[r.host.name])
+        [fleet[name] for name in probes], lambda r: probe_endpoints(r, probes[r.host.name])
     )
     errors += [probe_error.first_line for probe_error in probe_errors] + describe_unreachable(health, probes, results)
-    count = sum(map(len, probes.values()))
-    detail = "; ".join(errors) or f"{count} ports probed from {len(probes)} hosts"
-    return PortReport(not errors, detail, tuple(unknown) if len(errors) == 1 else ())
+    problems += [Problem.plain(ProblemKind.PORTS_BLOCKED, error) for error in errors]
+    return problems, f"{sum(map(len, probes.values()))} ports probed from {len(probes)} hosts"
 
 
 def _routed_services(consul: Consul) -> list[str]:

@@ -10,9 +10,10 @@ from typing import Literal
 
 from ...common.formatting import format_bytes, format_exact_seconds, with_count
 from ...config.model.cluster import Host
-from ...doctor.model import Diagnostics, Finding, Severity
+from ...doctor.model import Diagnostics, Finding
 from ...facts.diagnostics import Disk, HostDiagnostics
 from ...health.model import HostHealth
+from ...health.problems import Severity
 from .state import EvaluatedState
 
 Level = Literal["ok", "warn", "bad", "off"]  # off: unknown, or intentionally inactive

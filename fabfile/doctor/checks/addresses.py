@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from nexus_agents.protocol.network import INSTANCE_OCTETS, is_service_address, service_numbers
 
-from ..model import Check, Diagnostics, Issue, Severity
+from ...health.problems import Severity
+from ..model import Check, Diagnostics, Issue
 
 _NEARLY_FULL = 0.9  # fraction of the addresses
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...health.capacity import describe_shortages, shortage_hint
-from ..model import Check, Diagnostics, Issue, Severity
+from ...health.problems import Severity
+from ..model import Check, Diagnostics, Issue
 
 
 def _check_failover(diagnostics: Diagnostics) -> Iterator[Issue]:

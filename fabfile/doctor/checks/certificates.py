@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...common.formatting import format_local_time
-from ..model import Certificate, Check, Diagnostics, Issue, Severity
+from ...health.problems import Severity
+from ..model import Certificate, Check, Diagnostics, Issue
 
 DAY = 86_400
 _MAX_SECRET_AGE = 730 * DAY

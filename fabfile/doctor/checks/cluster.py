@@ -8,7 +8,8 @@ from collections.abc import Iterator
 
 from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...facts.paths import AGENT_ZIPAPP
-from ..model import AutoFix, Check, Diagnostics, Issue, Severity, host_exec_steps
+from ...health.problems import Severity
+from ..model import AutoFix, Check, Diagnostics, Issue, host_exec_steps
 
 _SNAPSHOT_GRACE_PERIOD = 600.0  # seconds that a snapshot may take
 
@@ -44,7 +45,7 @@ def _active_locks(diagnostics: Diagnostics) -> Iterator[tuple[str, str, float, b
 
 def _check_stale_locks(diagnostics: Diagnostics) -> Iterator[Issue]:
     yield from (
-        Issue((host,), {"what": holder}, since=since)
+        Issue((host,), {"what": holder}, since=since, auto_fix=AutoFix("unlock"))
         for host, holder, since, is_stale in _active_locks(diagnostics)
         if is_stale
     )
@@ -172,7 +173,6 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the cluster lock is stale: its command is no longer running ({what})",
         "inv unlock",
         _check_stale_locks,
-        auto_fix=AutoFix("unlock"),
     ),
     Check(
         "running command",

@@ -8,8 +8,9 @@ from statistics import median
 from ...common.formatting import format_bytes, join_truncated, sanitize_line
 from ...facts.model import Facts
 from ...facts.paths import IDENTITY_FILE, NETWORK_SCRIPT
+from ...health.problems import Severity
 from ...hosts.maintenance.model import split_stale_units
-from ..model import Check, Diagnostics, Issue, Severity, host_exec_steps
+from ..model import Check, Diagnostics, Issue, host_exec_steps
 
 MB = 1_000_000
 # System units that the cluster depends on.
@@ -35,15 +36,6 @@ _MAX_LISTED = 3  # items per finding
 def _check_any_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
     if not diagnostics.facts and len(diagnostics.health.hosts) > 1:
         yield Issue()
-
-
-def _check_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
-    for host in diagnostics.health.hosts:
-        if not host.reachable:
-            name = host.host.name
-            reason = host.error.splitlines()[0] if host.error else "no response"
-            membership = f"; Consul reports it as {host.consul}" if host.consul in ("failed", "alive") else ""
-            yield Issue((name,), {"reason": reason, "membership": membership})
 
 
 def _check_vitals_available(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -203,14 +195,6 @@ HOST_CHECKS: tuple[Check[Diagnostics], ...] = (
         "all hosts are unreachable: either they are down or this machine is offline",
         "check your network connection and VPN\ninv detect",
         _check_any_reachable,
-    ),
-    Check(
-        "host",
-        "each host is reachable",
-        Severity.BROKEN,
-        "{reason}{membership}",
-        "inv detect --hosts {hosts}\ndocs/runbook/host-down.md",
-        _check_reachable,
     ),
     Check(
         "diagnostics",

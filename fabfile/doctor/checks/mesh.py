@@ -9,10 +9,11 @@ from nexus_agents.protocol.timing import LAN
 from ...common.formatting import join_truncated
 from ...facts.identity import read_identities
 from ...facts.paths import MESH_PEERS_FILE, MESH_UNIT
+from ...health.problems import Severity
 from ...network.links import explain_failures
 from ...network.peers import deployed_peers
 from ...network.timing import MOST_TOLERANT, beyond, describe_excess, distances_of
-from ..model import Check, Diagnostics, Issue, Severity
+from ..model import Check, Diagnostics, Issue
 from .hosts import is_locked, undeployed_hosts
 
 _MAX_LISTED = 3  # hosts per kind of difference

@@ -8,8 +8,9 @@ from nexus_agents.protocol.dns import managed_domains
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...config.model.cluster import Host
+from ...health.problems import Severity
 from ...volumes.model import named_volumes
-from ..model import Check, Diagnostics, Issue, Severity
+from ..model import Check, Diagnostics, Issue
 
 # Host labels that name a failure domain: hosts with the same value can fail together.
 FAILURE_DOMAIN_LABELS = ("rack", "zone", "az", "room", "site", "datacenter", "dc", "region", "power", "switch", "hypervisor")

@@ -21,11 +21,12 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console import output
 from fabfile.doctor import bundle
 from fabfile.doctor.commands import doctor
-from fabfile.doctor.diagnose import ALL_CHECKS, diagnose
-from fabfile.doctor.model import AutoFix, Diagnosis, Diagnostics, Finding, Severity
+from fabfile.doctor.diagnose import ALL_CHECKS
+from fabfile.doctor.model import Diagnosis, Diagnostics, Finding
 from fabfile.doctor.views import show_diagnosis
 from fabfile.facts.diagnostics import MaintenanceHistory
 from fabfile.health.history import LoggedEvent
+from fabfile.health.problems import Severity
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol.leadership import Event
 from tests.support.messages import make_spec
@@ -173,9 +174,3 @@ def test_fix_steps_cite_existing_commands_and_pages() -> None:
                 assert name in commands, f"{check.name}: inv {name}"
             if step.startswith("docs/"):
                 assert (RESOURCES_DIR / step).is_file(), step
-
-
-def test_every_auto_fix_action_is_supported() -> None:
-    auto_fixes = {finding.auto_fix for finding in diagnose(STOPPED).fixable}
-    assert auto_fixes == {AutoFix("start", "consul.service")}
-    assert {check.auto_fix.action for check in ALL_CHECKS if check.auto_fix} == {"heal", "unlock"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -11,14 +12,14 @@ import pytest
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.unknown_credentials import CredentialKind, UnknownCredential
 from fabfile.doctor.diagnose import ALL_CHECKS, diagnose
-from fabfile.doctor.model import AutoFix, Certificate, ConsulMember, Diagnostics, Severity
+from fabfile.doctor.model import AutoFix, Certificate, ConsulMember, Diagnostics
 from fabfile.facts.diagnostics import ClockOffset, Disk, MaintenanceHistory
 from fabfile.facts.manifest import File, Manifest, Unit
 from fabfile.facts.model import FileFact, FirewallRulesFact, LeftoverFault, LockFact, UnmanagedFirewall
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.network import NetworkHealth, TableConfirmation
-from fabfile.health.problems import Problem, ProblemKind
+from fabfile.health.problems import Problem, ProblemKind, Severity
 from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
@@ -60,7 +61,7 @@ def findings_by_check(diagnostics: Diagnostics) -> dict[str, tuple[str, str]]:
 
 
 def api_failure(manager: str, reason: str) -> Problem:
-    return Problem(ProblemKind.API_FAILING, "any text", {"what": f"{manager}: {reason}", "manager": manager})
+    return Problem(ProblemKind.API_FAILING, {"what": f"{manager}: {reason}", "manager": manager})
 
 
 def unit_failed(name: str) -> dict[str, Any]:
@@ -96,8 +97,8 @@ def members(*others: ConsulMember) -> dict[str, Any]:
     return {"members": (*(make_diagnostics().members or ()), *others)}
 
 
-def routing_failure(kind: ProblemKind) -> dict[str, Any]:
-    return {"failed_verifications": (Problem(kind, "any text", {"what": "failed", "cause": "nexus-dns.service"}, "w1"),)}
+def probe_failure(kind: ProblemKind, **values: str) -> dict[str, Any]:
+    return {"failed_verifications": (Problem(kind, values, "w1"),)}
 
 
 def withdrawn(subnet: int, count: int, confirmed: bool = False) -> dict[str, Any]:
@@ -117,7 +118,8 @@ def test_confirmed_withdrawals_are_free_addresses() -> None:
 
 
 def test_stopped_dns_server_is_one_fixable_finding() -> None:
-    diagnostics = make_diagnostics(**unit_failed("nexus-dns.service"), **routing_failure(ProblemKind.DNS_FAILING))
+    no_answer = probe_failure(ProblemKind.DNS_FAILING, what="no answer", unit="nexus-dns.service")
+    diagnostics = make_diagnostics(**unit_failed("nexus-dns.service"), **no_answer)
     assert [finding.auto_fix for finding in diagnose(diagnostics).findings] == [AutoFix("start", "nexus-dns.service")]
 
 
@@ -172,7 +174,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         services(ServiceHealth("db", 0, (), waiting_reason="waits", held_volume=HeldVolume("data", "volume.move data w1"))),
         "locked volume",
         "broken",
-        "service db is waiting: `inv volume.move data w1` has locked data",
+        "service db waits",
     ),
     ({"consul": status(voters=("m1", "m2"))}, "voters", "broken", "2 of 3 managers are Raft voters (missing: m3)"),
     (
@@ -187,7 +189,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "broken",
         "w2: Consul member is",
     ),
-    ({"consul": status(acl_drift=("+ token worker/w1",))}, "ACLs", "broken", "Consul ACLs: + token worker/w1"),
+    ({"consul": status(acl_drift=("+ token worker/w1",))}, "ACLs", "broken", "Consul ACLs have drifted: + token worker/w1"),
     (
         {"consul": status(node_id_conflicts={"w1": ("a", "b")})},
         "node id",
@@ -244,26 +246,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "other firewall",
         "risk",
         "w1: iptables blocks incoming traffic by default",
-    ),
-    ({"failed_verifications": (api_failure("m2", "Consul rejected /v1: 500"),)}, "API", "broken", "m2: Consul rejected"),
-    (
-        {"failed_verifications": (Problem.plain(ProblemKind.PORTS_BLOCKED, "w1 is unreachable from lb1 on 8080"),)},
-        "ports",
-        "broken",
-        "w1 is unreachable from lb1 on 8080",
-    ),
-    ({"failed_verifications": (Problem.plain(ProblemKind.LOG_ERRORS, "3 lines"),)}, "logs", "risk", "errors since the last"),
-    (
-        {"failed_verifications": (Problem(ProblemKind.ADDRESS_UNKNOWN, "any text", {"hosts_without_address": "m1, m2"}),)},
-        "address",
-        "unknown",
-        "cannot check ports: the address of m1, m2 is unknown",
-    ),
-    (
-        {"failed_verifications": (Problem.plain(ProblemKind.OTHER, "unrecognized problem"),)},
-        "status",
-        "broken",
-        "unrecognized problem",
     ),
     ({"facts": {"w1": replace(FACTS, current=None)}}, "deployed", "broken", "w1: never deployed"),
     ({"facts": {"w1": replace(FACTS, pending="g2")}}, "interrupted deploy", "soon", "w1: a deploy was interrupted"),
@@ -348,15 +330,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "w1: name server 10.0.0.2 ",
     ),
-    (routing_failure(ProblemKind.DNS_FAILING), "service DNS", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.RULES_MISSING), "router rules", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.TABLE_UNCONFIRMED), "network table", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.SERVICE_UNREACHABLE), "service address", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.LOOPBACK_ONLY), "loopback", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.ROUTING_UNKNOWN), "routing test", "unknown", "w1: cannot test"),
-    (routing_failure(ProblemKind.DNS_RECORDS), "DNS records", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.NO_CERTIFICATE), "standby certificates", "broken", "w1: failed"),
-    (routing_failure(ProblemKind.PUBLIC_PORT_CLOSED), "public ports", "broken", "w1: failed"),
     ({"domains": {"a.test", "*"}}, "DNS failover", "risk", "DNS keeps sending users to a load balancer that fails: a.test"),
     (withdrawn(1, 210), "free addresses", "soon", "w1: 210 of 229 instance"),
     (withdrawn(15, 240), "free addresses", "soon", "240 of 254 service"),
@@ -557,10 +530,10 @@ def test_check_reports_problem_with_severity_and_text(
 
 
 def test_every_check_has_a_test_case() -> None:
-    """A new check needs an entry in CASES."""
-    covered = {case[1] for case in CASES} | {"any host", "job"}  # these have their own tests below
-    covered |= {"takeover"}  # in tests/unit/health/test_backups.py
-    covered |= {"capacity", "failover capacity", "overcommitted"}  # in tests/unit/health/test_capacity.py
+    """A new check of doctor's own needs an entry in CASES."""
+    covered = {case[1] for case in CASES} | {kind.value.name for kind in ProblemKind}
+    covered |= {"any host"}  # it has its own test below
+    covered |= {"failover capacity", "overcommitted"}  # in tests/unit/health/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 
 
@@ -571,10 +544,18 @@ def test_failed_job_is_reported_with_fix_steps() -> None:
     assert finding.fix_steps == ("inv service.logs nightly", "inv service.start nightly")
 
 
-def test_every_problem_kind_has_exactly_one_check() -> None:
-    handled = [check.kind for check in ALL_CHECKS if check.kind]
-    assert len(handled) == len(set(handled))
-    assert set(handled) == set(ProblemKind) - {ProblemKind.HOST_UNREACHABLE}
+@pytest.mark.parametrize("kind", [kind for kind in ProblemKind if kind is not ProblemKind.HOST_UNREACHABLE])
+def test_finding_has_the_severity_text_and_first_step_of_its_problem(kind: ProblemKind) -> None:
+    names = re.findall(r"{(\w+)}", kind.value.text + kind.value.fix_steps)
+    diagnostics = make_diagnostics(**probe_failure(kind, **dict.fromkeys((*names, "unit", "state"), "x")))
+    [problem], [finding] = diagnostics.failed_verifications, diagnose(diagnostics).findings
+    assert (finding.check, finding.severity) == (kind.value.name, kind.value.severity)
+    assert (finding.line, finding.fix_steps[0]) == (problem.line, problem.first_step)
+
+
+def test_fix_step_of_a_damaged_backup_can_be_pasted() -> None:
+    findings = diagnose(make_diagnostics(**backups(damaged_values(NOW)))).findings
+    assert [f.fix_steps[0] for f in findings if f.check == "stored backups"] == ["inv volume.check data --repair"]
 
 
 def test_all_hosts_unreachable_is_headline_and_hides_quorum() -> None:
@@ -642,7 +623,8 @@ def test_only_safe_findings_have_auto_fix() -> None:
     assert auto_fix_for("consul.service") == AutoFix("start", "consul.service")
     assert auto_fix_for("consul.service", active="activating") is None
     assert auto_fix_for("nexus-firewall.service") is None
-    fixable = {check.name: check.auto_fix for check in ALL_CHECKS if check.auto_fix}
+    findings = (finding for case in CASES for finding in diagnose(make_diagnostics(**case[0])).fixable)
+    fixable = {finding.check: finding.auto_fix for finding in findings if finding.check != "unit"}
     assert fixable == {"leftover fault": AutoFix("heal"), "stale lock": AutoFix("unlock")}
 
 

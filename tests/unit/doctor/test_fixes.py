@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 from fabfile.common.refusals import Refusal
 from fabfile.doctor.fixes import hold_cluster_lock, start_units
-from fabfile.doctor.model import AutoFix, Finding, Severity
+from fabfile.doctor.model import AutoFix, Finding
+from fabfile.health.problems import Severity
 from fabfile.ssh.execute import CommandResult
 from tests.support.refusals import refused
 from tests.support.unit_timeouts import longest_restart

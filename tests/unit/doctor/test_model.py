@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from fabfile.doctor.model import Check, Diagnosis, Finding, Issue, Severity, group_findings
+from fabfile.doctor.model import Diagnosis, Finding, Issue, group_findings
+from fabfile.health.problems import ProblemSpec, Severity
 
-DISK_FULL: Check[None] = Check("disk", "", Severity.SOON, "{mount} is full", "on {hosts}: du {mount}\ninv status")
-HOST_DOWN: Check[None] = Check("host", "", Severity.BROKEN, "gone", "inv detect --hosts {hosts}")
+DISK_FULL = ProblemSpec("disk", "", Severity.SOON, "{mount} is full", "on {hosts}: du {mount}\ninv status")
+HOST_DOWN = ProblemSpec("host", "", Severity.BROKEN, "gone", "inv detect --hosts {hosts}")
 
 
-def group(*issues: tuple[Check[None], Issue]) -> tuple[Finding, ...]:
+def group(*issues: tuple[ProblemSpec, Issue]) -> tuple[Finding, ...]:
     return group_findings(issues)
 
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from fabfile.common.refusals import Refusal
 from fabfile.doctor.diagnose import diagnose
-from fabfile.doctor.model import Severity
 from fabfile.health.capacity import check_change_fits, failover_shortages, shortages_without
+from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
 from fabfile.hosts.checks import Removal, check_remaining_capacity
 from nexus_agents.protocol.capacity import ShortageReason

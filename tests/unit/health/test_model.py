@@ -63,7 +63,10 @@ def test_healthy_cluster_has_no_problems() -> None:
         (replace(HEALTHY, members={n: True for n in NAMES if n != "lb1"}), "lb1: Consul member is absent"),
         (replace(HEALTHY, unmanaged_services={"web": (1, 2)}), "service web: 1 of 2 instances passing"),
         (replace(HEALTHY, unmanaged_services={"web": (0, 1)}), "service web: 0 of 1 instances passing"),
-        (replace(HEALTHY, services_health=ServicesHealth(epoch=7)), "no orchestrator is primary"),
+        (
+            replace(HEALTHY, services_health=ServicesHealth(epoch=7)),
+            "no orchestrator is primary: services are not placed or rescheduled",
+        ),
         (services_health(2, True), "service app: 1 of 2 instances passing"),
         (services_health(2, True, False), "service app: 1 of 2 instances passing"),
         (services_health(1), "service app: 0 of 1 instances passing"),
@@ -213,20 +216,19 @@ def facts_with_status(text: str, code: int = 0) -> dict[str, Facts]:
     )
 
 
-@pytest.mark.parametrize(("code", "rejected"), [(13, {"nexus-worker.service"}), (5, set())])
-def test_error_code_marks_agent_as_failing_regardless_of_text(code: int, rejected: set[str]) -> None:
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])
+def test_error_code_marks_agent_as_failing_regardless_of_text(code: int) -> None:
     unit = "nexus-worker.service"
     health = evaluate(
         facts=all_facts(m2=bare_facts(units=UNITS, status_texts={unit: "any text"}, status_errnos={unit: code}))
     )
     assert [(problem.kind, problem.host) for problem in health.typed_problems] == [(ProblemKind.AGENT_FAILING, "m2")]
-    assert {name for host in health.hosts for name in host.token_rejected} == rejected
 
 
 def test_agent_with_rejected_token_is_a_problem() -> None:
     text = f"cannot read {keys.assignment_key('m2')} since 2026-11-25 03:00:00 UTC: 403 ACL not found"
     health = evaluate(facts=facts_with_status(text, errno.EACCES))
-    assert health.problems == (f"m2: nexus-worker {text}; run inv deploy to fix its token",)
+    assert health.problems == (f"m2: nexus-worker {text}",)
     [host] = [h for h in json.loads(json.dumps(health.json()))["hosts"] if h["name"] == "m2"]
     assert host["agent_errors"] == {"nexus-worker.service": text}
 
@@ -245,7 +247,7 @@ def test_agent_errors_are_suppressed_without_raft_leader() -> None:
 
 def test_acl_drift_is_a_problem() -> None:
     [problem] = evaluate(replace(HEALTHY, acl_drift=("+ token worker/w1",))).problems
-    assert problem == "Consul ACLs have drifted: + token worker/w1; run inv deploy"
+    assert problem == "Consul ACLs have drifted: + token worker/w1; inv deploy"
 
 
 def test_node_id_conflict_is_reported_with_both_ids() -> None:

@@ -35,7 +35,10 @@ def test_next_command_addresses_the_cause() -> None:
     dead_host = make_diagnostics(SIX_HOSTS, one_dead(NOW).status, {"w2": None}, {"w2": "closed"}).health
     assert next_commands(dead_host) == {"inv detect --hosts w2"}
     assert next_commands(health_with(service("web", "w1", desired=2))) == {"inv service.logs web"}
-    assert next_commands(health_with(ServiceHealth("db", 1, (), waiting_reason="is waiting"))) == {"inv doctor"}
+    assert next_commands(health_with(ServiceHealth("db", 1, (), waiting_reason="is waiting"))) == {
+        "inv doctor",
+        "inv service.list",
+    }
 
 
 def test_agents_without_a_local_consul_share_its_next_command() -> None:

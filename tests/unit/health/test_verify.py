@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,9 +10,10 @@ import pytest
 
 from fabfile.config.model.cluster import Host
 from fabfile.consul_client.api import ConsulApiError
-from fabfile.facts.model import FirewallRulesFact, LeftoverFault
+from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault
 from fabfile.health import verify
 from fabfile.health.model import ConsulStatus, evaluate_health
+from fabfile.health.problems import ProblemKind
 from fabfile.health.verify import CheckResult
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import HostTokens, Remote
@@ -57,6 +57,13 @@ def run_checks(*reachable: str) -> dict[str, CheckResult]:
     return {check.name: check for check in verify.run_checks(remotes, health)}
 
 
+def status_check(kind: ProblemKind, consul: ConsulStatus | None = None, **facts: Facts) -> CheckResult:
+    """Return the result of the check for `kind`. All hosts are reachable, and the probes do not run."""
+    health = evaluate_health(CLUSTER, {h.name: bare_facts() for h in CLUSTER.hosts} | facts, {}, consul or ConsulStatus())
+    no_fleet: Any = None
+    return next(check for check in verify.run_checks(no_fleet, health) if check.name == kind.value.description)
+
+
 def test_every_check_fails_with_reason_if_no_host_is_reachable() -> None:
     results = run_checks()
     assert len(results) == 12
@@ -81,28 +88,23 @@ def test_unreachable_host_fails_only_checks_that_need_it(monkeypatch: pytest.Mon
 
 def test_flushed_firewall_fails_drift_check() -> None:
     flushed = facts_for(desired_manifest("w1"), rules=FirewallRulesFact("f", "a", None))
-    health = evaluate_health(CLUSTER, {"m1": bare_facts(), "m2": bare_facts(), "w1": flushed}, {}, ConsulStatus())
-    result = verify._check_no_drift(health)
-    assert (result.passed, result.detail) == (False, "w1: firewall: its rules are not active")
-    assert verify._check_no_drift(replace(health, hosts=health.hosts[:2])).passed
+    result = status_check(ProblemKind.DRIFT, w1=flushed)
+    assert (result.passed, result.detail) == (False, "w1: firewall: its rules are not active; inv deploy --hosts w1")
+    assert status_check(ProblemKind.DRIFT).line == "PASS  firewalls and units match the last deploy"
 
 
 def test_leftover_fault_fails_check_but_running_drill_passes() -> None:
-    overdue, lost = LeftoverFault("a1", "fill-disk", "injected", -95), LeftoverFault("b2", "partition", "lost", 20)
-    in_progress = LeftoverFault("c3", "pause-host", "injected", 33)
-    facts = {"m1": bare_facts(faults=(overdue,)), "m2": bare_facts(faults=(in_progress,)), "w1": bare_facts(faults=(lost,))}
-    result = verify._check_no_leftover_faults(evaluate_health(CLUSTER, facts, {}, ConsulStatus()))
-    assert (result.passed, result.detail) == (
-        False,
-        (
-            "m1: fill-disk (overdue by 95 s), w1: partition (its automatic undo was lost: the host rebooted or the timer "
-            "was stopped); inv chaos.heal"
-        ),
-    )
-    running = verify._check_no_leftover_faults(
-        evaluate_health(CLUSTER, {n: bare_facts() for n in ("m1", "w1")} | {"m2": facts["m2"]}, {}, ConsulStatus())
-    )
-    assert (running.passed, running.detail) == (True, "m2: pause-host, until its automatic undo in 33 s")
+    overdue = bare_facts(faults=(LeftoverFault("a1", "fill-disk", "injected", -95),))
+    lost = bare_facts(faults=(LeftoverFault("b2", "partition", "lost", 20),))
+    in_progress = bare_facts(faults=(LeftoverFault("c3", "pause-host", "injected", 33),))
+    result = status_check(ProblemKind.LEFTOVER_FAULT, m1=overdue, m2=in_progress, w1=lost)
+    assert (result.passed, [problem.host for problem in result.problems]) == (False, ["m1", "w1"])
+    assert status_check(ProblemKind.LEFTOVER_FAULT, m2=in_progress).passed
+
+
+@pytest.mark.parametrize("kind", [ProblemKind.MEMBER_DOWN, ProblemKind.AGENT_FAILING])
+def test_check_that_needs_consul_fails_without_it(kind: ProblemKind) -> None:
+    assert [problem.kind for problem in status_check(kind).problems] == [ProblemKind.NO_QUORUM]
 
 
 def test_service_is_not_registered_without_leader(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,19 +122,14 @@ def test_consul_api_error_becomes_failure_detail(monkeypatch: pytest.MonkeyPatch
 
     monkeypatch.setattr(verify, "Consul", failing)
     result = run_checks("m1", "m2")[API]
-    assert (result.passed, result.detail) == (False, "m1: Consul rejected /v1/status/leader: 500 No cluster leader")
+    errors = [f"{host}: Consul rejected /v1/status/leader: 500 No cluster leader" for host in ("m1", "m2")]
+    assert (result.passed, result.detail) == (False, "; ".join(errors))
 
 
-def test_failing_agent_and_acl_drift_fail_agent_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(verify, "Consul", FakeConsul)
+def test_failing_agent_and_acl_drift_fail_agent_check() -> None:
     status_texts = {"nexus-worker.service": f"cannot read {keys.assignment_key('w1')} since now: 403 ACL not found"}
-    facts = {
-        h.name: bare_facts(status_texts=status_texts, status_errnos=dict.fromkeys(status_texts, errno.EACCES))
-        for h in CLUSTER.hosts
-    }
-    remotes: Any = {h.name: fake_remote(h) for h in CLUSTER.hosts}
-    health = evaluate_health(CLUSTER, facts, {}, ConsulStatus(acl_drift=("+ token worker/w1",)))
-    result = {check.name: check for check in verify.run_checks(remotes, health)}["the agents can read and write Consul"]
+    failing = bare_facts(status_texts=status_texts, status_errnos=dict.fromkeys(status_texts, errno.EACCES))
+    consul = ConsulStatus("m1", "m1", acl_drift=("+ token worker/w1",))
+    result = status_check(ProblemKind.AGENT_FAILING, consul, w1=failing)
     assert not result.passed
-    assert f"w1: nexus-worker.service cannot read {keys.assignment_key('w1')}" in result.detail
-    assert result.detail.endswith("Consul ACLs: + token worker/w1")
+    assert [problem.kind for problem in result.problems] == [ProblemKind.AGENT_FAILING, ProblemKind.ACL_DRIFT]

@@ -22,7 +22,6 @@ from fabfile.health.network import NetworkHealth
 from fabfile.health.reachability import Endpoint, probe_endpoints
 from fabfile.health.services import ServicesHealth
 from fabfile.ssh.execute import CommandResult
-from fabfile.ssh.remote import Remote
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import network
 from remote_agents.scripts.python import check_ports
@@ -100,15 +99,12 @@ def test_instance_unreachable_from_balancer_names_firewall(
 ) -> None:
     monkeypatch.setattr("fabfile.consul_client.api.Consul", FakeConsul)
     health, remote = cluster_health(tmp_path, open_port), make_remote(server, tmp_path)
-    remotes: dict[str, Remote] = {"m1": remote, "w1": make_remote(server, tmp_path)}
+    remotes: Any = {"m1": remote, "w1": make_remote(server, tmp_path)}
     monkeypatch.setattr(verify, "endpoints_to_probe", lambda *args: {"m1": tuple(args[2])})
-    assert verify.check_reachability(remotes, health) == verify.PortReport(True, "1 ports probed from 1 hosts")
+    assert verify.probe_ports(remotes, health) == ([], "1 ports probed from 1 hosts")
     port = closed_port()
-    report = verify.check_reachability(remotes, cluster_health(tmp_path, port))
-    assert not report.passed
-    assert report.detail.startswith(
-        f"w1 is unreachable from m1 on {port} (service web): connection refused; iptables blocks"
-    )
+    [problem], _ = verify.probe_ports(remotes, cluster_health(tmp_path, port))
+    assert problem.text.startswith(f"w1 is unreachable from m1 on {port} (service web): connection refused; iptables blocks")
     remote.close()
 
 
@@ -123,6 +119,6 @@ def test_managers_are_probed_even_if_instances_cannot_be_listed(tmp_path: Path) 
 
     remotes: Any = {"w1": SimpleNamespace(host=health.cluster.host("w1"), run=run)}
     without_m1 = replace(health, hosts=(replace(health.hosts[0], reachable=False), health.hosts[1]))
-    report = verify.check_reachability(remotes, without_m1)
-    assert report == verify.PortReport(False, "cannot list the passing instances: cluster: no manager is reachable")
+    [problem], _ = verify.probe_ports(remotes, without_m1)
+    assert problem.text == "cannot list the passing instances: cluster: no manager is reachable"
     assert calls == [1]

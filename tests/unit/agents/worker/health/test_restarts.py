@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.doctor.diagnose import diagnose
-from fabfile.doctor.model import Diagnostics, Severity
+from fabfile.doctor.model import Diagnostics
+from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth
 from nexus_agents.alerts.rules import _crash_condition
 from nexus_agents.protocol.codec import to_data
