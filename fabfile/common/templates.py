@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import json
 from functools import cache
-from typing import Any
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from .resources import TEMPLATES_DIR
-from .template_cache import TemplateCache
-
-_SYNTAX_OPTIONS: dict[str, Any] = {"trim_blocks": True, "lstrip_blocks": True, "keep_trailing_newline": True}
 
 
 @cache
@@ -21,8 +17,9 @@ def _jinja_environment() -> Environment:
         loader=FileSystemLoader(TEMPLATES_DIR),
         undefined=StrictUndefined,
         auto_reload=False,
-        bytecode_cache=TemplateCache(_SYNTAX_OPTIONS),
-        **_SYNTAX_OPTIONS,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        keep_trailing_newline=True,
     )
     env.filters["hcl"] = quote_hcl
     return env
