@@ -234,7 +234,6 @@ class Facts:
         source_archives: The service sources on the host, as `SERVICE/CHECKSUM`.
         firewall_rollback_armed: Whether the host will revert its firewall rules because no deploy has confirmed them.
         status_errnos: The error code that each agent reports in systemd's StatusErrno, by unit. Zeros are omitted.
-        unpacks_zstd: Whether the host can unpack Zstandard files.
         routes: The routes of the main table, except for default routes and those of the cluster network.
         ipv6_addresses: The permanent global IPv6 addresses.
         lacks: What the cluster network needs and the host does not have: programs such as `wg`, and `wireguard` if
@@ -280,7 +279,6 @@ class Facts:
     source_archives: frozenset[str] = frozenset()
     firewall_rollback_armed: bool = False
     status_errnos: Mapping[str, int] = field(default_factory=dict)
-    unpacks_zstd: bool = False
     legacy_ufw: bool = False
     routes: tuple[Route, ...] = ()
     ipv6_addresses: tuple[str, ...] = ()

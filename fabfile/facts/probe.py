@@ -123,7 +123,6 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         faults=parse_leftover_faults(lines),
         unmanaged_firewalls=detect_unmanaged_firewalls(lines, "ufw" in values, firewalld),
         unmanaged_chains=find_default_deny_chains(lines),
-        unpacks_zstd="zstd" in values,
         source_archives=frozenset(row[0] for row in _rows("release", lines)),
         firewall_rollback_armed="armed" in values,
         routes=tuple(_parse_routes(lines)),

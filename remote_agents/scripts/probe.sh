@@ -56,7 +56,6 @@ machine() {
       print "users" users; print "cpus", cpus + 0; printf "memory_kb %.0f\n", memory
       for (dir in options) if (options[dir] ~ /,noexec,/) print "noexec", dir, mount[dir]
     }' "$@"
-  if [ -x "$root/usr/lib/apt/apt-helper" ]; then say "zstd apt"; fi   # see unpack_zstd in apply/receive.sh
   if read -r boot </proc/sys/kernel/random/boot_id; then say "boot $boot"; fi
 }
 

@@ -46,7 +46,6 @@ BIG, IDENTITY = "/usr/local/bin/big", "/etc/nexus/host.json"
 ACCEPTS = b"#!/bin/sh\nexit 0\n"
 REJECTS = b"#!/bin/sh\necho 'unknown key frobnicate'\necho 'line 3' >&2\nexit 1\n"
 BIG_SIZE = 1_200_000  # bytes; large enough to be hard-linked to the store
-APT_HELPER = Path("/usr/lib/apt/apt-helper")
 WORKERS = 4
 COMMANDS = 50  # upper bound on the number of modifying commands in one deploy
 
@@ -279,8 +278,8 @@ def test_damaged_or_missing_blob_is_refused(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-@pytest.mark.parametrize("missing", [("gzip", "sha256sum"), ("python3",)])
-def test_blobs_are_received_with_only_python_or_without_python(
+@pytest.mark.parametrize("missing", [("sha256sum",), ("python3",)])
+def test_blobs_are_received_without_sha256sum_or_without_python(
     shell: str, missing: tuple[str, ...], root: Path, old: Manifest, tmp_path: Path
 ) -> None:
     programs = tmp_path / "bin"
@@ -292,35 +291,6 @@ def test_blobs_are_received_with_only_python_or_without_python(
     prefer_programs(directory, programs)
     assert apply(shell, directory, root).code == 0
     assert_generation(shell, root, old)
-
-
-def zstd_payload(root: Path, directory: Path) -> tuple[Manifest, Path]:
-    """Return a generation with one large binary, and its blob in the payload for a host that has APT."""
-    if not (shutil.which("zstd") and APT_HELPER.exists()):
-        pytest.skip("zstd or APT is not installed")
-    link = root / APT_HELPER.relative_to("/")
-    link.parent.mkdir(parents=True)
-    link.symlink_to(APT_HELPER)
-    desired = Manifest(files=(packed_file(BIG, os.urandom(BIG_SIZE), directory),))
-    (blob,) = (unpack(plan_for("sh", root, desired), directory / "in") / "blobs").iterdir()
-    assert blob.suffix == ".zst"
-    return desired, blob
-
-
-def test_host_with_apt_receives_binaries_as_zstd(root: Path, tmp_path: Path) -> None:
-    desired, _ = zstd_payload(root, tmp_path)
-    assert apply("sh", tmp_path / "in", root).code == 0
-    assert_generation("sh", root, desired)
-
-
-@pytest.mark.parametrize("damage", ["truncated", "other content"])
-def test_damaged_zstd_blob_is_refused(damage: str, root: Path, tmp_path: Path) -> None:
-    _, blob = zstd_payload(root, tmp_path)
-    other = subprocess.run(["zstd"], input=b"other", capture_output=True, check=True).stdout
-    blob.write_bytes(blob.read_bytes()[:500_000] if damage == "truncated" else other)
-    assert "nothing was changed" in apply("sh", tmp_path / "in", root).failed
-    assert read_content(root, BIG) is None
-    assert not list((state_dir(root) / "store").iterdir())
 
 
 def test_apply_starts_a_bounded_number_of_processes(root: Path, tmp_path: Path) -> None:

@@ -42,7 +42,6 @@ REVIEWED = {
     "artifacts/debian.py": ["subprocess.run"],  # apt-get, if it is installed
     "artifacts/docker.py": ["subprocess.Popen", "subprocess.run"],
     "artifacts/download.py": ["subprocess.run"],  # a host's binary, only on Linux
-    "artifacts/zstd.py": ["subprocess.Popen"],  # falls back to gzip
     "chaos/runner/operator_commands.py": ["subprocess.run"],  # this program
     "consul_client/lock.py": ["/proc", "subprocess.check_output"],  # one for each system
     "dashboard/command_runner.py": ["subprocess.Popen"],  # this program

@@ -69,7 +69,6 @@ class HostPlan:
         stored_blobs: Checksums of the files that are already in the host's blob store.
         interrupted: Whether the host has an interrupted commit, which its next boot would finish.
         needs_daemon_reload: Units whose files systemd must reload. apply.sh detects this independently.
-        unpacks_zstd: Whether binaries may be uploaded as Zstandard instead of gzip.
     """
 
     host: str
@@ -81,7 +80,6 @@ class HostPlan:
     files: tuple[FileChange, ...] = ()
     units: tuple[UnitChange, ...] = ()
     needs_daemon_reload: tuple[str, ...] = ()
-    unpacks_zstd: bool = False
 
     @property
     def is_recorded(self) -> bool:
@@ -129,7 +127,6 @@ def diff_host(host: str, desired: Manifest, facts: Facts) -> HostPlan:
         tuple(_file_changes(desired, facts)),
         tuple(_unit_changes(desired, facts)),
         units_needing_daemon_reload(desired, facts),
-        facts.unpacks_zstd,
     )
 
 

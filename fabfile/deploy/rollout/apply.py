@@ -15,12 +15,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Event, Thread
 
-from ...artifacts.zstd import prefer_zstd
 from ...common.errors import ApplyError, HostError
 from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
-from ...facts.manifest import File
 from ...ssh.errors import command_error
 from ...ssh.execute import CommandLimits
 from ...ssh.queries import UNIT_START_TIMEOUT
@@ -121,20 +119,13 @@ def stream_payload(plan: HostPlan, actor: str) -> Iterator[bytes]:
     for file in plan.missing_blobs():
         if file.content is not None:
             yield from _tar_member(f"blobs/{file.sha256}", file.content)
-        elif path := _upload_path(plan, file):
-            yield from _tar_member_from_file(f"blobs/{file.sha256}{path.suffix}", path)
+        elif file.compressed_path:
+            yield from _tar_member_from_file(f"blobs/{file.sha256}.gz", file.compressed_path)
     yield from _tar_member("firewall-undo.sh", load_shell_script("firewall-undo").encode())
     yield from _tar_member("apply.sh", load_shell_script("apply").encode())
     yield from _tar_member("manifest", plan.desired.serialize().encode())
     yield from _tar_member("actions", render_actions(plan, actor).encode())
     yield bytes(2 * tarfile.BLOCKSIZE)
-
-
-def _upload_path(plan: HostPlan, file: File) -> Path | None:
-    """Return the compressed copy of a file that the host unpacks fastest, or None if the file has none."""
-    if file.compressed_path and plan.unpacks_zstd:
-        return prefer_zstd(file.compressed_path)
-    return file.compressed_path
 
 
 def _tar_header(name: str, size: int) -> bytes:
@@ -163,7 +154,7 @@ def _tar_member_from_file(name: str, path: Path) -> Iterator[bytes]:
 def upload_size(plan: HostPlan) -> int:
     """Return the total size of the files to upload, in bytes."""
     return sum(
-        len(f.content) if f.content is not None else path.stat().st_size if (path := _upload_path(plan, f)) else 0
+        len(f.content) if f.content is not None else f.compressed_path.stat().st_size if f.compressed_path else 0
         for f in plan.missing_blobs()
     )
 

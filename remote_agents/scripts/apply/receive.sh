@@ -9,57 +9,17 @@ preflight() {
     fail "the host changed after the plan was made (found ${actual##*/}, expected $base); deploy again"
 }
 
-# Replaces each blob FILE.zst with its content. Few hosts have the zstd program, but APT can read the format.
-unpack_zstd() {
-  for blob in "$dir"/blobs/*.zst; do
-    [ -f "$blob" ] || continue
-    /usr/lib/apt/apt-helper cat-file "$blob" >"${blob%.zst}" ||
-      fail "cannot unpack ${blob##*/}; nothing was changed; disk space: $(df -h "$state" | tail -n 1)"
-    rm "$blob"
-  done
-}
-
-# `unpack_and_hash FILE...`: replaces each FILE.gz with its content, and prints `DIGEST  FILE` for all files. One pass with
-# Python's zlib is faster than gzip followed by a checksum. On failure it prints nothing, and no input is missing.
-unpack_and_hash() {
-  python3 -I -S -c '
-import hashlib, os, sys, zlib
-def read(path):
-    with open(path, "rb") as file:
-        yield from iter(lambda: file.read(1 << 15), b"")
-def unpack(path):
-    stream = zlib.decompressobj(31)
-    with open(path[:-3], "wb") as plain:
-        for chunk in map(stream.decompress, read(path)):
-            plain.write(chunk)
-            yield chunk
-    if not stream.eof or stream.unused_data:
-        sys.exit(1)
-    os.unlink(path)
-def line(path):
-    hasher, packed = hashlib.sha256(), path.endswith(".gz")
-    for chunk in unpack(path) if packed else read(path):
-        hasher.update(chunk)
-    return hasher.hexdigest() + "  " + (path[:-3] if packed else path)
-print("\n".join(map(line, sys.argv[1:])))' "$@" 2>/dev/null
-}
-
 # Verify each blob, then move it into the store, where its name is its checksum.
 receive() {
   mkdir -p "$store" "$state/generations" "$state/stamps"
   set -- "$dir"/blobs/*
   [ -f "$1" ] || return 0
-  unpack_zstd
+  for blob in "$dir"/blobs/*.gz; do
+    [ -f "$blob" ] || continue
+    gzip -df "$blob" || fail "not enough disk space to unpack ${blob##*/}: $(df -h "$state" | tail -n 1)"
+  done
   set -- "$dir"/blobs/*
-  if ! digests=$(unpack_and_hash "$@"); then # no Python, a corrupt file or a full disk: gzip reports which
-    for blob in "$dir"/blobs/*.gz; do
-      [ -f "$blob" ] || continue
-      rm -f "${blob%.gz}"
-      gzip -d "$blob" || fail "not enough disk space to unpack ${blob##*/}: $(df -h "$state" | tail -n 1)"
-    done
-    digests=$(hash_files "$dir"/blobs/*)
-  fi
-  set -- "$dir"/blobs/*
+  digests=$(hash_files "$@")
   printf '%s\n' "$digests" | while read -r actual blob; do
     [ "$actual" = "${blob##*/}" ] || fail "checksum mismatch in an uploaded file (${blob##*/}); nothing was changed"
   done
