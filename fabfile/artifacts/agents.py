@@ -16,28 +16,7 @@ from ..common.version import VERSION
 from .model import AgentProgram
 
 SOURCES = AGENT_SOURCES_DIR
-# zipimport compiles each source file twice: once only to find its file name. The archive contains no bytecode, so the
-# name follows from the module's name.
-_MAIN_SOURCE = """import os
-import sys
-from zipimport import zipimporter
-
-
-class SourceImporter(zipimporter):
-    def get_filename(self, fullname):
-        path = os.path.join(self.archive, self.prefix, fullname.rpartition(".")[2])
-        return os.path.join(path, "__init__.py") if self.is_package(fullname) else path + ".py"
-
-
-def import_from_archive(path):
-    if not (path + os.sep).startswith(ARCHIVE + os.sep):
-        raise ImportError(path)
-    return SourceImporter(path)
-
-
-ARCHIVE = __loader__.archive
-sys.path_hooks.insert(0, import_from_archive)
-sys.path_importer_cache.pop(ARCHIVE, None)
+_MAIN_SOURCE = """import sys
 
 from nexus_agents.__main__ import main
 

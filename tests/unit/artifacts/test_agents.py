@@ -64,26 +64,6 @@ def run(path: Path, *args: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-_LIST_COMPILED = """import runpy, sys
-sys.addaudithook(lambda event, args: event == "compile" and print(args[1]))
-sys.argv = [sys.argv[1], "worker", "/no/settings.json"]
-try:
-    runpy.run_path(sys.argv[0], run_name="__main__")
-except FileNotFoundError:
-    modules = [module for name, module in sys.modules.items() if name.startswith("nexus_agents")]
-    print(*(module.__file__ for module in modules), sep="\\n", file=sys.stderr)
-"""
-
-
-def test_each_module_is_compiled_once(built: tuple[AgentProgram, Path]) -> None:
-    """Plain zipimport compiles each module twice, at every start of an agent."""
-    _, path = built
-    result = subprocess.run([sys.executable, "-I", "-c", _LIST_COMPILED, path], capture_output=True, text=True, check=True)
-    compiled = [line for line in result.stdout.splitlines() if line.startswith(f"{path}/nexus_agents/")]
-    assert f"{path}/nexus_agents/common/runtime.py" in compiled
-    assert sorted(compiled) == sorted(result.stderr.splitlines())
-
-
 def test_build_is_reproducible(sources: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Modification times, file modes, the umask and directory order do not affect the output."""
     first = agents.build_agents(tmp_path / "one")
