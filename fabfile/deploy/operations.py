@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -55,7 +55,7 @@ from .release_commands import ReleaseCommandRetry
 from .rollout.execute import TimingChangedError, refuse_unlisted_primary, roll_out
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.network import connect_hosts
-from .uploads.build_sources import build_and_pack_sources, packing_sources
+from .uploads.build_sources import build_and_pack_sources
 from .uploads.prune import prune_unused
 from .uploads.resolve_images import resolve_service_images
 from .uploads.source_variants import build_source_variants
@@ -151,9 +151,11 @@ class _PreparedDeploy:
 def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], options: DeployOptions) -> PendingWork:
     """Deploy the selected hosts. Returns the remaining work, which is empty unless `options.wait` is false."""
     require_secrets(cluster, services)
-    with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
+    if options.rebuild_sources:
+        services = build_and_pack_sources(cluster, services, print_message)
+    with Fleet(cluster) as fleet:
         progress = options.progress or create_progress()
-        prepared = _prepare(fleet, await_sources, selected, options)
+        prepared = _prepare(fleet, services, selected, options)
         for error in prepared.plan.unreachable:
             print_message(f"warning: {error.message} (skipped)")
         if not prepared.plan.has_changes:
@@ -194,8 +196,9 @@ def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, .
     """Return the plan that `deploy` would apply. Changes no host, and works while the cluster is locked."""
     require_secrets(cluster, services)
     options = DeployOptions("plan", adopt=adopt, rebuild_sources=True, retry=[service.name for service in services])
-    with _rebuilding_sources(cluster, services, options) as await_sources, Fleet(cluster) as fleet:
-        return _prepare(fleet, await_sources, selected, options, read_only=True).plan
+    services = build_and_pack_sources(cluster, services, print_message)
+    with Fleet(cluster) as fleet:
+        return _prepare(fleet, services, selected, options, read_only=True).plan
 
 
 def _report_records(fleet: Fleet, plan: DeployPlan) -> None:
@@ -220,30 +223,16 @@ def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: Conso
     prune()
 
 
-def _rebuilding_sources(
-    cluster: Cluster, services: Services, options: DeployOptions
-) -> AbstractContextManager[Callable[[], Services]]:
-    """Build the sources if requested, and scan them during the logins and the probe, which take about as long."""
-    if not (options.rebuild_sources and any(service.source or service.static for service in services)):
-        return nullcontext(lambda: services)
-    return packing_sources(cluster, services, print_message)
-
-
 def _prepare(
     fleet: Fleet,
-    await_sources: Callable[[], Services],
+    services: Services,
     selected: tuple[Host, ...],
     options: DeployOptions,
     read_only: bool = False,
 ) -> _PreparedDeploy:
     """Observe the hosts and the cluster, and build the plan. Raises if a precondition fails."""
     cluster = fleet.cluster
-    try:
-        facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
-    except MultipleErrors:
-        await_sources()  # invalid input takes precedence
-        raise
-    services = await_sources()
+    facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
     if errors and not read_only and not any(h.name in facts for h in cluster.hosts_with_role("manager")):
         raise MultipleErrors(errors)
     selected = tuple(h for h in selected if h.name in facts)

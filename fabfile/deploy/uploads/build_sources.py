@@ -6,12 +6,11 @@ import os
 import select
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from ...artifacts.binaries import cache_dir
 from ...artifacts.model import elf_architecture
@@ -22,7 +21,6 @@ from ...artifacts.source_store import SourceStore
 from ...common.errors import InputError, NexusError
 from ...common.formatting import Reporter, join_truncated, sanitize_line
 from ...common.paths import canonical_path
-from ...common.precompute import precomputed
 from ...common.secret_detection import is_private_file
 from ...config.model.cluster import Cluster
 from ...config.model.service import Published, Service, Services
@@ -51,15 +49,6 @@ def build_and_pack_sources(
         InputError: Some directories cannot be packed. The error lists all of them.
         NexusError: A build command failed.
     """
-    with packing_sources(cluster, services, report, published) as result:
-        return result()
-
-
-@contextmanager
-def packing_sources(
-    cluster: Cluster, services: Services, report: Reporter, published: Published | None = None
-) -> Iterator[Callable[[], Services]]:
-    """Like `build_and_pack_sources`, but pack in the background. Yields a function that waits for the result."""
     sources, static = published_source_digests(services, published), published_static_digests(services, published)
     if published:  # a container's architectures follow from its images
         reused = (published.services[name] for name in sources)
@@ -68,47 +57,19 @@ def packing_sources(
     with_source = [service for service in portable if service.source and service.name not in sources]
     with_static = [service for service in portable if service.static and service.name not in static]
     if not (with_source or with_static) or (file := services.source) is None:
-        yield lambda: with_source_digests(services, sources, static)
-        return
+        return with_source_digests(services, sources, static)
     for argv in dict.fromkeys(service.source_build for service in (*with_source, *with_static) if service.source_build):
         _run_build(argv, file.parent, report)
-
-    def pack() -> _Packed:
-        warnings: list[str] = []
-        packer = SourcePacker(cluster, file, warnings.append)
-        return _Packed(
-            sources={s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))},
-            static={s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))},
-            architectures=packer.architectures,
-            warnings=warnings,
-            errors=packer.errors,
-        )
-
-    def finish(packed: _Packed) -> Services:
-        for warning in packed.warnings:
-            report(warning)
-        if packed.errors:
-            raise InputError(packed.errors, _PACK_HINT)
-        limited = _with_architectures(services, packed.architectures)
-        return with_source_digests(limited, sources | packed.sources, static | packed.static)
-
-    with precomputed(pack) as result:
-        yield lambda: finish(result())
+    packer = SourcePacker(cluster, file, report)
+    sources |= {s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))}
+    static |= {s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))}
+    packer.raise_errors()
+    return with_source_digests(_with_architectures(services, packer.architectures), sources, static)
 
 
 def _with_architectures(services: Services, architectures: dict[str, tuple[str, ...]]) -> Services:
     entries = (replace(s, architectures=limit) if (limit := architectures.get(s.name)) else s for s in services)
     return replace(services, entries=tuple(entries))
-
-
-class _Packed(NamedTuple):
-    """The checksums by service, and the messages for the operator."""
-
-    sources: dict[str, str]
-    static: dict[str, str]
-    architectures: dict[str, tuple[str, ...]]
-    warnings: list[str]
-    errors: list[str]
 
 
 class SourcePacker:
