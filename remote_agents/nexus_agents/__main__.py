@@ -16,6 +16,7 @@
 from __future__ import annotations
 
 import json
+import pkgutil
 import sys
 
 MIN_PYTHON = (3, 10)
@@ -37,17 +38,7 @@ USAGE = f"usage: nexus-agents.pyz {'|'.join(AGENTS)} SETTINGS.json, or --version
 
 def version() -> str:
     """Return the toolkit version and the source digest, which are written when the archive is built."""
-    import pkgutil
-
     return (pkgutil.get_data(__package__, "VERSION") or b"unbuilt").decode().strip()
-
-
-def _import_http_without_tls() -> None:
-    """Import `http.client` without its optional `ssl`, which takes 1.5 MB. An HTTPS check can still import that later."""
-    if "ssl" not in sys.modules:
-        sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import raise ImportError
-        __import__("http.client")
-        del sys.modules["ssl"]
 
 
 def main(argv: list[str]) -> int:
@@ -109,8 +100,6 @@ def main(argv: list[str]) -> int:
     if len(argv) != 2 or argv[0] not in AGENTS:
         print(USAGE, file=sys.stderr)
         return 2
-    if argv[0] in ("worker", "backup-scheduler"):
-        _import_http_without_tls()
     from .common.notify import read_token
     from .common.runtime import exit_on_thread_failure
 

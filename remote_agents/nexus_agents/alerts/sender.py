@@ -1,20 +1,23 @@
 """Run outbound network calls in a subprocess.
 
-The subprocess sends notifications, pings the heartbeat URL and fetches certificates. This keeps the agent's memory use
-low, and a remote server cannot block it: the subprocess is killed after `TIMEOUT` seconds. The task is passed as JSON on
-stdin, so that no secret appears in the arguments. Each result is printed on its own line as soon as it is available.
+The subprocess sends notifications, pings the heartbeat URL and fetches certificates. A remote server therefore cannot
+block the agent: the subprocess is killed after `TIMEOUT` seconds. The task is passed as JSON on stdin, so that no secret
+appears in the arguments. Each result is printed on its own line as soon as it is available.
 """
 
 from __future__ import annotations
 
+import http.client
 import json
 import re
+import smtplib
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ..common.runtime import Thread
+from . import channels, x509
 
 # The first argument of the subprocess. Do not change it: between the installation of another release and its own
 # restart, an agent runs that release's program.
@@ -22,6 +25,11 @@ SUBCOMMAND = "alert-sender"
 TIMEOUT = 15.0  # seconds
 TIMEOUT_MESSAGE = f"timed out after {TIMEOUT:.0f} s"
 ERROR_PREFIX = "failed: "  # marks a result as an error
+_JOB_HANDLERS: Mapping[str, Callable[[Any], str]] = {
+    "send": channels.send,
+    "call": channels.ping_heartbeat,
+    "certificate": x509.probe_validity,
+}
 
 
 def run(program: Sequence[str], kind: str, jobs: Mapping[str, Any]) -> dict[str, str]:
@@ -66,7 +74,7 @@ def parse_error(result: str) -> str:
 def main() -> int:
     """Run the task on stdin. This is the entry point of the subprocess."""
     task = json.load(sys.stdin)
-    handler = _job_handlers()[task["kind"]]
+    handler = _JOB_HANDLERS[task["kind"]]
     threads = [Thread(target=_run_job, args=(handler, name, job), daemon=True) for name, job in task["jobs"].items()]
     for thread in threads:
         thread.start()
@@ -84,16 +92,8 @@ def _run_job(handler: Callable[[Any], str], name: str, job: Any) -> None:
     sys.stdout.flush()
 
 
-def _job_handlers() -> Mapping[str, Callable[[Any], str]]:
-    from . import channels, x509  # noqa: PLC0415  saves memory: only the subprocess needs them
-
-    return {"send": channels.send, "call": channels.ping_heartbeat, "certificate": x509.probe_validity}
-
-
 def _describe_error(error: Exception) -> str:
     """Describe an error in one line, without the URL that some exceptions quote."""
-    import http.client  # noqa: PLC0415  saves memory: only the subprocess needs it
-    import smtplib  # noqa: PLC0415  saves memory: only the subprocess needs it
 
     if isinstance(error, smtplib.SMTPRecipientsRefused):
         return "; ".join(

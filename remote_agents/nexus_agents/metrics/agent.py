@@ -17,6 +17,7 @@ from ..common.runtime import Thread, sleep
 from ..common.stats import read_stats
 from ..protocol.monitoring import AgentStats, BalancerStats, OrchestratorStats, WorkerStats
 from .agent_stats import agent_samples
+from .backups import read_backup_samples
 from .host import host_samples
 from .openmetrics import EOF_MARKER, Sample, convert_caddy_metrics, convert_consul_metrics, render
 from .recorder import HistoryRecorder
@@ -57,8 +58,6 @@ class MetricsCollector:
     def _render_backups(self) -> str:
         if not self._settings.get("backups"):
             return ""
-        from .backups import read_backup_samples  # noqa: PLC0415  other hosts do not need the backup protocol in memory
-
         return render(read_backup_samples(self._consul.clone()))
 
     def _info_samples(self) -> Iterator[Sample]:

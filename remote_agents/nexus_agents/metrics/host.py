@@ -6,15 +6,16 @@ This module only reads, and runs no subprocesses.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ..common.mounts import PATH_ERROR_HANDLER, decode_mount_point
 from .openmetrics import Sample
 
+_ADJTIMEX = getattr(ctypes.CDLL(None), "adjtimex", None)  # None if the C library lacks it
 _STA_UNSYNC, _STA_NANO = 0x40, 0x2000  # see adjtimex(2)
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _CPU_MODES = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")  # proc(5), /proc/stat
@@ -36,39 +37,24 @@ class ClockState(NamedTuple):
     offset: float
 
 
-@cache
-def _load_adjtimex() -> tuple[Any, Any] | None:
-    """Return the `adjtimex` function and the `struct timex` type, or None if they are unavailable."""
-    try:
-        import ctypes  # noqa: PLC0415  Python may be built without it
+class _Timex(ctypes.Structure):
+    """The leading fields of `struct timex`, plus padding for the rest that the kernel writes."""
 
-        class Timex(ctypes.Structure):
-            """The leading fields of `struct timex`, plus padding for the rest that the kernel writes."""
-
-            _fields_ = [
-                ("modes", ctypes.c_uint),
-                ("offset", ctypes.c_long),
-                ("freq", ctypes.c_long),
-                ("maxerror", ctypes.c_long),
-                ("esterror", ctypes.c_long),
-                ("status", ctypes.c_int),
-                ("rest", ctypes.c_char * 256),
-            ]
-
-        return ctypes.CDLL(None).adjtimex, Timex
-    except Exception:  # Python lacks ctypes, or the C library lacks the function
-        return None
+    _fields_ = (
+        ("modes", ctypes.c_uint),
+        ("offset", ctypes.c_long),
+        ("freq", ctypes.c_long),
+        ("maxerror", ctypes.c_long),
+        ("esterror", ctypes.c_long),
+        ("status", ctypes.c_int),
+        ("rest", ctypes.c_char * 256),
+    )
 
 
 def clock_state() -> ClockState | None:
     """Return the state of the kernel clock, or None if it cannot be read."""
-    if (binding := _load_adjtimex()) is None:
-        return None
-    import ctypes  # noqa: PLC0415  Python may be built without it
-
-    adjtimex, timex = binding
-    state = timex()  # modes=0 makes the call read-only
-    if adjtimex(ctypes.byref(state)) < 0:
+    state = _Timex()  # modes=0 makes the call read-only
+    if _ADJTIMEX is None or _ADJTIMEX(ctypes.byref(state)) < 0:
         return None
     unit = 1e9 if state.status & _STA_NANO else 1e6
     return ClockState(not state.status & _STA_UNSYNC, state.offset / unit)

@@ -26,6 +26,7 @@ from ..protocol.dns import (
     RecordState,
     managed_domains,
 )
+from .cloudflare import CloudflareClient
 from .hook import NO_DOMAIN, HookPublisher
 from .ownership import record_type
 from .probes import BalancerMonitor
@@ -50,13 +51,11 @@ class AgentSettings:
 
 
 def _client_factory(settings: DnsSettings) -> Callable[[str], DomainClient]:
-    """Import only the configured provider: dnspython is installed only for RFC 2136."""
+    """Return a function that creates the provider's client. dnspython is installed only for RFC 2136."""
     if settings.provider is DnsProvider.RFC2136:
         from .rfc2136 import Rfc2136Client  # noqa: PLC0415  optional dependency
 
         return partial(Rfc2136Client, settings)
-    from .cloudflare import CloudflareClient  # noqa: PLC0415  saves memory with the other provider
-
     return partial(CloudflareClient, settings, {})
 
 
@@ -201,7 +200,8 @@ class RecordsAgent:
 def main(data: Mapping[str, Any], token: str | None) -> int:
     """Run the agent forever. `data` has the fields of `AgentSettings`."""
     settings = from_data(AgentSettings, data)
-    # Saves memory: dnspython before 2.4 imports it for DNS over HTTPS if it is installed, as it is with cloud-init.
+    # dnspython before 2.4 (Debian 12) imports `requests` if it is installed, as it is with cloud-init. The agent would
+    # then use 32 MB instead of 26 MB, and exceed its limit of 30 MB.
     sys.modules["requests"] = None  # type: ignore[assignment]  # makes the import raise ImportError
     if settings.dns.provider is not DnsProvider.HOOK:
         _client_factory(settings.dns)  # a missing library must fail the deploy, not a failover

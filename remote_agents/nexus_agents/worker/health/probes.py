@@ -11,17 +11,14 @@ import errno
 import functools
 import re
 import socket
+import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 from urllib.parse import quote, urljoin, urlsplit
 
 from ...common.runtime import now
 from ...protocol.codec import StrEnum
 from . import h2c
-
-if TYPE_CHECKING:
-    import ssl
 
 MAX_REQUESTS = 10  # per probe, including redirects; Consul has the same limit
 MAX_HEADER_SIZE = 1 << 16  # bytes
@@ -201,8 +198,6 @@ def _until(sock: socket.socket, deadline: float) -> socket.socket:
 @functools.cache
 def _tls_context() -> ssl.SSLContext:
     """Return a context that accepts any certificate, because an instance's is usually self-signed."""
-    import ssl  # noqa: PLC0415  takes 1.5 MB, and only HTTPS checks need it
-
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context

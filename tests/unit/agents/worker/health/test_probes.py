@@ -5,8 +5,6 @@ from __future__ import annotations
 import itertools
 import socket
 import ssl
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -140,16 +138,3 @@ def test_hung_instance_does_not_delay_the_first_pass_of_another(tmp_path: Path) 
             assert (checks.is_passing("web", "r1"), checks.pending()) == (True, {"hung"})
         finally:
             checks.sync({}, {})
-
-
-def test_worker_loads_ssl_only_for_an_https_check() -> None:
-    program = """
-import contextlib, sys
-from nexus_agents.__main__ import main
-with contextlib.suppress(FileNotFoundError):
-    main(["worker", "/nonexistent"])
-from nexus_agents.worker import agent, health
-assert "ssl" not in sys.modules
-health.probes._tls_context()
-"""
-    subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": ":".join(sys.path)}, check=True)
