@@ -3,8 +3,8 @@
 import gc
 import signal
 
-# Allocations between garbage collections (default: 700). A deploy's imports create about 90,000 objects and no garbage.
-_COLLECTION_THRESHOLD = 150_000
+# Allocations between garbage collections (default: 700). A deploy's imports create about 155,000 objects and no garbage.
+_COLLECTION_THRESHOLD = 300_000
 
 
 def main(name: str = "nexus") -> None:
@@ -17,7 +17,7 @@ def main(name: str = "nexus") -> None:
     try:
         program.main(name)
     finally:
-        gc.freeze()  # at exit, Python would spend a tenth of a short command on freeing every module's objects
+        gc.freeze()  # at exit, Python would spend about 0.3 s on freeing every module's objects
 
 
 if __name__ == "__main__":
