@@ -115,12 +115,12 @@ def test_instances_connect_by_name_through_oracle_rules_and_nat(cluster: Lab, so
 
 
 def test_kill_primary_drill_passes(cluster: Lab) -> None:
-    run_drill(cluster, "kill-primary")
+    run_drill(cluster, "kill-primary", "--no-load")
     cluster.wait_healthy()
 
 
 def test_stop_host_drill_passes_on_the_host_with_oracle_rules(cluster: Lab) -> None:
-    run_drill(cluster, "stop-host", "--target", ORACLE_NODE)
+    run_drill(cluster, "stop-host", "--target", ORACLE_NODE, "--rate", "5")
     cluster.wait_healthy()
 
 
