@@ -1,22 +1,18 @@
 """Store audit records in Consul and the journal, and queue them locally until then.
 
 Each command has one key in Consul's KV store and one line in a host's journal.
-
-Requests use plain HTTP over the command's existing SSH connections.
 """
 
 from __future__ import annotations
 
-import http.client
-import json
-import urllib.parse
-from base64 import b64decode
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from nexus_agents.protocol.keys import AUDIT
 
 from ..common.errors import HostError
+from ..consul_client.api import Consul
+from ..consul_client.kv import KvStore
 from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
@@ -33,10 +29,9 @@ def write_records(remotes: Iterable[Remote], records: Iterable[AuditRecord]) -> 
         try:
             for record in records:
                 # Another run may upload a queued start record late. It must not overwrite the finished record.
-                query = "?cas=0" if record.ended is None else ""
-                _request(remote, "PUT", urllib.parse.quote(record.id) + query, json.dumps(record.to_json()))
-        except (OSError, HostError, ValueError, http.client.HTTPException) as error:
-            reason = error.first_line if isinstance(error, HostError) else f"{remote.host.name}: {error}"
+                _store(remote).put(AUDIT + record.id, record.to_json(), index=0 if record.ended is None else None)
+        except HostError as error:
+            reason = error.first_line
             continue
         return ""
     return reason
@@ -53,12 +48,13 @@ def prune_records(remote: Remote, newest: AuditRecord) -> None:
     """Occasionally delete the records beyond MAX_RECORDS. The ID of `newest` decides whether this call does so.
 
     Raises:
-        HostError, OSError, HTTPException, ValueError: A request failed.
+        HostError: A request failed.
     """
     if sum(newest.id.encode()) % _PRUNE_ONE_IN:
         return
-    for key in keys_to_prune(json.loads(_request(remote, "GET", "?keys") or "[]")):
-        _request(remote, "DELETE", urllib.parse.quote(key.removeprefix(AUDIT)))
+    store = _store(remote)
+    for key in keys_to_prune(store.list_keys(AUDIT)):
+        store.delete(key)
 
 
 def read_records(servers: Iterable[Remote]) -> list[AuditRecord]:
@@ -70,13 +66,10 @@ def read_records(servers: Iterable[Remote]) -> list[AuditRecord]:
     errors = []
     for remote in servers:
         try:
-            entries = json.loads(_request(remote, "GET", "?recurse&stale") or "[]")
-            records = [parse_record(b64decode(entry["Value"] or "")) for entry in entries]
+            records = [parse_record(entry.value) for entry in _store(remote, stale=True).get_prefix(AUDIT)]
             return [record for record in records if record]
         except HostError as error:
             errors.append(error)
-        except (OSError, ValueError, TypeError, KeyError, http.client.HTTPException) as error:
-            errors.append(HostError(remote.host.name, f"cannot read the audit log from Consul: {error}", "inv status"))
     detail = f" ({errors[0].first_line})" if errors else ""
     raise HostError(
         "cluster",
@@ -85,17 +78,10 @@ def read_records(servers: Iterable[Remote]) -> list[AuditRecord]:
     )
 
 
-def _request(remote: Remote, method: str, suffix: str, body: str | None = None) -> bytes:
-    """Send a request for a key under the audit prefix. Raises ValueError if Consul rejects it."""
-    # Reload the token each time: the command may have replaced it.
+def _store(remote: Remote, *, stale: bool = False) -> KvStore:
+    """Return the store with the vault's current token, because the command may have replaced the token of `remote`."""
     secrets = Vault(remote.cluster.state).load()
-    headers = {"X-Consul-Token": secrets.management} if secrets and secrets.management else {}
-    response = remote.http.request(method, f"/v1/kv/{AUDIT}{suffix}", body, headers)
-    if response.status == 404 and method == "GET":
-        return b""
-    if response.status != 200:
-        raise ValueError(f"Consul returned {response.status} {response.body[:100].decode('utf-8', 'replace').strip()}")
-    return response.body
+    return KvStore(Consul(remote, secrets.management if secrets else None), stale=stale)
 
 
 class PendingRecords:

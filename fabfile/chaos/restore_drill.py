@@ -30,7 +30,6 @@ from ..volumes.model import VolumeSurvey
 from ..volumes.operations import VolumeContext
 from ..volumes.repositories import fetch_policy, list_backups, load_keyring
 from ..volumes.restore_plan import Backup, select_backup
-from ..volumes.store import read_message, write_message
 from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 
@@ -159,8 +158,8 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
     result = replace(result, duration=reported.duration, failure=reported.failure)  # the worker decides nothing else
     if verdict_of(result) != "UNKNOWN":
         key = keys.drill_record_key(plan.volume)
-        stored = read_message(context.servers, key, backups.DrillRecord) or backups.DrillRecord()
-        write_message(context.servers, key, stored.with_result(result))
+        stored = context.kv_store.read(key, backups.DrillRecord) or backups.DrillRecord()
+        context.kv_store.put(key, stored.with_result(result))
     return result
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import DrillHold
 
 from ..common.operator_name import operator_name
-from ..consul_client.api import query_first_server
+from ..consul_client.kv import KvStore
 from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.drain import fetch_manager_time
 from ..ssh.fleet import Fleet
@@ -17,7 +16,7 @@ def hold_drills(fleet: Fleet, reason: str) -> str:
     """Block all drills, replacing any existing hold, and return the hold's description."""
     servers = manager_remotes(fleet)
     value = DrillHold(since=round(fetch_manager_time(servers)), requested_by=operator_name(), reason=reason)
-    query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{keys.DRILL_HOLD}", to_data(value)))
+    KvStore(servers).put(keys.DRILL_HOLD, value)
     return fetch_services_health(servers).drill_hold
 
 
@@ -25,5 +24,5 @@ def unhold_drills(fleet: Fleet) -> str:
     """Remove the hold and return its description, or an empty string if there was none."""
     servers = manager_remotes(fleet)
     previous_hold = fetch_services_health(servers).drill_hold
-    query_first_server(servers, lambda consul: consul.request("DELETE", f"/v1/kv/{keys.DRILL_HOLD}"))
+    KvStore(servers).delete(keys.DRILL_HOLD)
     return previous_hold

@@ -25,6 +25,7 @@ from ..config.model.secrets import Secrets
 from ..config.model.service import Services
 from ..consul_client import acl_sync, snapshots
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.kv import KvStore
 from ..consul_client.published_backups import publish_backup_policies, read_backup_policies
 from ..consul_client.snapshot_format import Snapshot, parse_snapshot
 from ..consul_client.stored_state import find_orphaned_workers
@@ -125,7 +126,7 @@ def _wait_for_instances(fleet: Fleet, servers: Sequence[Remote], log: Log) -> No
 
 
 def _reporting_workers(consul: Consul) -> set[str]:
-    return {key.removeprefix(keys.INSTANCE_HEALTH) for key in consul.kv.get(keys.INSTANCE_HEALTH, keys=True)[1] or ()}
+    return {key.removeprefix(keys.INSTANCE_HEALTH) for key in KvStore(consul).list_keys(keys.INSTANCE_HEALTH)}
 
 
 def _join_members(servers: Sequence[Remote], addresses: Iterable[str]) -> None:

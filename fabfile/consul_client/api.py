@@ -44,7 +44,9 @@ class _SshHttpClient(BaseClient):  # type: ignore[misc]
     def _request(
         self, method: str, path: str, params: Any, data: str | bytes, headers: Mapping[str, str] | None
     ) -> Response:
-        target = urllib.parse.quote(path, safe="/:?&=") + (f"?{urllib.parse.urlencode(params)}" if params else "")
+        # The path may contain a key name from a host, so a `?` in it must not start the query.
+        query = urllib.parse.quote(params, safe="/:&=") if isinstance(params, str) else urllib.parse.urlencode(params or ())
+        target = urllib.parse.quote(path, safe="/:") + (f"?{query}" if query else "")
         all_headers = {**(headers or {}), **({"X-Consul-Token": self._token} if self._token else {})}
         try:
             response = self._remote.http.request(method, target, data or None, all_headers)
@@ -87,9 +89,9 @@ class _SshHttpClient(BaseClient):  # type: ignore[misc]
 
 
 class Consul(BaseConsul):  # type: ignore[misc]
-    """The py-consul API (`kv`, `health`, `agent`, …) for the agent on one host.
+    """The py-consul API (`health`, `agent`, …) for the agent on one host. Use `KvStore` for keys and transactions.
 
-    KV reads use consistent mode, because a newly started leader serves other reads while it is still replaying its log.
+    Reads use consistent mode, because a newly started leader serves other reads while it is still replaying its log.
     """
 
     def __init__(self, remote: Remote, token: str | None = "") -> None:
@@ -126,7 +128,8 @@ class Consul(BaseConsul):  # type: ignore[misc]
             return json.loads(response.body) if response.body.strip() else None
 
         kwargs = {} if method == "GET" else {"data": json.dumps(body) if body is not None else ""}
-        return getattr(self.http, method.lower())(decode, path, **kwargs)
+        endpoint, _, query = path.partition("?")
+        return getattr(self.http, method.lower())(decode, endpoint, params=query, **kwargs)
 
     def version(self) -> str:
         """Return the agent's Consul version."""

@@ -6,16 +6,14 @@ import hmac
 from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data, try_decode
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership, OwnershipState
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.model.secrets import Secrets
 from ..ssh.remote import Remote
-from .api import Consul, query_first_server
-
-_PATH = f"/v1/kv/{keys.OWNERSHIP}"
+from .api import Consul
+from .kv import KvStore
 
 
 def cluster_fingerprint(secrets: Secrets) -> str:
@@ -25,13 +23,12 @@ def cluster_fingerprint(secrets: Secrets) -> str:
 
 def create_ownership(consul: Consul, secrets: Secrets, state: OwnershipState) -> None:
     """Write the record unless it exists. Raises HostError."""
-    consul.request("PUT", f"{_PATH}?cas=0", to_data(Ownership(cluster=cluster_fingerprint(secrets), state=state)))
+    KvStore(consul).put(keys.OWNERSHIP, Ownership(cluster=cluster_fingerprint(secrets), state=state), index=0)
 
 
 def read_ownership(servers: Sequence[Remote]) -> Ownership:
     """Return the record. Raises HostError if no server responds."""
-    _, entry = query_first_server(servers, lambda consul: consul.kv.get(keys.OWNERSHIP, consistency="consistent"))
-    return try_decode(Ownership, entry["Value"] if entry else None) or ORIGINAL
+    return KvStore(servers).read(keys.OWNERSHIP, Ownership) or ORIGINAL
 
 
 def require_owner(servers: Sequence[Remote]) -> None:
@@ -46,4 +43,4 @@ def require_owner(servers: Sequence[Remote]) -> None:
 
 def write_ownership(servers: Sequence[Remote], ownership: Ownership) -> None:
     """Replace the record. The caller holds the cluster lock. Raises HostError if no server accepts it."""
-    query_first_server(servers, lambda consul: [consul.request("PUT", _PATH, to_data(ownership))])
+    KvStore(servers).put(keys.OWNERSHIP, ownership)

@@ -7,19 +7,17 @@ from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupPolicies
-from nexus_agents.protocol.codec import to_data, try_decode
 
 from ..config.model.backups import policies_to_publish
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
 from ..ssh.remote import Remote
-from .api import query_first_server
+from .kv import KvStore
 
 
 def read_backup_policies(servers: Sequence[Remote]) -> BackupPolicies | None:
     """Return the published policies, or None if they are missing or corrupt. Raises HostError if no server responds."""
-    _, entry = query_first_server(servers, lambda consul: consul.kv.get(keys.BACKUP_POLICIES))
-    return try_decode(BackupPolicies, entry["Value"]) if entry else None
+    return KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
 
 
 def publish_backup_policies(servers: Sequence[Remote], cluster: Cluster, services: Services) -> None:
@@ -28,8 +26,9 @@ def publish_backup_policies(servers: Sequence[Remote], cluster: Cluster, service
     Raises:
         HostError: No server accepted the change.
     """
+    store = KvStore(servers)
     if policies := policies_to_publish(cluster, services, read_backup_policies(servers), round(time.time())):
-        query_first_server(servers, lambda c: [c.request("PUT", f"/v1/kv/{keys.BACKUP_POLICIES}", to_data(policies))])
-        return
-    for prefix in (keys.REPOSITORY_LEDGERS, keys.BACKUPS):
-        query_first_server(servers, lambda c, key=prefix: [c.request("DELETE", f"/v1/kv/{key}?recurse")])  # type: ignore[misc]
+        store.put(keys.BACKUP_POLICIES, policies)
+    else:
+        store.delete_prefix(keys.REPOSITORY_LEDGERS)
+        store.delete_prefix(keys.BACKUPS)

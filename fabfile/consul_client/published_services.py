@@ -5,14 +5,10 @@ Planning reads them, and a deploy writes them.
 
 from __future__ import annotations
 
-import base64
-import contextlib
-import http.client
-import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import decode, encode, parse_json, try_decode, valid_entries
+from nexus_agents.protocol.codec import decode, parse_json, try_decode, valid_entries
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices
@@ -21,7 +17,8 @@ from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 from ..common.errors import HostError
 from ..config.model.service import Published, Services, desired_routes, desired_services
 from ..ssh.remote import Remote
-from .api import Consul, query_first_server
+from .api import query_first_server
+from .kv import KvStore, Put, values_by_key
 
 
 def read_published_services(servers: Iterable[Remote], stale: bool = False, with_routes: bool = False) -> Published | None:
@@ -34,59 +31,45 @@ def read_published_services(servers: Iterable[Remote], stale: bool = False, with
         stale: Accept a response from a server without a Raft leader.
         with_routes: Also read the routes.
     """
-    consistency = "&stale" if stale else "&consistent"
-    for remote in servers:
-        try:
-            headers = {"X-Consul-Token": remote.token} if remote.token else {}
-            response = remote.http.request("GET", f"/v1/kv/{keys.DESIRED}?recurse{consistency}", None, headers)
-            if response.status == 404:
-                return Published()
-            if response.status == 200:
-                values = {entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in json.loads(response.body)}
-                hosts = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS, b""))
-                if keys.DESIRED_SERVICES not in values:
-                    return Published(hosts=hosts)
-                desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
-                specs, unreadable = desired.services.values(), tuple(entry.key for entry in desired.rejected)
-                return Published(
-                    services=desired.services,
-                    digest="" if unreadable else desired.digest,
-                    routes=_read_routes(remote, headers, consistency) if with_routes else None,
-                    volume_hosts=_read_volume_placements(remote, headers, consistency)
-                    if unreadable or any(spec.volumes for spec in specs)
-                    else {},
-                    anonymous_volumes=_read_anonymous_volumes(remote, headers, consistency)
-                    if any(spec.image for spec in specs)
-                    else {},
-                    unreadable=unreadable,
-                    hosts=hosts,
-                )
-        except (OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
-            continue
-    return None
+    try:
+        return query_first_server(servers, lambda consul: _read_published(KvStore(consul, stale=stale), with_routes))
+    except HostError:
+        return None
 
 
-def _read_routes(remote: Remote, headers: Mapping[str, str], consistency: str) -> tuple[Route, ...]:
-    response = remote.http.request("GET", f"/v1/kv/{keys.ROUTES}?raw{consistency}", None, headers)
-    table = try_decode(RouteTable, response.body)
+def _read_published(store: KvStore, with_routes: bool) -> Published:
+    values = values_by_key(store.get_prefix(keys.DESIRED))
+    hosts = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS))
+    if keys.DESIRED_SERVICES not in values:
+        return Published(hosts=hosts)
+    desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
+    specs, unreadable = desired.services.values(), tuple(entry.key for entry in desired.rejected)
+    return Published(
+        services=desired.services,
+        digest="" if unreadable else desired.digest,
+        routes=_read_routes(store) if with_routes else None,
+        volume_hosts=_read_volume_hosts(store) if unreadable or any(spec.volumes for spec in specs) else {},
+        anonymous_volumes=_read_anonymous_volumes(store) if any(spec.image for spec in specs) else {},
+        unreadable=unreadable,
+        hosts=hosts,
+    )
+
+
+def _read_routes(store: KvStore) -> tuple[Route, ...]:
+    table = store.read(keys.ROUTES, RouteTable)
     return table.routes if table else ()  # missing or corrupt: the plan shows each route as new
 
 
-def _read_volume_placements(remote: Remote, headers: Mapping[str, str], consistency: str) -> dict[str, str]:
+def _read_volume_hosts(store: KvStore) -> dict[str, str]:
     """Return the host of each volume, skipping corrupt records."""
-    response = remote.http.request("GET", f"/v1/kv/{keys.VOLUMES}?recurse{consistency}", None, headers)
-    hosts = {}
-    for entry in json.loads(response.body) if response.status == 200 else ():
-        with contextlib.suppress(ValueError, TypeError, KeyError):
-            if host := decode(VolumePlacement, base64.b64decode(entry["Value"])).host:
-                hosts[entry["Key"].removeprefix(keys.VOLUMES)] = host
-    return hosts
+    placements = {entry.key: entry.try_decode(VolumePlacement) for entry in store.get_prefix(keys.VOLUMES)}
+    return {key.removeprefix(keys.VOLUMES): found.host for key, found in placements.items() if found and found.host}
 
 
-def _read_anonymous_volumes(remote: Remote, headers: Mapping[str, str], consistency: str) -> dict[str, tuple[str, ...]]:
-    response = remote.http.request("GET", f"/v1/kv/{keys.ANONYMOUS_VOLUMES}?raw{consistency}", None, headers)
-    entries = valid_entries(AnonymousVolumes, parse_json(response.body)) if response.status == 200 else {}
-    return {name: volumes.paths for name, volumes in entries.items()}
+def _read_anonymous_volumes(store: KvStore) -> dict[str, tuple[str, ...]]:
+    entry = store.get(keys.ANONYMOUS_VOLUMES)
+    by_service = valid_entries(AnonymousVolumes, parse_json(entry.value)) if entry.exists else {}
+    return {name: volumes.paths for name, volumes in by_service.items()}
 
 
 def publish_services(servers: Iterable[Remote], services: Services, hosts: DesiredHosts | None = None) -> None:
@@ -103,17 +86,4 @@ def publish_services(servers: Iterable[Remote], services: Services, hosts: Desir
         keys.ROUTES: desired_routes(services),
         keys.DESIRED_HOSTS: hosts,
     }
-    writes = [
-        {"KV": {"Verb": "set", "Key": key, "Value": encode_txn_value(value)}} for key, value in values.items() if value
-    ]
-
-    def write(consul: Consul) -> bool:
-        consul.request("PUT", "/v1/txn", writes)
-        return True
-
-    query_first_server(servers, write)
-
-
-def encode_txn_value(message: object) -> str:
-    """Encode a message as base64 JSON, the format of values in a Consul transaction."""
-    return base64.b64encode(encode(message)).decode()
+    KvStore(servers).transact(Put(key, value) for key, value in values.items() if value)

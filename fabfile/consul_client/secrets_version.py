@@ -1,17 +1,14 @@
 """Record which version of the secrets was deployed, and reject outdated copies.
 
 An operator whose vault does not include the last deployed version must not change the cluster.
-
-Every deploy runs this check, so it uses plain HTTP over SSH instead of py-consul (see `published_services`).
 """
 
 from __future__ import annotations
 
-import http.client
-import json
 import time
 from collections.abc import Iterable
-from typing import Any
+from contextlib import suppress
+from dataclasses import dataclass
 
 from nexus_agents.protocol.keys import OPERATOR_STATE
 
@@ -27,6 +24,16 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.merge import VaultCopy, secrets_version_id
 from ..workspace.vault.store import Vault
 from ..workspace.vault.sync import shared_file_path
+from .kv import KvStore
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeployedVersion:
+    """The version of the secrets that was last deployed, the operator who deployed it, and the time in Unix seconds."""
+
+    id: str
+    by: str
+    at: float
 
 
 def check_vault_current(servers: Iterable[Remote], cluster: Cluster) -> None:
@@ -41,14 +48,14 @@ def check_vault_current(servers: Iterable[Remote], cluster: Cluster) -> None:
     if (
         not deployed
         or secrets is None
-        or VaultCopy(secrets, StateDirectory(cluster.state).lineage()).descends_from(deployed["id"])
+        or VaultCopy(secrets, StateDirectory(cluster.state).lineage()).descends_from(deployed.id)
     ):
         return
-    deployed_by = f"{deployed['by']} at {format_local_time(deployed['at'], '%Y-%m-%d %H:%M')}"
+    deployed_by = f"{deployed.by} at {format_local_time(deployed.at, '%Y-%m-%d %H:%M')}"
     if shared_file_path(cluster).exists():
         shared_file = shared_file_path(cluster).name
         hint = f"on that machine: inv secrets.sync, and commit {shared_file}; here: pull, then inv secrets.sync"
-    elif deployed["by"] == operator_name():
+    elif deployed.by == operator_name():
         hint = "if this directory is an older copy, restore the newest one"
     else:
         hint = "on that machine: inv secrets.export FILE; here: inv secrets.import FILE --replace"
@@ -80,34 +87,21 @@ def record_secrets_version(servers: Iterable[Remote], cluster: Cluster, force: b
     secrets, servers = Vault(cluster.state).load(), list(servers)
     if not force:
         check_vault_current(servers, cluster)
-    if secrets is None or (_read_deployed_version(servers) or {}).get("id") == secrets_version_id(secrets):
+    if secrets is None:
+        return
+    version = DeployedVersion(id=secrets_version_id(secrets), by=operator_name(), at=round(time.time()))
+    if (deployed := _read_deployed_version(servers)) and deployed.id == version.id:
         return
     state = StateDirectory(cluster.state)
     with state.locked():
-        state.extend_lineage([secrets_version_id(secrets)])
-    value = {"id": secrets_version_id(secrets), "by": operator_name(), "at": round(time.time())}
-    for remote in servers:
-        if _request(remote, "PUT", OPERATOR_STATE, json.dumps(value)) is not None:
-            return
+        state.extend_lineage([version.id])
+    with suppress(HostError):
+        KvStore(servers).put(OPERATOR_STATE, version)
 
 
-def _read_deployed_version(servers: Iterable[Remote]) -> dict[str, Any] | None:
-    """Return the recorded version, or None if it is missing or no server responds."""
-    for remote in servers:
-        if (body := _request(remote, "GET", f"{OPERATOR_STATE}?raw&consistent")) is not None:
-            try:
-                data = json.loads(body)
-                return {"id": str(data["id"]), "by": str(data["by"]), "at": float(data["at"])}
-            except (ValueError, TypeError, KeyError):
-                return None
-    return None
-
-
-def _request(remote: Remote, method: str, target: str, body: str | None = None) -> bytes | None:
-    """Return the response body, b"" if the key does not exist, or None if the request failed."""
-    headers = {"X-Consul-Token": remote.token} if remote.token else {}
+def _read_deployed_version(servers: Iterable[Remote]) -> DeployedVersion | None:
+    """Return the recorded version, or None if it is missing or corrupt, or no server responds."""
     try:
-        response = remote.http.request(method, f"/v1/kv/{target}", body, headers)
-    except (OSError, HostError, http.client.HTTPException):
+        return KvStore(servers).read(OPERATOR_STATE, DeployedVersion)
+    except HostError:
         return None
-    return response.body if response.status == 200 else b"" if response.status == 404 else None

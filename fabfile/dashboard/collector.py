@@ -33,11 +33,10 @@ from ..ssh.remote import Remote
 from .model.metrics import Counters, parse_counters, traffic_between
 from .model.state import DashboardState, HostReading, Traffic
 from .sources import (
-    HEALTH_CHECKS_PATH,
     load_recent_drills,
     read_audit_records,
     read_cpu_history,
-    watch_changes,
+    watch_checks,
     watch_events,
 )
 
@@ -137,7 +136,7 @@ class Collector:
             self._fleet.reload_tokens()
 
     def _watch_checks(self, remote: Remote) -> None:
-        for _ in self._until_stopped(watch_changes(remote, HEALTH_CHECKS_PATH)):
+        for _ in self._until_stopped(watch_checks(remote)):
             self._update_status(remote)
 
     def _watch_events(self, remote: Remote) -> None:

@@ -5,14 +5,10 @@ Blocking queries deliver changes immediately and put little load on an idle clus
 
 from __future__ import annotations
 
-import http.client
-import json
-import urllib.parse
-from base64 import b64decode
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
-from typing import Any
+
+from consul.callback import CB
 
 from nexus_agents.protocol.keys import EVENTS, METRICS
 
@@ -20,7 +16,9 @@ from ..audit import store as audit_store
 from ..audit.model import AuditRecord
 from ..audit.store import PendingRecords
 from ..chaos.report import files
-from ..common.errors import HostError, NexusError, parsing_host_data
+from ..common.errors import NexusError
+from ..consul_client.api import Consul
+from ..consul_client.kv import KvStore
 from ..health.history import LoggedEvent, parse_event
 from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
@@ -28,23 +26,22 @@ from ..ssh.remote import Remote
 from .model.metrics import parse_cpu_history
 from .model.state import DrillSummary
 
-_BLOCKING_QUERY_TIMEOUT = 5  # seconds after which Consul responds even if nothing has changed
+_BLOCKING_QUERY_TIMEOUT = "5s"  # after which Consul responds even if nothing has changed
 _MAX_DRILLS = 8
-HEALTH_CHECKS_PATH = "/v1/health/state/any"
 
 
-def watch_changes(remote: Remote, path: str) -> Iterator[Any]:
-    """Yield the decoded response for a Consul API path immediately, on every change, and at least every few seconds.
+def watch_checks(remote: Remote) -> Iterator[None]:
+    """Yield immediately, on every change of a health check, and at least every few seconds.
 
     Raises:
         HostError: A request failed.
     """
     index = "0"
     while True:
-        response, index = _consul_get(
-            remote, f"{path}{'&' if '?' in path else '?'}stale&wait={_BLOCKING_QUERY_TIMEOUT}s&index={index}"
-        )
-        yield response
+        # py-consul's `health.state` cannot read in stale mode.
+        params = {"stale": "1", "wait": _BLOCKING_QUERY_TIMEOUT, "index": index}
+        index, _ = Consul(remote).http.get(CB.json(index=True), "/v1/health/state/any", params)
+        yield
 
 
 def watch_events(remote: Remote) -> Iterator[list[LoggedEvent]]:
@@ -55,44 +52,13 @@ def watch_events(remote: Remote) -> Iterator[list[LoggedEvent]]:
     Raises:
         HostError: A request failed.
     """
+    store = KvStore([remote], stale=True)
     known: set[str] | None = None
-    for response in watch_changes(remote, f"/v1/kv/{EVENTS}?keys"):
-        keys = set(response or ())
-        if known is None:
-            entries = _consul_get(remote, f"/v1/kv/{EVENTS}?recurse&stale")[0] or []
-        else:
-            entries = [
-                e for key in sorted(keys - known) for e in _consul_get(remote, f"/v1/kv/{_quote_key(key)}?stale")[0] or ()
-            ]
-        known = {entry["Key"] for entry in entries} if known is None else keys
-        with parsing_host_data(remote.host.name, "the list of events"):
-            events = [parse_event(int(e["CreateIndex"]), b64decode(e["Value"] or ""), e["Key"]) for e in entries]
+    for keys in store.watch_keys(EVENTS):
+        entries = store.get_prefix(EVENTS) if known is None else [store.get(key) for key in sorted(set(keys) - known)]
+        known = {entry.key for entry in entries} if known is None else set(keys)
+        events = [parse_event(entry.create_index, entry.value, entry.key) for entry in entries if entry.exists]
         yield sorted(events, key=lambda event: event.order)
-
-
-def query_cpu_history(remote: Remote) -> dict[str, tuple[float | None, ...]]:
-    """Return each host's CPU history, which its agent stores in Consul. Raises HostError if the request fails."""
-    entries = _consul_get(remote, f"/v1/kv/{METRICS}?recurse&stale")[0] or []
-    with parsing_host_data(remote.host.name, "the hosts' metrics"):
-        return {str(e["Key"]).removeprefix(METRICS): parse_cpu_history(b64decode(e["Value"] or "")) for e in entries}
-
-
-def _quote_key(key: str) -> str:
-    return urllib.parse.quote(str(key))
-
-
-def _consul_get(remote: Remote, path: str) -> tuple[Any, str]:
-    """Return the decoded response, or None if the path was not found, and its Consul index."""
-    headers = {"X-Consul-Token": remote.token} if remote.token else {}
-    try:
-        response = remote.http.request("GET", path, None, headers)
-    except (OSError, http.client.HTTPException) as error:
-        raise HostError(remote.host.name, f"the Consul API is unreachable ({error})", "inv status") from error
-    if response.status not in (200, 404):
-        raise HostError(remote.host.name, f"Consul returned HTTP {response.status}", "inv status")
-    index = next((value for name, value in response.headers.items() if name.lower() == "x-consul-index"), "0")
-    with parsing_host_data(remote.host.name, "Consul's response"):
-        return (json.loads(response.body) if response.status == 200 else None), index
 
 
 def read_audit_records(fleet: Fleet) -> tuple[AuditRecord, ...] | None:
@@ -122,8 +88,9 @@ def load_recent_drills(directory: Path) -> tuple[DrillSummary, ...]:
 
 
 def read_cpu_history(fleet: Fleet) -> dict[str, tuple[float | None, ...]]:
-    """Return each host's CPU history from the first reachable manager. Empty if unavailable."""
-    for remote in manager_remotes(fleet):
-        with suppress(NexusError):
-            return query_cpu_history(remote)
-    return {}
+    """Return each host's CPU history, which its agent stores in Consul. Empty if no manager responds."""
+    try:
+        entries = KvStore(manager_remotes(fleet), stale=True).get_prefix(METRICS)
+    except NexusError:
+        return {}
+    return {entry.key.removeprefix(METRICS): parse_cpu_history(entry.value) for entry in entries}

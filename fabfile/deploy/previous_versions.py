@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import TracksRejected, decode, to_data, try_decode
+from nexus_agents.protocol.codec import TracksRejected
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
@@ -23,18 +23,17 @@ from ..config.model.versions import (
     version_digest,
     without_rollback_marker,
 )
-from ..consul_client.api import Consul, ConsulApiError, query_first_server
-from ..consul_client.published_services import encode_txn_value
+from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvConflictError, KvStore, Put
 from ..facts.model import Facts
-from ..health.queries import fetch_kv_entries
-from ..health.services import ServiceHealth, parse_services_health
+from ..health.queries import query_services_health
+from ..health.services import ServiceHealth
 from ..ssh.remote import Remote
 from .desired.services import can_run_on
 from .plan.retained_files import has_files_of
 
 Message = TypeVar("Message")
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
-_HTTP_CONFLICT = 409  # Consul rolled back a transaction because its check failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +49,7 @@ class ServiceRollback:
 
     service: str
     changed_keys: tuple[str, ...]
-    writes: tuple[Mapping[str, Any], ...]
+    writes: tuple[Put, ...]
     undoes_rollback: bool  # the service is already rolled back, so this would restore the rejected version
     spec: ServiceSpec
     is_running: bool
@@ -64,27 +63,26 @@ def save_previous_versions(servers: Iterable[Remote], services: Services) -> Non
     specs = {service.name: service.spec() for service in services}
 
     def save(consul: Consul) -> bool:
-        entry = consul.kv.get(keys.DESIRED_SERVICES)[1]
-        desired = try_decode(DesiredServices, entry["Value"]) if entry else None  # this deploy overwrites a corrupt value
+        store = KvStore(consul)
+        desired = store.read(keys.DESIRED_SERVICES, DesiredServices)  # this deploy overwrites a corrupt value
         published = desired.services if desired else {}
         replaced = {n: spec for n, spec in published.items() if n in specs and specs[n].revision != spec.revision}
         # A service that was removed and is added again has lost the sources and images of its earlier versions.
         for name in specs.keys() - published.keys() if desired and not desired.rejected else ():
-            consul.kv.delete(keys.previous_version_key(name))
+            store.delete(keys.previous_version_key(name))
         health = _read_health(consul) if replaced else {}
         for name in replaced.keys() & health.keys():
             record = health[name].rollout
             good = replaced[name] if _version_works(health[name]) else record.previous if record else None
             if good and good.revision != specs[name].revision:
-                consul.request("PUT", f"/v1/kv/{keys.previous_version_key(name)}", to_data(without_rollback_marker(good)))
+                store.put(keys.previous_version_key(name), without_rollback_marker(good))
         return True
 
     query_first_server(servers, save)
 
 
 def _read_health(consul: Consul) -> dict[str, ServiceHealth]:
-    health = parse_services_health(fetch_kv_entries(consul), consul.request("GET", "/v1/health/state/any"))
-    return {service.name: service for service in health.services}
+    return {service.name: service for service in query_services_health(consul).services}
 
 
 def _version_works(service: ServiceHealth) -> bool:
@@ -98,17 +96,12 @@ def _version_works(service: ServiceHealth) -> bool:
 
 def retry_rollouts(servers: Iterable[Remote], revisions: Mapping[str, str]) -> None:
     """Make the primary try these revisions, by service, again if they have failed. Raises HostError."""
-
-    def retry(consul: Consul) -> bool:
-        for name, revision in revisions.items():
-            entry = consul.kv.get(keys.rollout_key(name))[1]
-            record = try_decode(Rollout, entry["Value"]) if entry else None
-            if record and record.has_failed and record.revision == revision:
-                path = f"/v1/kv/{keys.rollout_key(name)}?cas={entry['ModifyIndex']}"
-                consul.request("PUT", path, to_data(record.retried()))
-        return True
-
-    query_first_server(servers, retry)
+    store = KvStore(servers)
+    for name, revision in revisions.items():
+        entry = store.get(keys.rollout_key(name))
+        record = entry.try_decode(Rollout)
+        if record and record.has_failed and record.revision == revision:
+            store.put(keys.rollout_key(name), record.retried(), index=entry.index)
 
 
 def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
@@ -150,12 +143,8 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
         table = _read_key(consul, keys.ROUTES, RouteTable)[0] or RouteTable(routes=())
         value = DesiredServices(services=services, digest=desired_services_digest(services, table))
         writes = (
-            {"Verb": "cas", "Key": keys.DESIRED_SERVICES, "Index": index, "Value": encode_txn_value(value)},
-            {
-                "Verb": "set",
-                "Key": keys.previous_version_key(name),
-                "Value": encode_txn_value(without_rollback_marker(current if works else previous)),
-            },
+            Put(keys.DESIRED_SERVICES, value, index=index),
+            Put(keys.previous_version_key(name), without_rollback_marker(current if works else previous)),
         )
         return ServiceRollback(
             service=name,
@@ -189,10 +178,8 @@ def can_roll_back(servers: Iterable[Remote], name: str) -> bool:
 def apply_service_rollback(consul: Consul, rollback: ServiceRollback) -> None:
     """Apply a rollback atomically. Raises RefusedError if the services were deployed since it was planned."""
     try:
-        consul.request("PUT", "/v1/txn", [{"KV": write} for write in rollback.writes])
-    except ConsulApiError as error:
-        if error.code != _HTTP_CONFLICT:
-            raise
+        KvStore(consul).transact(rollback.writes)
+    except KvConflictError as error:
         hint = "run the same command again"
         raise RefusedError(
             Refusal.CONCURRENT_CHANGE, "the services changed in the meantime; nothing was rolled back", hint
@@ -204,10 +191,8 @@ def _read_key(consul: Consul, key: str, message_type: type[Message]) -> tuple[Me
 
     Raises ProtocolError if any part is unreadable, because writing the rest back would remove that part.
     """
-    entry = consul.kv.get(key)[1]
-    if not entry:
-        return None, 0
-    message = decode(message_type, entry["Value"])
+    entry = KvStore(consul).get(key)
+    message = entry.decode(message_type)
     if isinstance(message, TracksRejected):
         message.require_complete()
-    return message, int(entry["ModifyIndex"])
+    return message, entry.index

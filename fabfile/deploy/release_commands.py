@@ -7,12 +7,11 @@ from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
-from nexus_agents.protocol.codec import try_decode
 
 from ..common.errors import HostError
 from ..config.model.service import Published, Service
 from ..console.output import print_message
-from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvEntry, KvStore
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
@@ -39,32 +38,21 @@ def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedRele
     """Return the failed release commands of the published versions. Raises HostError if no server is reachable."""
     published = (read_published_services(servers) or Published()).services
     revisions = {name: spec.revision for name, spec in published.items()}
-
-    def read(consul: Consul) -> tuple[FailedReleaseCommand, ...]:
-        _, entries = consul.kv.get(keys.RELEASES, recurse=True)
-        return tuple(failure for entry in entries or () if (failure := _parse_failure(entry, revisions)))
-
-    return query_first_server(servers, read)
+    return tuple(filter(None, (_parse_failure(entry, revisions) for entry in KvStore(servers).get_prefix(keys.RELEASES))))
 
 
-def _parse_failure(entry: Mapping[str, object], revisions: Mapping[str, object]) -> FailedReleaseCommand | None:
-    name = str(entry["Key"]).removeprefix(keys.RELEASES)
-    raw = entry.get("Value")
-    record = try_decode(ReleaseRecord, raw) if isinstance(raw, (str, bytes)) else None
+def _parse_failure(entry: KvEntry, revisions: Mapping[str, object]) -> FailedReleaseCommand | None:
+    name, record = entry.key.removeprefix(keys.RELEASES), entry.try_decode(ReleaseRecord)
     if record is None or record.state is not ReleaseState.FAILED or record.revision != revisions.get(name):
         return None
-    return FailedReleaseCommand(name, record.host, record.reason, record.revision, int(str(entry["ModifyIndex"])))
+    return FailedReleaseCommand(name, record.host, record.reason, record.revision, entry.index)
 
 
 def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedReleaseCommand]) -> None:
     """Delete the failure records, so that the primary runs the commands again. A record that has changed since is kept."""
-
-    def delete_records(consul: Consul) -> bool:
-        for failure in failures:
-            consul.request("DELETE", f"/v1/kv/{keys.release_key(failure.service)}?cas={failure.index}")
-        return True
-
-    query_first_server(servers, delete_records)
+    store = KvStore(servers)
+    for failure in failures:
+        store.delete(keys.release_key(failure.service), index=failure.index)
 
 
 class ReleaseCommandRetry:

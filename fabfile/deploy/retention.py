@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import base64
-import http.client
-import json
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
@@ -17,6 +13,7 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import HostError
 from ..config.model.versions import ServiceVersions
+from ..consul_client.kv import KvStore, values_by_key
 from ..ssh.remote import Remote
 
 T = TypeVar("T")
@@ -40,19 +37,11 @@ def read_version_keys(servers: Iterable[Remote], *others: str) -> dict[str, byte
 
 
 def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:
-    """Read the values below the prefixes in one transaction, by key. Returns None if no server responds.
-
-    It uses plain HTTP, so that a no-op deploy does not import the Consul client.
-    """
-    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]).encode()
-    for remote in servers:
-        with suppress(OSError, HostError, ValueError, TypeError, KeyError, RecursionError, http.client.HTTPException):
-            headers = {"X-Consul-Token": remote.token} if remote.token else {}
-            response = remote.http.request("PUT", "/v1/txn?consistent", body, headers)
-            if response.status == 200:
-                entries = [result["KV"] for result in json.loads(response.body)["Results"] or ()]
-                return {entry["Key"]: base64.b64decode(entry["Value"] or "") for entry in entries}
-    return None
+    """Read the values below the prefixes in one transaction, by key. Returns None if no server responds."""
+    try:
+        return values_by_key(KvStore(servers).get_prefixes(prefixes))
+    except HostError:
+        return None
 
 
 def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:

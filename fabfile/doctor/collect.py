@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import ServiceSpec
@@ -26,6 +25,7 @@ from ..config.model.secrets import Secrets
 from ..config.model.service import Services
 from ..consul_client.acl_sync import find_unknown_credentials
 from ..consul_client.api import Consul
+from ..consul_client.kv import KvStore
 from ..consul_client.lock import is_lock_stale
 from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
@@ -218,10 +218,10 @@ def _read_specs_and_domains(
     published = read_published_services(fleet.select(running_managers(fleet.cluster, facts)), stale=True)
     if published is not None and not published.unreadable and health.consul.server is not None:
         with suppress(HostError), parsing_host_data(health.consul.server, "the route table"):
-            _, entry = Consul(fleet[health.consul.server]).kv.get(keys.ROUTES, consistency="stale")
+            table = KvStore([fleet[health.consul.server]], stale=True).get(keys.ROUTES).decode(RouteTable)
             rollouts = {service.name: service.rollout for service in health.consul.services_health.services}
             specs = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.services.items()}
-            return specs, _route_domains(decode(RouteTable, entry["Value"]).routes if entry else ())
+            return specs, _route_domains(table.routes if table else ())
     configured = list(services)
     return {s.name: s.spec() for s in configured}, _route_domains([route for s in configured for route in s.route_entries()])
 

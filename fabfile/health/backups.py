@@ -6,7 +6,7 @@ Other health modules import this one late, so that a deploy does not load the ba
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 from nexus_agents.protocol.backup_health import (
@@ -18,21 +18,20 @@ from nexus_agents.protocol.backup_health import (
     format_age,
 )
 from nexus_agents.protocol.backups import Failure
-from nexus_agents.protocol.codec import try_from_data
 
+from ..consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
-from .services import decode_value
 
 T = TypeVar("T")
 BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")
 
 
-def parse_backup_health(entries: Iterable[Mapping[str, Any]], now: float) -> BackupHealth | None:
-    """Call `evaluate_backups` on KV entries from Consul's HTTP API."""
-    by_key = {entry["Key"]: entry for entry in entries}
+def parse_backup_health(entries: Iterable[KvEntry], now: float) -> BackupHealth | None:
+    """Call `evaluate_backups` on KV entries."""
+    by_key = {entry.key: entry for entry in entries}
 
     def read(message_type: type[T], key: str) -> T | None:
-        return try_from_data(message_type, decode_value(by_key[key])) if key in by_key else None
+        return by_key[key].try_decode(message_type) if key in by_key else None
 
     return evaluate_backups(read, now)
 

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterable, Iterator
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.keys import PRIMARY_LOCK
 from nexus_agents.protocol.leadership import EventKind, PromotionRequest
 
@@ -14,6 +13,7 @@ from ..common.errors import HostError, RefusedError, parsing_host_data
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvStore
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .history import LoggedEvent, parse_event
@@ -48,18 +48,18 @@ def promote_manager(fleet: Fleet, host: str) -> tuple[int, float]:
 def _promote(fleet: Fleet, host: str, may_repeat: bool) -> tuple[int, float]:
     servers = manager_remotes(fleet)
     before = fetch_services_health(servers)
-    consul = _consul_with_leader(servers)
+    store = KvStore(_consul_with_leader(servers))
     started_at = time.monotonic()
-    consul.request("PUT", f"/v1/kv/{keys.PROMOTION}", to_data(PromotionRequest(host=host)))
+    store.put(keys.PROMOTION, PromotionRequest(host=host))
     for _ in Attempts(HANDOVER_TIMEOUT, 0.1):
         # Read this before the health: the manager deletes the key after it has taken over or declined.
-        is_handled = consul.kv.get(keys.PROMOTION)[1] is None
+        is_handled = not store.get(keys.PROMOTION).exists
         health = fetch_services_health(servers)
         if health.primary == host and health.epoch > before.epoch:
             return health.epoch, time.monotonic() - started_at
         if is_handled:
             break
-    consul.request("DELETE", f"/v1/kv/{keys.PROMOTION}")
+    store.delete(keys.PROMOTION)
     # A Raft election, as follows a healed partition, can outlast the time for which the others leave the lock to `host`.
     if may_repeat and health.epoch > before.epoch:
         return _promote(fleet, host, may_repeat=False)
@@ -86,15 +86,12 @@ def fetch_events(fleet: Fleet, forever: bool) -> Iterator[LoggedEvent]:
     Raises:
         HostError: No manager has a Raft leader.
     """
-    consul, index, seen_keys = _consul_with_leader(manager_remotes(fleet)), None, set[str]()
-    while True:
-        index, stored = consul.kv.get(keys.EVENTS, recurse=True, index=index, wait="5s")
-        with parsing_host_data(consul.host, "the event log"):
-            entries = sorted(stored or (), key=lambda e: int(e["CreateIndex"]))
-        for entry in entries:
-            if entry["Key"] not in seen_keys:
-                seen_keys.add(entry["Key"])
-                yield parse_event(entry["CreateIndex"], entry["Value"], entry["Key"])
+    store, seen_keys = KvStore(_consul_with_leader(manager_remotes(fleet))), set[str]()
+    for entries in store.watch_prefix(keys.EVENTS):
+        for entry in sorted(entries, key=lambda entry: entry.create_index):
+            if entry.key not in seen_keys:
+                seen_keys.add(entry.key)
+                yield parse_event(entry.create_index, entry.value, entry.key)
         if not forever:
             return
 
@@ -105,10 +102,9 @@ def find_primary(remotes: Iterable[Remote]) -> str | None:
         consul = Consul(remote)
         try:
             with parsing_host_data(remote.host.name, "the primary lock"):
-                _, entry = consul.kv.get(PRIMARY_LOCK)
-                if not entry or "Session" not in entry:
+                if not (holder := KvStore(consul).get(PRIMARY_LOCK).session):
                     return None
-                _, session = consul.session.info(entry["Session"])
+                _, session = consul.session.info(holder)
                 return str(session["Node"]) if session else None
         except HostError:
             continue

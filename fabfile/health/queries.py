@@ -8,7 +8,6 @@ from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.backup_health import BackupHealth
-from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CATALOG_NODE, INSTANCE_PREFIX, ROUTES, VOLUMES
 from nexus_agents.protocol.routes import Route, RouteTable
 
@@ -16,6 +15,7 @@ from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
 from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
+from ..consul_client.kv import KvEntry, KvStore
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
@@ -84,7 +84,7 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
-    entries = fetch_kv_entries(consul, prefixes=(*KV_PREFIXES, *BACKUP_HEALTH_INPUTS))
+    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS))
     return ConsulStatus(
         remote.host.name,
         leader,
@@ -99,12 +99,11 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
 
 def fetch_backup_health(servers: Iterable[Remote]) -> BackupHealth | None:
     """Fetch the health of all backups, or None if they are not enabled. Raises HostError if no server responds."""
-    prefixes = (VOLUMES, *BACKUP_HEALTH_INPUTS)
-    return _backup_health(query_first_server(servers, lambda consul: fetch_kv_entries(consul, prefixes=prefixes)))
+    return _backup_health(KvStore(servers).get_prefixes((VOLUMES, *BACKUP_HEALTH_INPUTS)))
 
 
-def _backup_health(entries: Sequence[Mapping[str, Any]]) -> BackupHealth | None:
-    if not any(entry["Key"] == BACKUP_POLICIES for entry in entries):
+def _backup_health(entries: Sequence[KvEntry]) -> BackupHealth | None:
+    if not any(entry.key == BACKUP_POLICIES for entry in entries):
         return None
     return parse_backup_health(entries, time.time())
 
@@ -140,20 +139,14 @@ def find_node_id_conflicts(
     }
 
 
-def fetch_kv_entries(consul: Consul, stale: bool = False, prefixes: Sequence[str] = KV_PREFIXES) -> list[dict[str, Any]]:
-    """Read the agents' KV entries in one transaction. With `stale`, the read does not require a Raft leader."""
-    trees = [{"KV": {"Verb": "get-tree", "Key": prefix}} for prefix in prefixes]
-    response = consul.request("PUT", f"/v1/txn?{'stale' if stale else 'consistent'}", trees)
-    return [result["KV"] for result in response["Results"] or ()]
-
-
 def fetch_services_health(servers: Iterable[Remote]) -> ServicesHealth:
     """Fetch the health of all services from the first server that responds. Raises HostError if none does."""
+    return query_first_server(servers, query_services_health)
 
-    def query(consul: Consul) -> ServicesHealth:
-        return parse_services_health(fetch_kv_entries(consul), consul.request("GET", "/v1/health/state/any"))
 
-    return query_first_server(servers, query)
+def query_services_health(consul: Consul) -> ServicesHealth:
+    """Fetch the health of all services from one server. Raises HostError if a request fails."""
+    return parse_services_health(KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any"))
 
 
 def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
@@ -161,9 +154,7 @@ def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:
     if status.server is None or not status.services_health.services:
         return ()
     try:
-        with parsing_host_data(status.server, "the route table"):
-            _, entry = Consul(fleet[status.server]).kv.get(ROUTES, consistency="stale")
-            table = try_decode(RouteTable, entry["Value"]) if entry else None
+        table = KvStore([fleet[status.server]], stale=True).read(ROUTES, RouteTable)
     except HostError:
         return ()
     return table.routes if table else ()

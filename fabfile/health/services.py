@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
@@ -11,7 +10,7 @@ from typing import Any, TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.capacity import Shortage
-from nexus_agents.protocol.codec import parse_json, to_data, try_from_data, valid_entries
+from nexus_agents.protocol.codec import to_data, try_from_data, valid_entries
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
@@ -30,6 +29,7 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
+from ..consul_client.kv import KvEntry, json_by_key
 from .capacity import Workload
 from .jobs import JobHealth, parse_jobs
 from .maintenance import DrainedHost, parse_drained_hosts, parse_drill_hold, parse_pauses
@@ -385,7 +385,7 @@ class CrashDetector:
         self._has_baseline = True
 
 
-def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence[Mapping[str, Any]]) -> ServicesHealth:
+def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[str, Any]]) -> ServicesHealth:
     """Evaluate the health of all services from two responses of Consul's HTTP API.
 
     Args:
@@ -393,7 +393,7 @@ def parse_services_health(entries: Iterable[Mapping[str, Any]], checks: Sequence
         checks: All health checks.
     """
     entries = list(entries)
-    values = {str(e["Key"]): decode_value(e) for e in entries}
+    values = json_by_key(entries)
     assignments = _by_host(Assignment, keys.assignment_key, values)
     reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
     network = parse_network_health(values, live)
@@ -502,10 +502,10 @@ def _names(message: Assignment | DesiredServices) -> set[str]:
     return {*message.services, *(entry.key for entry in message.rejected)}
 
 
-def _parse_primary(entries: Sequence[Mapping[str, Any]]) -> str | None:
+def _parse_primary(entries: Sequence[KvEntry]) -> str | None:
     """Return the primary's host. The lock's value names the last holder, so it counts only while a session holds it."""
-    entry = next((e for e in entries if e["Key"] == keys.PRIMARY_LOCK and e.get("Session")), None)
-    lock = try_from_data(PrimaryLock, decode_value(entry)) if entry else None
+    entry = next((e for e in entries if e.key == keys.PRIMARY_LOCK and e.session), None)
+    lock = entry.try_decode(PrimaryLock) if entry else None
     return lock.host if lock else None
 
 
@@ -570,11 +570,3 @@ def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement
 def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
     """Return the hosts that pass Consul's gossip check, given all health checks."""
     return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
-
-
-def decode_value(entry: Mapping[str, Any]) -> Any:
-    """Return the entry's decoded value, or None if it is not valid JSON."""
-    try:
-        return parse_json(base64.b64decode(entry.get("Value") or ""))
-    except ValueError:
-        return None

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import decode
 from nexus_agents.protocol.routes import RouteTable
 
 from ..common.errors import HostError, NexusError, parsing_host_data
@@ -20,6 +19,7 @@ from ..common.formatting import pluralize
 from ..common.polling import Attempts
 from ..common.scripts import load_shell_script
 from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvStore
 from ..facts.paths import ROUTER_UNIT
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -271,8 +271,8 @@ def probe_ports(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str
 
 def _routed_services(consul: Consul) -> list[str]:
     """Return the services that the load balancers route to or use for forward authentication."""
-    _, entry = consul.kv.get(keys.ROUTES, consistency="stale")  # None: nothing was ever published
-    routes = decode(RouteTable, entry["Value"]).routes if entry else ()
+    table = KvStore(consul, stale=True).get(keys.ROUTES).decode(RouteTable)  # None: nothing was ever published
+    routes = table.routes if table else ()
     auth_services = {route.forward_auth.service for route in routes if route.forward_auth}
     return sorted({route.service for route in routes} | auth_services)
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data, try_decode
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus, Pause
 
 from ..common.errors import HostError, InputError, RefusedError
@@ -21,7 +20,7 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.yaml.schema import did_you_mean
 from ..console.output import print_message
-from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvStore
 from ..health.dns_wait import wait_until_withdrawn
 from ..health.maintenance import DrainedHost
 from ..health.primary import promote_manager
@@ -67,14 +66,12 @@ def drain_host(
         purpose=purpose,
         replacement_address=replacement_address,
     )
-    query_first_server(
-        manager_remotes(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{keys.drain_key(host)}", to_data(value))
-    )
+    KvStore(manager_remotes(fleet)).put(keys.drain_key(host), value)
 
 
 def undrain_host(fleet: Fleet, host: str) -> None:
     """End the drain. The host gets missing instances, and replicas that share a host spread to it."""
-    query_first_server(manager_remotes(fleet), lambda consul: consul.request("DELETE", f"/v1/kv/{keys.drain_key(host)}"))
+    KvStore(manager_remotes(fleet)).delete(keys.drain_key(host))
 
 
 def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
@@ -83,13 +80,12 @@ def wait_until_undrained(fleet: Fleet, host: str) -> ServicesHealth:
     Until then, the expected instance counts exclude the host, so incomplete services would look ready.
     """
 
-    def still_drained(consul: Consul) -> bool:
-        _, entry = consul.kv.get(keys.HOST_REQUEST_STATUS)
-        status = try_decode(HostRequestStatus, entry["Value"]) if entry else None
+    def still_drained() -> bool:
+        status = KvStore(manager_remotes(fleet)).read(keys.HOST_REQUEST_STATUS, HostRequestStatus)
         return status is not None and status.drain_of(host) is not None
 
     deadline = time.monotonic() + ACKNOWLEDGE_TIMEOUT
-    for drained in poll(lambda: query_first_server(manager_remotes(fleet), still_drained)):
+    for drained in poll(still_drained):
         if not drained or time.monotonic() > deadline:
             break
     return next(poll(lambda: fetch_services_health(manager_remotes(fleet))))
@@ -192,7 +188,7 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
     operator = operator_name()
     value = Pause(since=round(started_at), until=round(started_at + seconds), requested_by=operator, reason=reason)
     previous = fetch_services_health(servers).paused.get(target)
-    query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{keys.pause_key(target)}", to_data(value)))
+    KvStore(servers).put(keys.pause_key(target), value)
     for _ in Attempts(ACKNOWLEDGE_TIMEOUT, 0.3):
         health = fetch_services_health(servers)
         if target in health.paused and health.paused[target] != previous:
@@ -206,7 +202,7 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
 
 def resume_placement(fleet: Fleet, target: str) -> None:
     """End the pause of a host, or of the whole cluster if `target` is `keys.ALL_HOSTS`."""
-    query_first_server(manager_remotes(fleet), lambda consul: consul.request("DELETE", f"/v1/kv/{keys.pause_key(target)}"))
+    KvStore(manager_remotes(fleet)).delete(keys.pause_key(target))
 
 
 @contextmanager
@@ -220,23 +216,17 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
         RefusedError: No primary acknowledged the pause.
     """
     servers, key = manager_remotes(fleet), keys.pause_key(keys.ALL_HOSTS)
+    store = KvStore(servers)
     displaced: Pause | None = None
-
-    def read() -> Pause | None:
-        _, entry = query_first_server(servers, lambda consul: consul.kv.get(key))
-        return try_decode(Pause, entry["Value"]) if entry else None
-
-    def write(pause: Pause) -> None:
-        query_first_server(servers, lambda consul: consul.request("PUT", f"/v1/kv/{key}", to_data(pause)))
 
     def extend() -> None:
         nonlocal displaced
-        current, now = read(), round(fetch_manager_time(servers))
+        current, now = store.read(key, Pause), round(fetch_manager_time(servers))
         if current and current.reason != reason:
             if current.until >= now + seconds:
                 return
             displaced = current
-        write(Pause(since=now, until=now + seconds, requested_by=operator_name(), reason=reason))
+        store.put(key, Pause(since=now, until=now + seconds, requested_by=operator_name(), reason=reason))
 
     try:
         extend()
@@ -245,9 +235,9 @@ def hold_placement(fleet: Fleet, seconds: float, reason: str) -> Iterator[Callab
         yield extend
     finally:
         try:
-            if (held := read()) and held.reason == reason:
+            if (held := store.read(key, Pause)) and held.reason == reason:
                 if displaced:
-                    write(displaced)
+                    store.put(key, displaced)
                 else:
                     resume_placement(fleet, keys.ALL_HOSTS)
         except HostError as error:  # must not hide the error that ended the block

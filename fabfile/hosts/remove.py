@@ -22,6 +22,7 @@ from ..config.model.service import Published
 from ..console.output import print_message
 from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.kv import KvStore
 from ..consul_client.published_hosts import publish_hosts, read_published_hosts
 from ..consul_client.published_services import read_published_services
 from ..consul_client.secrets_version import check_vault_current
@@ -322,16 +323,11 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
     A volume that is left behind keeps its marker, so that a new machine with this name does not start it empty.
     """
     left_behind = [placement.name for placement in PlacementStore(others).all().values() if placement.host == name]
-
-    def delete(consul: Consul) -> bool:
-        consul.request("DELETE", f"/v1/kv/{keys.health_key(name)}")
-        for prefix in _HOST_KEY_PREFIXES:
-            consul.request("DELETE", f"/v1/kv/{prefix}{name}/?recurse")
-        consul.request("DELETE", f"/v1/kv/{keys.metrics_key(name)}")
-        for volume in left_behind:
-            consul.request("PUT", f"/v1/kv/{keys.volume_marker_key(name, volume)}", True)
-        # Last, because the drain marks the removal as unfinished.
-        consul.request("DELETE", f"/v1/kv/{keys.HOST_REQUESTS}{name}/?recurse")
-        return True
-
-    query_first_server(others, delete)
+    store = KvStore(others)
+    store.delete(keys.health_key(name))
+    for prefix in _HOST_KEY_PREFIXES:
+        store.delete_prefix(f"{prefix}{name}/")
+    store.delete(keys.metrics_key(name))
+    for volume in left_behind:
+        store.put(keys.volume_marker_key(name, volume), True)
+    store.delete_prefix(f"{keys.HOST_REQUESTS}{name}/")  # last, because the drain marks the removal as unfinished

@@ -7,13 +7,12 @@ import time
 from collections.abc import Callable
 
 from nexus_agents.protocol import alerts, keys
-from nexus_agents.protocol.codec import to_data
 
 from ..common.errors import RefusedError
 from ..common.operator_name import operator_name
 from ..common.refusals import Refusal
 from ..consul_client.api import Consul, query_first_server
-from ..consul_client.stored_state import parse_json_or_none
+from ..consul_client.kv import KvStore, json_by_key
 from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.drain import fetch_manager_time
 from ..ssh.fleet import Fleet
@@ -44,8 +43,7 @@ def read_suppressions(fleet: Fleet) -> dict[str, str]:
 
 
 def _read_alert_keys(consul: Consul) -> dict[str, object]:
-    entries = consul.kv.get(keys.ALERTS, recurse=True)[1] or []
-    return {str(entry["Key"]): parse_json_or_none(entry["Value"]) for entry in entries}
+    return json_by_key(KvStore(consul).get_prefix(keys.ALERTS))
 
 
 def add_silence(fleet: Fleet, seconds: float, reason: str, rule: str, host: str) -> None:
@@ -55,15 +53,13 @@ def add_silence(fleet: Fleet, seconds: float, reason: str, rule: str, host: str)
     value = alerts.Silence(
         since=now, until=now + round(seconds), requested_by=operator_name(), reason=reason, rule=rule, host=host
     )
-    query_first_server(servers, lambda consul: [consul.request("PUT", f"/v1/kv/{_silence_key(rule, host)}", to_data(value))])
+    KvStore(servers).put(_silence_key(rule, host), value)
 
 
 def remove_silence(fleet: Fleet, rule: str, host: str) -> tuple[bool, tuple[Silence, ...]]:
     """Remove a silence. Return whether it existed, and the remaining silences."""
     before = read_alert_state(fleet).silences
-    query_first_server(
-        manager_remotes(fleet), lambda consul: [consul.request("DELETE", f"/v1/kv/{_silence_key(rule, host)}")]
-    )
+    KvStore(manager_remotes(fleet)).delete(_silence_key(rule, host))
     remaining = tuple(silence for silence in before if f"{keys.SILENCES}{silence.name}" != _silence_key(rule, host))
     return remaining != before, remaining
 
@@ -90,7 +86,7 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
         cluster.name, channels, first_sender, host, operator_name(), round(fetch_manager_time(servers), 1)
     )
     key = f"{keys.ALERT_OUTBOX}{message.at:.0f}-test-{secrets.token_hex(4)}"  # two tests can start in the same second
-    query_first_server(servers, lambda consul: [consul.request("PUT", f"/v1/kv/{key}", to_data(message))])
+    KvStore(servers).put(key, message)
     started, failed = time.monotonic(), dict[str, str]()
     while True:
         sent = next((m for m in read_alert_state(fleet).sent if f"{keys.ALERT_OUTBOX}{m.id}" == key), None)
@@ -103,7 +99,7 @@ def send_test_notification(fleet: Fleet, host: str, report: Callable[[str], None
         if sent and (not sent.pending_channels or senders <= sent.failed.keys() or waited > _DELIVERY_TIMEOUT):
             return sent
         if waited > _PICKUP_TIMEOUT and not (sent and (sent.sent or sent.failed)):
-            query_first_server(servers, lambda consul: [consul.request("DELETE", f"/v1/kv/{key}")])
+            KvStore(servers).delete(key)
             subject = f"the alert agent on {host} did not pick up" if host else "no alert agent picked up"
             raise RefusedError(Refusal.TIMED_OUT, f"{subject} the notification", "inv status; inv deploy --hosts all")
         time.sleep(_POLL_INTERVAL)

@@ -11,7 +11,7 @@ from nexus_agents.protocol.jobs import PastRun
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvStore
 from ..health.jobs import JobHealth
 from ..health.primary import fetch_events
 from ..health.queries import fetch_service_health, manager_remotes
@@ -37,9 +37,10 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
         raise RefusedError(
             Refusal.ALREADY_RUNNING, f"{name} is already running on {before.running_on}", f"inv service.logs {name}"
         )
-    _access_start_request(fleet, "PUT", name)
+    store, key = KvStore(manager_remotes(fleet)), keys.job_run_request_key(name)
+    store.put(key, {"at": time.time()})
     for _ in Attempts(RESPONSE_TIMEOUT, POLL_INTERVAL):
-        is_answered = _access_start_request(fleet, "GET", name) is None
+        is_answered = not store.get(key).exists
         job = _read_job(fleet, name)  # read after the request: the primary updates both in one transaction
         if job.running_on and job.since is not None:
             return job.running_on, job.since
@@ -48,7 +49,7 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
         if is_answered:
             events = [logged.event.text for logged in fetch_events(fleet, False) if logged.event.service == name]
             raise RefusedError(Refusal.REQUEST_DECLINED, events[-1] if events else f"{name} was not run", "inv service.list")
-    _access_start_request(fleet, "DELETE", name)
+    store.delete(key)
     raise HostError("cluster", f"no primary responded within {RESPONSE_TIMEOUT:.0f} s", "inv status")
 
 
@@ -75,9 +76,7 @@ def stop_run(fleet: Fleet, name: str) -> PastRun:
         raise RefusedError(
             Refusal.NOT_RUNNING, f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy"
         )
-    query_first_server(
-        manager_remotes(fleet), lambda consul: consul.request("PUT", f"/v1/kv/{keys.job_stop_request_key(name)}", due)
-    )
+    KvStore(manager_remotes(fleet)).put(keys.job_stop_request_key(name), due)
     deadline = time.monotonic() + RESPONSE_TIMEOUT
     for run in _poll_result(fleet, name, due):
         if run:
@@ -85,18 +84,6 @@ def stop_run(fleet: Fleet, name: str) -> PastRun:
         if time.monotonic() > deadline:
             break
     raise HostError("cluster", f"no primary stopped {name} within {RESPONSE_TIMEOUT:.0f} s", "inv status")
-
-
-def _access_start_request(fleet: Fleet, method: str, name: str) -> object:
-    """PUT, GET or DELETE the job's run request. GET returns None if there is no request."""
-    key = keys.job_run_request_key(name)
-
-    def send(consul: Consul) -> tuple[object]:
-        if method == "GET":
-            return (consul.kv.get(key)[1],)
-        return (consul.request(method, f"/v1/kv/{key}", {"at": time.time()} if method == "PUT" else None),)
-
-    return query_first_server(manager_remotes(fleet), send)[0]
 
 
 def _read_job(fleet: Fleet, name: str) -> JobHealth:

@@ -10,7 +10,7 @@ from typing import Any
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import to_data, try_from_data
+from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import HEALTHY_DEADLINE, RestartRequest
 from nexus_agents.protocol.spec import ServiceSpec
@@ -18,8 +18,9 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..consul_client.api import Consul, query_first_server
-from ..health.queries import fetch_kv_entries, find_service, manager_remotes
-from ..health.services import InstanceHealth, ServiceHealth, ServicesHealth, decode_value, live_hosts, parse_services_health
+from ..consul_client.kv import KvEntry, KvStore, json_by_key
+from ..health.queries import find_service, manager_remotes
+from ..health.services import KV_PREFIXES, InstanceHealth, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
 from ..health.wait import poll, restart_instance
 from ..ssh.fleet import Fleet
 
@@ -71,11 +72,9 @@ class RestartState:
         return [i for i in self.service.instances if i.place in self.specs and self.specs[i.place].restart_id == request_id]
 
 
-def parse_restart_state(
-    name: str, entries: Sequence[Mapping[str, Any]], checks: Sequence[Mapping[str, Any]]
-) -> RestartState:
+def parse_restart_state(name: str, entries: Sequence[KvEntry], checks: Sequence[Mapping[str, Any]]) -> RestartState:
     """Decode the arguments of `parse_services_health`. Raises InputError if there is no such service."""
-    health, values = parse_services_health(entries, checks), {entry["Key"]: decode_value(entry) for entry in entries}
+    health, values = parse_services_health(entries, checks), json_by_key(entries)
     service, specs, draining = find_service(health, name), dict[str, ServiceSpec](), False
     for host in live_hosts(checks):
         assignment = try_from_data(Assignment, values.get(keys.assignment_key(host))) or Assignment(epoch=0, services={})
@@ -90,7 +89,8 @@ def fetch_restart_state(fleet: Fleet, name: str) -> RestartState:
     """Read a service's state. Raises HostError if no manager responds, and InputError if there is no such service."""
 
     def query(consul: Consul) -> RestartState:
-        return parse_restart_state(name, fetch_kv_entries(consul), consul.request("GET", "/v1/health/state/any"))
+        entries = KvStore(consul).get_prefixes(KV_PREFIXES)
+        return parse_restart_state(name, entries, consul.request("GET", "/v1/health/state/any"))
 
     return query_first_server(manager_remotes(fleet), query)
 
@@ -102,11 +102,6 @@ def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], N
         HostError: An instance did not become healthy. The remaining ones were not restarted.
     """
     name, instances = state.service.name, state.service.instances
-
-    def send(method: str, body: object = None) -> None:
-        path = f"/v1/kv/{keys.restart_request_key(name)}"
-        query_first_server(manager_remotes(fleet), lambda consul: (consul.request(method, path, body),))
-
     if state.in_place_reason or not instances:
         for instance in instances:
             restart_instance(fleet, name, instance, state.start_timeout)
@@ -114,8 +109,9 @@ def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], N
         report(f"{name}: {len(instances)} of {len(instances)} restarted")
     else:
         request = RestartRequest(id=uuid.uuid4().hex[:12])
-        send("PUT", to_data(request))
-        follow_restart(request.id, poll(lambda: fetch_restart_state(fleet, name)), lambda: send("DELETE"), report)
+        store, key = KvStore(manager_remotes(fleet)), keys.restart_request_key(name)
+        store.put(key, request)
+        follow_restart(request.id, poll(lambda: fetch_restart_state(fleet, name)), lambda: store.delete(key), report)
 
 
 def follow_restart(

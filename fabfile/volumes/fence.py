@@ -21,9 +21,9 @@ from nexus_agents.protocol.spec import DesiredServices
 
 from ..common.errors import HostError
 from ..consul_client.api import Consul, query_first_server
+from ..consul_client.kv import KvStore, json_by_key
 from ..health.network import TableConfirmation, parse_network_health
-from ..health.queries import fetch_kv_entries
-from ..health.services import decode_value, live_hosts
+from ..health.services import KV_PREFIXES, live_hosts
 from ..ssh.errors import command_error
 from ..ssh.remote import Remote
 from .model import Placement, VolumeSurvey, named_volumes
@@ -141,7 +141,7 @@ def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: 
     state, started = FenceState(), time.monotonic()
 
     def observe(consul: Consul) -> FenceState:
-        values = {str(entry["Key"]): decode_value(entry) for entry in fetch_kv_entries(consul)}
+        values = json_by_key(KvStore(consul).get_prefixes(KV_PREFIXES))
         live = live_hosts(consul.request("GET", "/v1/health/state/any?consistent"))
         return evaluate_fence(values, live, placement, state)
 

@@ -35,7 +35,6 @@ from .host_runs import BACKUP_RUNBOOK, HostRunError, describe_failure
 from .operations import VolumeContext
 from .repositories import select_destinations
 from .restore_plan import has_current_data
-from .store import read_message, write_message
 
 _POLL_INTERVAL = 1.0  # seconds
 _IDLE_TIMEOUT = 300.0  # seconds; while it works on a request, the primary updates the status every 2 minutes
@@ -88,7 +87,7 @@ def fetch_review(context: VolumeContext, name: str, destinations: Sequence[str])
 def maintained_destinations(context: VolumeContext, name: str, only: str) -> tuple[str, ...]:
     """Return the destinations of a volume or of CONSUL, or `only` that one. Raises RefusedError or InputError."""
     require_owner(context.servers)  # otherwise the primary ignores requests
-    policies = read_message(context.servers, keys.BACKUP_POLICIES, BackupPolicies)
+    policies = context.kv_store.read(keys.BACKUP_POLICIES, BackupPolicies)
     policy = policies.volumes.get(name) if policies and name != CONSUL else policies
     if policy is None:
         raise RefusedError(Refusal.NOT_CONFIGURED, f"{name} has no scheduled backups", "inv volume.list")
@@ -98,12 +97,12 @@ def maintained_destinations(context: VolumeContext, name: str, only: str) -> tup
 def fetch_status(context: VolumeContext, name: str, destination: str) -> RepositoryStatus:
     """Return what the primary has observed in a repository, which can be nothing."""
     key = keys.repository_status_key(name, destination)
-    return read_message(context.servers, key, RepositoryStatus) or RepositoryStatus()
+    return context.kv_store.read(key, RepositoryStatus) or RepositoryStatus()
 
 
 def fetch_drills(context: VolumeContext, name: str) -> DrillRecord:
     """Return the record of a volume's restore drills, which can be empty."""
-    return read_message(context.servers, keys.drill_record_key(name), DrillRecord) or DrillRecord()
+    return context.kv_store.read(keys.drill_record_key(name), DrillRecord) or DrillRecord()
 
 
 def request(
@@ -113,13 +112,13 @@ def request(
     key, step = keys.repository_request_key(name, destination), _STEPS[action]
     sent = RepositoryRequest(id=secrets.token_hex(8), action=action, findings=tuple(findings))
     context.report(f"{name} in {destination}: {step}")
-    write_message(context.servers, key, sent)
+    context.kv_store.put(key, sent)
     checked_at, deadline = None, 0.0
     try:
         while (status := fetch_status(context, name, destination)).last_request_id != sent.id:
             if status.checked_at != checked_at:
                 checked_at, deadline = status.checked_at, time.monotonic() + _IDLE_TIMEOUT
-            if read_message(context.servers, key, RepositoryRequest) != sent:
+            if context.kv_store.read(key, RepositoryRequest) != sent:
                 raise RefusedError(
                     Refusal.CONCURRENT_CHANGE, "another command has replaced the request", "run this one again"
                 )
@@ -128,8 +127,8 @@ def request(
                 raise RefusedError(Refusal.TIMED_OUT, "the primary's backup manager does not respond", hint)
             time.sleep(_POLL_INTERVAL)
     finally:
-        if read_message(context.servers, key, RepositoryRequest) == sent:
-            write_message(context.servers, key, None)
+        if context.kv_store.read(key, RepositoryRequest) == sent:
+            context.kv_store.delete(key)
     if status.request_failure:
         raise RequestError(
             f"{name} in {destination}: {step} failed: {describe_failure(status.request_failure)}", BACKUP_RUNBOOK
@@ -180,7 +179,7 @@ def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
         if repository.findings:
             request(context, name, repository.destination, RepositoryAction.ACCEPT, repository.findings)
     if review.failed_drills and fetch_drills(context, name) == review.drills:
-        write_message(context.servers, keys.drill_record_key(name), review.drills.without_failures(review.failed_drills))
+        context.kv_store.put(keys.drill_record_key(name), review.drills.without_failures(review.failed_drills))
 
 
 def report_restore(context: VolumeContext, name: str) -> None:
@@ -188,4 +187,4 @@ def report_restore(context: VolumeContext, name: str) -> None:
     for destination in context.fleet.cluster.backups:
         if shrunk := fetch_status(context, name, destination).finding(FindingKind.SHRUNK):
             message = RepositoryRequest(id=secrets.token_hex(8), action=RepositoryAction.RESTORED, findings=(shrunk,))
-            write_message(context.servers, keys.repository_request_key(name, destination), message)
+            context.kv_store.put(keys.repository_request_key(name, destination), message)

@@ -20,11 +20,12 @@ from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.service import Services
 from ..consul_client import lock
+from ..consul_client.kv import KvStore
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
 from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
-from .store import PlacementStore, write_message
+from .store import PlacementStore
 from .transfer import TransferProgress, copy_volume, run_volume_script
 
 STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
@@ -56,6 +57,10 @@ class VolumeContext:
     command: str
     report: Callable[[str], None]
     services: Services
+
+    @property
+    def kv_store(self) -> KvStore:
+        return KvStore(self.servers)
 
     @property
     def placements(self) -> PlacementStore:
@@ -157,7 +162,7 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
             if not placement.index
             else release_hold(context.placements, placement.name)
         )
-        write_message(context.servers, keys.pending_restore_key(placement.name), None)
+        context.kv_store.delete(keys.pending_restore_key(placement.name))
         rename_old_copies(context, placement.name, [context.fleet[host] for host in stale_hosts])
         for_each_host(
             (r for r in context.fleet if r.host.name in context.survey.free),

@@ -7,7 +7,7 @@ That is why the backups are copied instead of being linked to the new name in Co
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
@@ -18,20 +18,19 @@ from nexus_agents.protocol.volumes import RENAMING
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client import lock
-from ..consul_client.api import query_first_server
+from ..consul_client.kv import Delete, KvEntry, Put, values_by_key
 from ..consul_client.ownership import read_ownership
-from ..consul_client.published_services import encode_txn_value
 from .checks import VolumeChange
 from .host_runs import run_on_host
 from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_until_unused
-from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, renamed_records
+from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, record_prefixes, renamed_records
 from .repositories import choose_reader, list_backups, load_keyring
 from .transfer import run_volume_script
 
 
 def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
     """Check the rename, or return None if it is complete. Changes nothing. Raises RefusedError or InputError."""
-    plan = plan_rename(context.survey, _read(context)[0], old=old, new=new, command=context.command)
+    plan = plan_rename(context.survey, _read_records(context, old, new), old=old, new=new, command=context.command)
     if plan is None or plan.stage is not RenameStage.NOT_STARTED:
         return plan
     for name in (old, new):
@@ -61,7 +60,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
     with lock.renewing_cluster_lock(context.servers, context.command):
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
-        current = plan_rename(survey, _read(context)[0], old=old, new=plan.new, command=context.command)
+        current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
         if current != replace(plan, destinations=()):
             problem = f"{old}: another process has changed its placement or its services"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
@@ -74,7 +73,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         yield stopped_at
         context.placements.delete_data_markers(old)
         obsolete = keys.volume_key(old), keys.pending_restore_key(old), keys.backup_report_key(plan.source.host, old)
-        _update(context, lambda _: dict.fromkeys(obsolete))
+        context.kv_store.transact(Delete(key) for key in obsolete)
 
 
 def _copy_backups(context: VolumeContext, plan: Rename) -> None:
@@ -97,39 +96,35 @@ def _stop_services(context: VolumeContext, plan: Rename) -> None:
     added = {keys.volume_key(plan.new): held, keys.volume_marker_key(source.host, plan.new): True}
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
     try:
-        _update(context, lambda _: {**added, keys.volume_key(source.name): held})
+        _write(context, {**added, keys.volume_key(source.name): held})
         wait_until_unused(remote, source.name, users, context.report)
     except BaseException:
         if plan.stage is RenameStage.NOT_STARTED:
             with suppress(NexusError):
-                _update(context, lambda _: {**dict.fromkeys(added), keys.volume_key(source.name): source.value()})
+                _write(context, {**dict.fromkeys(added), keys.volume_key(source.name): source.value()})
         raise
 
 
 def _switch(context: VolumeContext, plan: Rename) -> None:
     old, remote = plan.source.name, context.fleet[plan.source.host]
-    released = {keys.volume_key(plan.new): replace(plan.source, hold=None).value()}
+    key, released = keys.volume_key(plan.new), replace(plan.source, hold=None).value()
     try:
         run_volume_script(remote, "rename", old, plan.new)
-        _update(context, lambda values: {**renamed_records(values, old, plan.new), **released})
+        entries = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
+        _write(context, {**renamed_records(values_by_key(entries), old, plan.new), key: released}, based_on=entries)
     except BaseException:
         context.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
         raise
 
 
-def _read(context: VolumeContext) -> tuple[Values, dict[str, int]]:
-    """Return the value and the ModifyIndex of each key, from one consistent read."""
-    _, entries = query_first_server(context.servers, lambda c: c.kv.get(keys.ROOT, recurse=True, consistency="consistent"))
-    return {e["Key"]: e["Value"] or b"" for e in entries or ()}, {e["Key"]: int(e["ModifyIndex"]) for e in entries or ()}
+def _read_records(context: VolumeContext, old: str, new: str) -> Values:
+    return values_by_key(context.kv_store.get_prefixes(record_prefixes(old, new)))
 
 
-def _update(context: VolumeContext, change: Callable[[Values], Mapping[str, object]]) -> None:
-    """Write the messages that `change` returns atomically, with check-and-set. None deletes a key."""
-    values, indexes = _read(context)
-    operations = [
-        {"KV": {"Verb": "delete", "Key": key}}
-        if message is None
-        else {"KV": {"Verb": "cas", "Key": key, "Index": indexes.get(key, 0), "Value": encode_txn_value(message)}}
-        for key, message in change(values).items()
-    ]
-    query_first_server(context.servers, lambda consul: [consul.request("PUT", "/v1/txn", operations)])
+def _write(context: VolumeContext, messages: Mapping[str, object], based_on: list[KvEntry] | None = None) -> None:
+    """Write the messages atomically, unless one of their keys has changed since `based_on` was read. None deletes a key."""
+    entries = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
+    indexes = {entry.key: entry.index for entry in entries}
+    context.kv_store.transact(
+        Delete(key) if message is None else Put(key, message, index=indexes.get(key, 0)) for key, message in messages.items()
+    )

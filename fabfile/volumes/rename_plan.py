@@ -72,6 +72,13 @@ def check_names(old: str, new: str) -> None:
         raise InputError(["NEW must differ from OLD"], "inv volume.list")
 
 
+def record_prefixes(old: str, new: str) -> tuple[str, ...]:
+    """Return the KV prefixes of all records that `plan_rename` and `renamed_records` read or replace."""
+    services = (keys.DESIRED_SERVICES, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS, keys.ROLLOUTS, keys.RELEASES)
+    backups = (key for name in (old, new) for key in (keys.repository_status_key(name, ""), keys.drill_record_key(name)))
+    return (*services, keys.ROUTES, keys.BACKUP_POLICIES, *backups)
+
+
 def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, command: str) -> Rename | None:
     """Return the rename that `command` starts or resumes, or None if only the new name exists.
 

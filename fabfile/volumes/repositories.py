@@ -23,13 +23,13 @@ from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
+from ..consul_client.kv import KvStore
 from ..ssh.remote import Remote
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
 from .host_runs import HostRunError, run_on_host
 from .operations import VolumeContext
 from .restore_plan import Backup, BackupListing
-from .store import read_message
 
 _MAX_PARALLEL_READS = 3  # each restic needs about 100 MB on the manager
 
@@ -72,7 +72,7 @@ def choose_reader(context: VolumeContext) -> Remote:
 
 def fetch_policy(servers: Sequence[Remote], name: str) -> BackupPolicy | None:
     """Return the volume's deployed backup policy, if it has one."""
-    policies = read_message(servers, keys.BACKUP_POLICIES, BackupPolicies)
+    policies = KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
     return policies.volumes.get(name) if policies else None
 
 

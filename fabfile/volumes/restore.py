@@ -38,7 +38,6 @@ from .restore_plan import (
     require_good_default,
     select_backup,
 )
-from .store import read_message, write_message
 from .transfer import check_matching_uids, pull_missing_images, run_volume_script
 
 
@@ -94,7 +93,7 @@ def prepare_from_repository(
     keyring, options, now = load_keyring(context.fleet.cluster), (at, host, destination), time.time()
     listing = list_backups(context, keyring, name, destination)
     warnings = [f"cannot read {other}, which may have a newer backup: {error}" for other, error in listing.errors.items()]
-    pending = read_message(context.servers, keys.pending_restore_key(name), PendingRestore)
+    pending = context.kv_store.read(keys.pending_restore_key(name), PendingRestore)
     if pending and can_resume(pending, options, context.survey, name, now):
         other = "now" if at == "latest" else "latest"
         context.report(f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID")
@@ -157,7 +156,10 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         if (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
             message = f"{name}: another process has changed its placement"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, message, "run the same command again")
-        write_message(context.servers, keys.pending_restore_key(name), restore.pending)
+        if restore.pending:
+            context.kv_store.put(keys.pending_restore_key(name), restore.pending)
+        else:
+            context.kv_store.delete(keys.pending_restore_key(name))
         if restore.host != restore.placement.host:
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
@@ -206,7 +208,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -
             context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
-            write_message(context.servers, keys.pending_restore_key(name), committed)
+            context.kv_store.put(keys.pending_restore_key(name), committed)
         context.placements.write(current, restore.host, None)
 
 
@@ -222,4 +224,4 @@ def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
 
 def finish_restore(context: VolumeContext, name: str) -> None:
     """Record that the command has ended, so that the next one starts a new restore."""
-    write_message(context.servers, keys.pending_restore_key(name), None)
+    context.kv_store.delete(keys.pending_restore_key(name))

@@ -9,16 +9,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import to_data, try_decode
 
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.service import Published, Services
-from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..consul_client.api import member_liveness, query_first_server
+from ..consul_client.kv import KvStore
 from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -33,18 +32,17 @@ from .model import (
 )
 from .transfer import run_volume_script
 
-T = TypeVar("T")
-
 
 class PlacementStore:
     """The placements in Consul's KV store. Methods use the first reachable manager, and raise HostError without one."""
 
     def __init__(self, servers: Sequence[Remote]) -> None:
-        self._servers = servers
+        self._kv = KvStore(servers)
 
     def all(self) -> dict[str, Placement]:
         """Return all placements by volume name."""
-        return query_first_server(self._servers, _fetch_placements)
+        placements = (parse_placement(entry.key, entry.value, entry.index) for entry in self._kv.get_prefix(keys.VOLUMES))
+        return {placement.name: placement for placement in placements}
 
     def get(self, name: str) -> Placement | None:
         """Return the volume's placement, or None if none is recorded."""
@@ -55,53 +53,25 @@ class PlacementStore:
         after = replace(before, host=host, hold=hold, since=round(time.time(), 3) if hold is not None else 0)
         if hold is None:  # the host's copy becomes the active one
             after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
-
-        def put(consul: Consul) -> Placement:
-            consul.request("PUT", f"/v1/kv/{keys.volume_key(before.name)}?cas={before.index}", to_data(after.value()))
-            stored = _fetch_placements(consul).get(before.name)  # the write may have succeeded even if a response was lost
-            if stored is None or stored.value() != after.value():
-                raise RefusedError(
-                    Refusal.CONCURRENT_CHANGE, f"{before.name}: another process has changed its placement", "inv volume.list"
-                )
-            return stored
-
-        return query_first_server(self._servers, put)
+        self._kv.put(keys.volume_key(before.name), after.value(), index=before.index)
+        stored = self.get(before.name)  # the write may have succeeded even if a response was lost
+        if stored is None or stored.value() != after.value():
+            problem = f"{before.name}: another process has changed its placement"
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "inv volume.list")
+        return stored
 
     def delete(self, placement: Placement) -> None:
         """Delete the entry, unless it changed since it was read."""
-        path = f"/v1/kv/{keys.volume_key(placement.name)}?cas={placement.index}"
-        query_first_server(self._servers, lambda consul: [consul.request("DELETE", path)])
+        self._kv.delete(keys.volume_key(placement.name), index=placement.index)
 
     def delete_data_markers(self, name: str, host: str = "") -> None:
         """Allow the volume to start empty on the host, or on all hosts.
 
         While its marker exists, a worker refuses to create an empty directory in place of data that it once had.
         """
-
-        def delete_markers(consul: Consul) -> list[None]:
-            for key in consul.kv.get(keys.REPORTS, keys=True)[1] or ():
-                if key.count("/") > 2 and key == keys.volume_marker_key(host or keys.host_of(key), name):
-                    consul.request("DELETE", f"/v1/kv/{key}")
-            return []
-
-        query_first_server(self._servers, delete_markers)
-
-
-def _fetch_placements(consul: Consul) -> dict[str, Placement]:
-    entries = consul.kv.get(keys.VOLUMES, recurse=True)[1] or ()
-    return {(placement := parse_placement(e["Key"], e["Value"], int(e["ModifyIndex"]))).name: placement for e in entries}
-
-
-def read_message(servers: Sequence[Remote], key: str, message_type: type[T]) -> T | None:
-    """Return the value of a KV key, or None if it is missing or corrupt."""
-    (entry,) = query_first_server(servers, lambda consul: [consul.kv.get(key)[1]])
-    return try_decode(message_type, entry["Value"]) if entry else None
-
-
-def write_message(servers: Sequence[Remote], key: str, message: object) -> None:
-    """Set a KV key, or delete it if `message` is None."""
-    method = "DELETE" if message is None else "PUT"
-    query_first_server(servers, lambda consul: [consul.request(method, f"/v1/kv/{key}", to_data(message))])
+        for key in self._kv.list_keys(keys.REPORTS):
+            if key.count("/") > 2 and key == keys.volume_marker_key(host or keys.host_of(key), name):
+                self._kv.delete(key)
 
 
 def survey_volumes(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -145,6 +146,13 @@ def test_pure_modules_do_no_io(path: Path) -> None:
     assert not functions & IO_FUNCTIONS
     assert not called_methods(path) & (CLOCK_METHODS | FILE_METHODS)
     assert not top_level_imports(path) & IO_MODULES
+
+
+def test_only_the_kv_store_accesses_keys_and_transactions() -> None:
+    """Other modules use neither py-consul's `kv` and `txn`, nor the URLs behind them."""
+    access = re.compile(r"v1/(kv|txn)\b|(?<!consul_client)(?<!from )\.(kv|txn)\b")
+    users = [path for path in sources(OPERATOR) if access.search(path.read_text())]
+    assert users == [OPERATOR / "consul_client/kv.py"]
 
 
 def test_host_code_imports_only_bundled_libraries() -> None:

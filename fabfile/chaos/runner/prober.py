@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from ...common.errors import HostError, parsing_host_data
 from ...config.model.cluster import Cluster
 from ...consul_client.api import Consul, member_liveness
-from ...health.queries import fetch_kv_entries
-from ...health.services import ServicesHealth, parse_services_health
+from ...consul_client.kv import KvStore
+from ...health.services import KV_PREFIXES, ServicesHealth, parse_services_health
 from ...ssh.remote import Remote
 
 PROBE_INTERVAL = 0.25  # seconds
@@ -117,7 +117,7 @@ class Prober(threading.Thread):
         the local copy is stale, so the observation is incomplete.
         """
         checks = consul.request("GET", "/v1/health/state/any?stale")
-        services_health = parse_services_health(fetch_kv_entries(consul, stale=True), checks)
+        services_health = parse_services_health(KvStore(consul, stale=True).get_prefixes(KV_PREFIXES), checks)
         alive, leader = member_liveness(consul), consul.status.leader()
         if leader:
             return Observation(requested_at, time.monotonic(), True, alive, services_health, watch_output)

@@ -18,7 +18,7 @@ from ...common.refusals import Refusal
 from ...config.model.backups import backup_policies
 from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY, Services
-from ...consul_client.api import Consul, query_first_server
+from ...consul_client.kv import KvStore
 from ...consul_client.ownership import read_ownership, write_ownership
 from ...consul_client.published_hosts import read_published_hosts
 from ...ssh.remote import Remote
@@ -44,7 +44,7 @@ def guard_existing_backups(
     Raises:
         RefusedError: The managers are new, and the repositories have or may have the state of an earlier cluster.
     """
-    cluster, stored = servers[0].cluster, query_first_server(servers, _list_keys)
+    cluster, stored = servers[0].cluster, set(KvStore(servers).list_keys(keys.ROOT))
     policies = backup_policies(cluster, services)
     hosts = [host.name for host in cluster.hosts_with_role("worker")]
     # Every `snapshot.restore` publishes the policies, so that the refusal is not repeated.
@@ -107,18 +107,15 @@ def _describe(errors: Mapping[str, HostError]) -> str:
     return "; ".join(f"{name}: {error.first_line}" for name, error in errors.items())
 
 
-def _list_keys(consul: Consul) -> set[str]:
-    return set(consul.kv.get(keys.ROOT, keys=True)[1] or ())
-
-
 def _is_known(volume: str, workers: Iterable[str], stored: Collection[str]) -> bool:
     return keys.volume_key(volume) in stored or any(keys.volume_marker_key(host, volume) in stored for host in workers)
 
 
 def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence[str]) -> None:
     """Record that every worker has had the volume. Whichever the primary chooses then refuses to create it."""
-    paths = [f"/v1/kv/{keys.volume_marker_key(host, volume)}" for host in workers]
-    query_first_server(servers, lambda consul: [consul.request("PUT", path, True) for path in paths])
+    store = KvStore(servers)
+    for host in workers:
+        store.put(keys.volume_marker_key(host, volume), True)
 
 
 def hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:

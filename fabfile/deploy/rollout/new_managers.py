@@ -15,7 +15,7 @@ from nexus_agents.protocol.routes import RouteTable
 from ...common.errors import MultipleErrors, RefusedError
 from ...common.refusals import Refusal
 from ...common.scripts import load_shell_script
-from ...consul_client.api import Consul, query_first_server
+from ...consul_client.kv import KvStore, values_by_key
 from ...consul_client.stored_state import HostDiskState, find_orphaned_workers, initial_epoch
 from ...ssh.fleet import for_each_host
 from ...ssh.remote import Remote
@@ -83,11 +83,5 @@ def require_no_orphaned_workers(servers: Sequence[Remote], workers: Iterable[Rem
 
 def read_service_keys(servers: Sequence[Remote]) -> dict[str, bytes]:
     """Return the KV entries of the published services or, if there are none, the workers' assignments."""
-
-    def read_keys(consul: Consul) -> dict[str, bytes]:
-        entries = (
-            consul.kv.get(keys.DESIRED_SERVICES, recurse=True)[1] or consul.kv.get(keys.ASSIGNMENTS, recurse=True)[1] or ()
-        )
-        return {entry["Key"]: entry["Value"] or b"" for entry in entries}
-
-    return query_first_server(servers, read_keys)
+    store = KvStore(servers)
+    return values_by_key(store.get_prefix(keys.DESIRED_SERVICES) or store.get_prefix(keys.ASSIGNMENTS))

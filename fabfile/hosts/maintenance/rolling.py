@@ -23,7 +23,7 @@ from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...console.output import print_message
 from ...consul_client import lock
-from ...consul_client.api import Consul, query_first_server
+from ...consul_client.kv import KvStore
 from ...deploy.rollout import gates
 from ...facts.diagnostics import HostDiagnostics, parse_host_diagnostics
 from ...health.model import ClusterHealth
@@ -237,12 +237,7 @@ def _hosts_that_accept_ssh(remotes: Sequence[Remote]) -> list[Remote]:
 
 def load_rolling_state(fleet: Fleet, command: str) -> RollingState | None:
     """Return the state of an interrupted run of the command, or None. Raises HostError if no manager is reachable."""
-
-    def read(consul: Consul) -> bytes:
-        entry = consul.kv.get(ROLLING_OPERATIONS + command)[1]
-        return bytes(entry["Value"] or b"") if entry else b""
-
-    stored = query_first_server(manager_remotes(fleet), read)
+    stored = KvStore(manager_remotes(fleet)).get(ROLLING_OPERATIONS + command).value
     if not stored:
         return None
     with parsing_host_data(
@@ -253,10 +248,11 @@ def load_rolling_state(fleet: Fleet, command: str) -> RollingState | None:
 
 def save_rolling_state(fleet: Fleet, command: str, state: RollingState) -> None:
     """Store the state in Consul, or delete it if no hosts are pending."""
-    method, body = ("PUT", state.json()) if state.pending else ("DELETE", None)
-    query_first_server(
-        manager_remotes(fleet), lambda consul: consul.request(method, f"/v1/kv/{ROLLING_OPERATIONS}{command}", body)
-    )
+    store = KvStore(manager_remotes(fleet))
+    if state.pending:
+        store.put(ROLLING_OPERATIONS + command, state.json())
+    else:
+        store.delete(ROLLING_OPERATIONS + command)
 
 
 def fetch_boot_id(remote: Remote) -> str:

@@ -17,12 +17,12 @@ from typing import Any
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster
 from fabfile.consul_client.api import Consul, member_liveness
-from fabfile.health.queries import fetch_kv_entries
-from fabfile.health.services import ServicesHealth, parse_services_health
+from fabfile.consul_client.kv import KvStore
+from fabfile.health.services import KV_PREFIXES, ServicesHealth, parse_services_health
 from fabfile.ssh.remote import Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
-from nexus_agents.protocol.codec import from_data, to_data
+from nexus_agents.protocol.codec import from_data
 from nexus_agents.protocol.leadership import PrimaryLock, PromotionRequest
 from nexus_agents.protocol.network import HostHealth, NetworkTable, ServiceEntry
 from nexus_agents.protocol.reports import WorkerReport
@@ -73,7 +73,7 @@ class ClusterWatcher:
 
     def services_health(self) -> ServicesHealth:
         checks = self._consul.request("GET", "/v1/health/state/any?stale")
-        return parse_services_health(fetch_kv_entries(self._consul, stale=True), checks)
+        return parse_services_health(KvStore(self._consul, stale=True).get_prefixes(KV_PREFIXES), checks)
 
     def settled(self, without: str = "") -> bool:
         """Return whether all services are ready, with no instance on the dead host `without`.
@@ -93,10 +93,10 @@ class ClusterWatcher:
         return set(from_data(Assignment, self._read_key(keys.assignment_key(host))[1]).services)
 
     def promote(self, host: str) -> None:
-        self._consul.request("PUT", f"/v1/kv/{keys.PROMOTION}", to_data(PromotionRequest(host=host)))
+        KvStore(self._consul).put(keys.PROMOTION, PromotionRequest(host=host))
 
     def forget_promotion(self) -> None:
-        self._consul.request("DELETE", f"/v1/kv/{keys.PROMOTION}")
+        KvStore(self._consul).delete(keys.PROMOTION)
 
     def _checks(self, host: str) -> list[Mapping[str, Any]]:
         return list(self._consul.request("GET", f"/v1/health/node/{host}?stale") or ())

@@ -28,7 +28,7 @@ class LocalManager:
         connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=30)
         connection.request(method, target, body)
         response = connection.getresponse()
-        return SimpleNamespace(status=response.status, body=response.read())
+        return SimpleNamespace(status=response.status, headers=dict(response.getheaders()), body=response.read())
 
     def run(self, argv: list[str], **_: object) -> None:
         self.journal.append(argv[-1])

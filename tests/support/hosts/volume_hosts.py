@@ -99,10 +99,10 @@ class FakeKV:
             return _response(None, 404)
         if "keys" in options:
             return _response(sorted(matches))
-        if "raw" in options:
-            return _response(matches[key][1])
         encoded = {k: base64.b64encode(json.dumps(v).encode()).decode() for k, (_, v) in matches.items()}
-        return _response([{"Key": k, "ModifyIndex": matches[k][0], "Value": v} for k, v in encoded.items()])
+        return _response(
+            [{"Key": k, "CreateIndex": 1, "ModifyIndex": matches[k][0], "Value": v} for k, v in encoded.items()]
+        )
 
     def close(self) -> None:
         """Do nothing. The real client has this method."""

@@ -28,6 +28,7 @@ from nexus_agents.protocol.backups import (
 )
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
+from tests.support.consul.kv_entries import from_api
 
 DAY = 86_400.0
 DESTINATIONS = ("nearby", "offsite")
@@ -80,6 +81,6 @@ def kv_entries(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def backup_health(values: Mapping[str, Any], now: float) -> BackupHealth:
-    health = parse_backup_health(kv_entries(values), now)
+    health = parse_backup_health(from_api(kv_entries(values)), now)
     assert health is not None
     return health

@@ -14,7 +14,6 @@ from fabfile.common.errors import HostError, MultipleErrors, NexusError
 from fabfile.health.services import ServicesHealth
 from fabfile.hosts import drain
 from fabfile.workspace.vault.store import Vault
-from nexus_agents.protocol.codec import encode, try_from_data
 from nexus_agents.protocol.hosts import Pause
 from tests.support.samples.cluster import make_cluster
 
@@ -30,16 +29,19 @@ class FakeCluster:
         self.deployed = self.vault.update(lambda secrets: replace(secrets, management="token"))
         self.pause: Pause | None = None
         self.errors, self.dead, self.deploys = list[HostError](), set[str](), list[tuple[list[str], bool]]()
-        self.has_quorum, self.fail_at, self.kv = True, -1, self
+        self.has_quorum, self.fail_at = True, -1
 
     def probe(self) -> tuple[dict[str, object], list[HostError]]:
         return {}, self.errors
 
-    def get(self, _key: str) -> tuple[int, dict[str, object] | None]:
-        return 1, {"Value": encode(self.pause)} if self.pause else None
+    def read(self, _key: str, _type: object) -> Pause | None:
+        return self.query((), lambda _: self.pause)  # type: ignore[no-any-return]
 
-    def request(self, method: str, _path: str, body: Any = None) -> None:
-        self.pause = try_from_data(Pause, body) if method == "PUT" else None
+    def put(self, _key: str, pause: Pause | None) -> None:
+        self.pause = self.query((), lambda _: pause)
+
+    def delete(self, key: str) -> None:
+        self.put(key, None)
 
     def query(self, _servers: object, query: Any) -> Any:
         if not self.has_quorum:
@@ -67,8 +69,9 @@ def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
 
     for module in (rotation, drain):
         monkeypatch.setattr(module, "manager_remotes", lambda _: [])
-        monkeypatch.setattr(module, "query_first_server", fake.query)
         monkeypatch.setattr(module, "fetch_services_health", health)
+    monkeypatch.setattr(rotation, "query_first_server", fake.query)
+    monkeypatch.setattr(drain, "KvStore", lambda _: fake)
     monkeypatch.setattr(drain, "fetch_manager_time", lambda _: NOW)
     monkeypatch.setattr(rotation, "Fleet", lambda _: nullcontext(fake))
     monkeypatch.setattr(rotation, "member_liveness", lambda _: {h.name: h.name not in fake.dead for h in fake.cluster.hosts})

@@ -9,8 +9,8 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.consul_client.api import Consul, ConsulApiError, ConsulException, query_first_server
+from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_services import read_published_services
-from fabfile.health.queries import fetch_kv_entries
 from fabfile.ssh.remote import Remote
 
 
@@ -83,6 +83,6 @@ def test_kv_reads_use_consistent_mode() -> None:
 
     host: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=SimpleNamespace(request=request))
     Consul(host).kv.get("x")
-    fetch_kv_entries(Consul(host))
+    KvStore([host]).get_prefixes(["x"])
     read_published_services([host])
     assert ["consistent" in path for path in paths] == [True] * 3

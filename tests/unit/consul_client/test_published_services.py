@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import base64
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,15 +16,17 @@ from hypothesis import strategies as st
 from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
-from fabfile.consul_client.published_services import encode_txn_value, read_published_services
+from fabfile.consul_client.published_services import read_published_services
 from fabfile.ssh.consul_http import HttpResponse
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from nexus_agents.protocol.volumes import VolumePlacement
+from tests.support.consul.kv_entries import entry, to_api
 from tests.support.samples.cluster import as_published
 
+HEADERS = {"X-Consul-Index": "1"}
 SOURCE = Path("/ops/services.yml")
 NEW_VERSION, PLACEMENT = "new version: start-first", "placement"
 
@@ -189,22 +191,24 @@ def test_diff_is_empty_after_publishing(before: Services, after: Services) -> No
 
 
 def listing(value: bytes, key: str = keys.DESIRED_SERVICES) -> bytes:
-    return encode([{"Key": key, "Value": base64.b64encode(value).decode()}])
+    return encode([to_api(entry(key, value))])
+
+
+def fake_server(request: Callable[..., HttpResponse]) -> Any:
+    return SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=SimpleNamespace(request=request))
 
 
 def test_hosts_are_read_without_a_request_of_their_own() -> None:
     hosts = DesiredHosts(range="10.77.0.0/16", hosts={})
-    responses = [HttpResponse(200, {}, listing(encode(hosts), keys.DESIRED_HOSTS))]
-    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=lambda *_: responses.pop()))
+    responses = [HttpResponse(200, HEADERS, listing(encode(hosts), keys.DESIRED_HOSTS))]
+    server = fake_server(lambda *_: responses.pop())
     published = read_published_services([server])
     assert published is not None
     assert (published, published.hosts) == (Published(), hosts)
 
 
 def read_response(status: int, body: bytes) -> Published | None:
-    server: Any = SimpleNamespace(
-        token=None, http=SimpleNamespace(request=lambda *_: HttpResponse(status, {}, listing(body)))
-    )
+    server = fake_server(lambda *_: HttpResponse(status, HEADERS, listing(body)))
     return read_published_services([server])
 
 
@@ -234,12 +238,12 @@ def test_corrupt_spec_does_not_hide_other_services_or_volumes(damage: Any) -> No
     desired = services(WEB, service("db"))
     value = to_data(desired_services(desired))
     value["services"]["db"] = value["services"]["db"] | damage if isinstance(damage, dict) else damage
-    placements = [{"Key": keys.volume_key("data"), "Value": encode_txn_value(VolumePlacement(host="w1"))}]
+    placements = [to_api(entry(keys.volume_key("data"), VolumePlacement(host="w1")))]
 
     def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(200, {}, encode(placements) if keys.VOLUMES in path else listing(encode(value)))
+        return HttpResponse(200, HEADERS, encode(placements) if keys.VOLUMES in path else listing(encode(value)))
 
-    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=request))
+    server = fake_server(request)
     published = read_published_services([server])
     assert published == Published(services={"web": WEB.spec()}, volume_hosts={"data": "w1"}, unreadable=("db",))
     assert diff_services(published, desired) == ("+ db",)
@@ -259,10 +263,14 @@ def test_removed_basic_auth_is_reported_alongside_other_changes() -> None:
 
     def request(_: str, path: str, *__: Any) -> HttpResponse:
         return HttpResponse(
-            200, {}, encode(desired_routes(before)) if "routes" in path else listing(encode(desired_services(before)))
+            200,
+            HEADERS,
+            listing(encode(desired_routes(before)), keys.ROUTES)
+            if "routes" in path
+            else listing(encode(desired_services(before))),
         )
 
-    server: Any = SimpleNamespace(token=None, http=SimpleNamespace(request=request))
+    server = fake_server(request)
     published = read_published_services([server], with_routes=True)
     opened = diff_services(published, services(service("web", domain="a.test", env={"A": "hidden"})))
     assert opened == (f"~ web ({NEW_VERSION}); changed: env.A", "~ route a.test/ of web: basic_auth removed")

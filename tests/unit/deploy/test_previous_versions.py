@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import json
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,7 +16,7 @@ from fabfile.config.model.routes import ServiceRoute
 from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.consul_client import api
-from fabfile.consul_client.api import ConsulApiError
+from fabfile.consul_client.api import Consul, ConsulApiError
 from fabfile.deploy.previous_versions import (
     apply_service_rollback,
     can_roll_back,
@@ -29,6 +29,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck
+from tests.support.consul.kv_entries import entry, to_api
 from tests.support.messages import make_instance_report
 from tests.support.refusals import refused
 
@@ -43,41 +44,42 @@ OLD = Service(
 NEW = replace(OLD, env={"A": "2"})
 
 
-class FakeConsul:
-    """A fake Consul client and remote with indexed values and check-and-set transactions."""
+class FakeConsul(Consul):
+    """A client and remote that stores indexed values itself, and has check-and-set transactions."""
 
     host = "m1"
-    token = None
 
     def __init__(self) -> None:
         self.values: dict[str, tuple[int, bytes]] = {}
-        self.index, self.kv, self.status = 0, self, "passing"
+        self.index, self.status = 0, "passing"
+        self.kv, self.txn = SimpleNamespace(get=self.get, put=self.put, delete=self.delete), SimpleNamespace(put=self.apply)
 
-    def get(self, key: str) -> tuple[int, dict[str, Any] | None]:
+    def get(self, key: str, **_: object) -> tuple[int, dict[str, Any] | None]:
         index, value = self.values.get(key, (0, None))
-        return self.index, None if value is None else {"Value": value, "ModifyIndex": index}
+        return self.index, None if value is None else {"Key": key, "Value": value, "ModifyIndex": index, "CreateIndex": 1}
 
-    def delete(self, key: str) -> None:
+    def delete(self, key: str, **_: object) -> bool:
         self.values.pop(key, None)
+        return True
 
-    def put(self, key: str, value: bytes) -> None:
+    def put(self, key: str, value: bytes | str, **_: object) -> bool:
         self.index += 1
-        self.values[key] = self.index, value
+        self.values[key] = self.index, value.encode() if isinstance(value, str) else value
+        return True
 
     def request(self, _method: str, path: str, body: Any = None) -> Any:
         if path == "/v1/health/state/any":
             return [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": "passing"}]
-        if not path.startswith("/v1/txn"):
-            return self.put(path.removeprefix("/v1/kv/").partition("?")[0], json.dumps(body).encode())
-        writes = [entry["KV"] for entry in body]
-        if writes[0]["Verb"] == "get-tree":
-            matches = {k: v for k, (_, v) in self.values.items() if k.startswith(tuple(w["Key"] for w in writes))}
-            return {"Results": [{"KV": {"Key": k, "Value": base64.b64encode(v).decode()}} for k, v in matches.items()]}
+        prefixes = tuple(operation["KV"]["Key"] for operation in body)
+        return {"Results": [{"KV": to_api(entry(k, v))} for k, (_, v) in self.values.items() if k.startswith(prefixes)]}
+
+    def apply(self, operations: list[dict[str, Any]]) -> dict[str, Any]:
+        writes = [operation["KV"] for operation in operations]
         if any(w["Verb"] == "cas" and w["Index"] != self.values[w["Key"]][0] for w in writes):
-            raise ConsulApiError(self.host, path, 409, "")
+            raise ConsulApiError(self.host, "/v1/txn", 409, "")
         for write in writes:
             self.put(write["Key"], base64.b64decode(write["Value"]))
-        return None
+        return {}
 
     def deploy(self, *services: Service, status: str = "passing") -> None:
         """Publish the services and run them with the given health check status."""

@@ -20,8 +20,9 @@ from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealt
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
+from tests.support.consul.kv_entries import entry
 from tests.support.samples.dashboard import SIX_HOSTS
-from tests.unit.health.test_services import checks, entry, kv, report, spec
+from tests.unit.health.test_services import checks, kv, report, spec
 
 SERVICES = parse_services('{"services": {"web": {"command": "a"}, "slow": {"command": "b"}}}', Path("services.yml"))
 

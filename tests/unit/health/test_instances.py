@@ -23,9 +23,10 @@ from nexus_agents.protocol.network import HostHealth, TableVersion
 from nexus_agents.protocol.reports import InstanceState, RecentRestarts, WorkerReport
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.spec import DesiredServices, Replicas
+from tests.support.consul.kv_entries import entry, to_api
 from tests.support.messages import make_spec
 from tests.support.samples.network import REPORTED_AT, SERVICE_ADDRESS, VERSION, cluster_values
-from tests.unit.health.test_services import checks, entry
+from tests.unit.health.test_services import checks
 
 ALIVE = "@w1 @w2 @lb1"
 BALANCER = keys.confirmation_key("lb1", "balancer")
@@ -43,7 +44,7 @@ def read(changes: Mapping[str, Any] | None = None, health: str = ALIVE, per_host
 
 def alert_verdict(changes: dict[str, Any], health: str) -> ServiceVerdict:
     """Evaluate the cluster of `read` as the alert agent does."""
-    results = [{"KV": entry(k, value)} for k, value in (cluster_values() | changes).items() if k.startswith(_KV_PREFIXES)]
+    results = [{"KV": to_api(entry(k, v))} for k, v in (cluster_values() | changes).items() if k.startswith(_KV_PREFIXES)]
     consul = Mock(put=lambda *_: {"Results": results}, get=lambda _: (1, checks(health)))
     return service_verdicts(read_cluster_state(consul, None))["web"]
 

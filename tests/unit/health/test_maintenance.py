@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from dataclasses import replace
 from typing import Any
 
@@ -11,9 +10,10 @@ import pytest
 from fabfile.health.maintenance import DrainedHost, RemainingService, parse_drained_hosts, parse_pauses
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth, maintenance_lines, parse_services_health
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, from_data, to_data
+from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus
 from nexus_agents.protocol.reports import InstanceState
+from tests.support.consul.kv_entries import entry
 
 DRAIN = Drain(since=100, requested_by="ann@laptop", reason="a new disk")
 EMPTY_HOST = DrainedHost("w1", "a new disk", "ann@laptop", 100.0, acknowledged=True)
@@ -66,10 +66,6 @@ def test_drain_text_has_details_and_escapes_control_characters() -> None:
 
 @pytest.mark.parametrize(("health", "remaining"), [("passing", ["web"]), ("critical", []), (None, [])])
 def test_drain_ignores_report_of_dead_or_departed_host(health: str | None, remaining: list[str]) -> None:
-
-    def entry(key: str, value: object) -> dict[str, Any]:
-        return {"Key": key, "Value": base64.b64encode(encode(value))}
-
     entries = [
         entry(keys.drain_key("w1"), DRAIN),
         entry(keys.HOST_REQUEST_STATUS, {"requests": {"w1/drained": {"allow_downtime": False}}}),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 from typing import Any
 
@@ -11,10 +10,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError, parsing_host_data
+from fabfile.consul_client.kv import KvEntry
 from fabfile.health.commands import _print_event
 from fabfile.health.history import ELECTED, parse_actions, parse_event
 from fabfile.health.services import parse_services_health
 from nexus_agents.protocol import keys
+from tests.support.consul.kv_entries import entry
 from tests.support.primary_history import check_history
 
 JSON: st.SearchStrategy[Any] = st.recursive(
@@ -68,9 +69,8 @@ CHECKS = [
 ]
 
 
-def entries(values: dict[str, Any], session: bool = True) -> list[dict[str, Any]]:
-    lock = {"Session": "s"} if session else {}
-    return [{"Key": key, "Value": base64.b64encode(value).decode(), **lock} for key, value in values.items()]
+def entries(values: dict[str, Any], session: bool = True) -> list[KvEntry]:
+    return [entry(key, value, "s" if session else "") for key, value in values.items()]
 
 
 RAW_VALUES = JSON.map(lambda value: json.dumps(value).encode()) | st.binary(max_size=20)

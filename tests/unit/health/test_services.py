@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 from collections.abc import Mapping
 from dataclasses import replace
@@ -12,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from fabfile.consul_client.kv import KvEntry
 from fabfile.health.services import (
     KV_PREFIXES,
     HeldVolume,
@@ -21,22 +21,16 @@ from fabfile.health.services import (
     parse_services_health,
 )
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
+from tests.support.consul.kv_entries import entry
 from tests.support.messages import make_instance_report, make_spec
 
 Specs = Mapping[str, object]
 Hosts = Mapping[str, Specs]
-
-
-def entry(key: str, value: object, session: str | None = None) -> dict[str, Any]:
-    """Return a KV entry in the format of `/v1/txn` and `/v1/kv`."""
-    body = value if isinstance(value, bytes) else encode(value)
-    fields = {"Key": key, "Value": base64.b64encode(body).decode(), "ModifyIndex": 1}
-    return fields | ({"Session": session} if session else {})
 
 
 def spec(revision: str = "r1", low: int = 1, **replicas: Any) -> ServiceSpec:
@@ -47,7 +41,7 @@ def report(state: str = "running", revision: str = "r1", note: str = "", passing
     return make_instance_report(revision=revision, state=InstanceState(state), note=note, passing=passing)
 
 
-def kv(desired: Specs, assignments: Hosts, reports: Hosts, scale: object = None) -> list[dict[str, Any]]:
+def kv(desired: Specs, assignments: Hosts, reports: Hosts, scale: object = None) -> list[KvEntry]:
     entries = [entry(keys.DESIRED_SERVICES, {"digest": "d", "services": desired})]
     entries += [entry(keys.assignment_key(h), {"epoch": 1, "services": o}) for h, o in assignments.items()]
     entries += [entry(keys.report_key(h), {"epoch": 1, "at": 0, "services": r}) for h, r in reports.items()]
@@ -252,7 +246,7 @@ def test_json_has_documented_keys() -> None:
         ([entry(keys.PRIMARY_LOCK, b"no json", "s-1"), entry(keys.EPOCH, b"")], ServicesHealth()),
     ],
 )
-def test_primary_is_holder_of_lock_session(entries: list[dict[str, Any]], services_health: ServicesHealth) -> None:
+def test_primary_is_holder_of_lock_session(entries: list[KvEntry], services_health: ServicesHealth) -> None:
     """A lock value without a session names a former primary. The epoch has its own key."""
     assert parse_services_health(entries, []) == services_health
 

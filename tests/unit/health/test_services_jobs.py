@@ -15,7 +15,8 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.jobs import ActiveRun, JobResult, JobState, PastRun
 from nexus_agents.protocol.spec import Schedule
-from tests.unit.health.test_services import checks, entry, kv, report, spec
+from tests.support.consul.kv_entries import entry
+from tests.unit.health.test_services import checks, kv, report, spec
 
 JOB = {"job": replace(spec(low=0), schedule=Schedule(text="0 3 * * *", time_zone="Europe/Berlin"))}
 FAILED = PastRun(

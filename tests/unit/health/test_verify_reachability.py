@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import HostError
+from fabfile.consul_client.kv import KvEntry
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import UnmanagedFirewall
 from fabfile.health import verify
@@ -75,12 +76,10 @@ def test_missing_python_or_malformed_output_raises_host_error(code: int, out: by
     assert caught.value.host == "lb1"
 
 
-class FakeConsul:
-    """A Consul client with a route to `web`."""
-
-    def __init__(self, _remote: object) -> None:
-        value = json.dumps({"routes": [{"service": "web", "domain": "web.test"}]}).encode()
-        self.kv = SimpleNamespace(get=lambda *_, **__: (1, {"Value": value}))
+def routes_store(*_: object, **__: object) -> SimpleNamespace:
+    """Return a KV store with a route to `web`."""
+    value = json.dumps({"routes": [{"service": "web", "domain": "web.test"}]}).encode()
+    return SimpleNamespace(get=lambda key: KvEntry(key, value, index=1))
 
 
 def cluster_health(directory: Path, port: int = 1) -> ClusterHealth:
@@ -97,7 +96,7 @@ def cluster_health(directory: Path, port: int = 1) -> ClusterHealth:
 def test_instance_unreachable_from_balancer_names_firewall(
     server: Sshd, tmp_path: Path, open_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("fabfile.consul_client.api.Consul", FakeConsul)
+    monkeypatch.setattr(verify, "KvStore", routes_store)
     health, remote = cluster_health(tmp_path, open_port), make_remote(server, tmp_path)
     remotes: Any = {"m1": remote, "w1": make_remote(server, tmp_path)}
     monkeypatch.setattr(verify, "endpoints_to_probe", lambda *args: {"m1": tuple(args[2])})

@@ -188,7 +188,11 @@ def test_stale_state_directory_is_refused_if_consul_is_reachable(
     Vault(site.state).save(SECRETS)
     monkeypatch.setattr(managers, "_runs_consul", lambda _: True)
     with monkeypatch.context() as patch:
-        patch.setattr(secrets_version, "_read_deployed_version", lambda _: {"id": "newer", "by": "bo@pc", "at": 1.7e9})
+        patch.setattr(
+            secrets_version,
+            "_read_deployed_version",
+            lambda _: secrets_version.DeployedVersion(id="newer", by="bo@pc", at=1.7e9),
+        )
         code, _, err = run_cli("destroy", *YES)
     assert (code, "newer secrets" in err, site.clean_hosts()) == (1, True, [])
     assert run_cli("destroy", *YES)[0] == 0

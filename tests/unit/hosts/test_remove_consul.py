@@ -16,12 +16,12 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Host
+from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_hosts import publish_hosts, read_published_hosts
 from fabfile.facts.identity import derive_node_id
 from fabfile.hosts import remove
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
-from fabfile.volumes.store import write_message
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from tests.sim.consul_model.backends import consul_binary
@@ -177,8 +177,8 @@ def test_dead_server_is_removed_with_its_keys(servers: dict[str, Any]) -> None:
 @pytest.mark.slow
 def test_volume_that_is_left_behind_cannot_start_empty_under_the_same_name(servers: dict[str, Any]) -> None:
     for volume, host in (("left", "w1"), ("moved", "w2")):
-        write_message([servers["m1"]], keys.volume_key(volume), {"host": host})
-        write_message([servers["m1"]], keys.volume_marker_key("w1", volume), True)
+        KvStore([servers["m1"]]).put(keys.volume_key(volume), {"host": host})
+        KvStore([servers["m1"]]).put(keys.volume_marker_key("w1", volume), True)
     remove.delete_host_keys("w1", [servers["m1"]])
     markers = servers["m1"].request("GET", f"/v1/kv/{keys.REPORTS}?keys").body
     assert json.loads(markers or "[]") == [keys.volume_marker_key("w1", "left")]

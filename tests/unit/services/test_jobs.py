@@ -25,7 +25,7 @@ STOPPED = JobHealth("@daily", recent_runs=(PastRun(due=20, result=JobResult.STOP
 def fake_job_readings(monkeypatch: pytest.MonkeyPatch, readings: Iterable[JobHealth | HostError]) -> None:
     monkeypatch.setattr(wait, "POLL_INTERVAL", 0)
     monkeypatch.setattr(jobs, "_read_job", Mock(side_effect=readings))
-    monkeypatch.setattr(jobs, "query_first_server", Mock())
+    monkeypatch.setattr(jobs, "KvStore", Mock())
 
 
 def test_stop_returns_run_result_after_election(monkeypatch: pytest.MonkeyPatch) -> None:

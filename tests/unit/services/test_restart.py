@@ -15,6 +15,7 @@ from nexus_agents.orchestrator.restarts import FAILURE_RETENTION, RestartTracker
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import RestartRequest, RolloutFailure
+from tests.support.consul.kv_entries import from_api
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
 from tests.unit.agents.orchestrator.test_network import FIRST, HOSTS, Primary, service
@@ -24,7 +25,7 @@ KEY = keys.restart_request_key("web")
 
 
 def read(primary: Primary) -> RestartState:
-    entries = [entry for entry in primary.consul.get("/v1/kv/?recurse")[1] if entry["Key"].startswith(KV_PREFIXES)]
+    entries = [entry for entry in from_api(primary.consul.get("/v1/kv/?recurse")[1]) if entry.key.startswith(KV_PREFIXES)]
     return parse_restart_state("web", entries, primary.consul.get("/v1/health/state/any")[1])
 
 

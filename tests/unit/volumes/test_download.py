@@ -19,7 +19,8 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Service, Services
 from fabfile.console.inputs import load_inventory
-from fabfile.volumes import download, integrity, repositories
+from fabfile.consul_client.kv import KvStore
+from fabfile.volumes import download, repositories
 from fabfile.volumes.backup_file import open_backup_for_writing, verify_backup
 from fabfile.volumes.checks import select_dump_loader
 from fabfile.workspace.vault.backups import keyring
@@ -131,7 +132,7 @@ def test_download_warns_if_the_newest_backup_shrank(
     assert not warns("full")
     back_up("")
     assert warns("empty")
-    monkeypatch.setattr(integrity, "read_message", fail)
+    monkeypatch.setattr(KvStore, "read", fail)
     assert warns("without-quorum")
 
 

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.health.services import decode_value
+from fabfile.consul_client.kv import json_by_key
 from fabfile.volumes.fence import FenceState, evaluate_fence
 from fabfile.volumes.model import Placement
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import VolumeMount
+from tests.support.consul.kv_entries import from_api
 from tests.unit.agents.orchestrator.test_network import JOB, Primary, primary, server, service
 
 __all__ = ["primary", "server"]
@@ -25,7 +26,7 @@ def place(cluster: Primary, placement: Placement) -> None:
 
 
 def observe(cluster: Primary, down: str = "", previous: FenceState | None = None) -> FenceState:
-    values = {entry["Key"]: decode_value(entry) for entry in cluster.consul.get("/v1/kv/?recurse")[1]}
+    values = json_by_key(from_api(cluster.consul.get("/v1/kv/?recurse")[1]))
     return evaluate_fence(values, {"m1", "w2", "lb"} - {down}, FENCED, previous or FenceState())
 
 

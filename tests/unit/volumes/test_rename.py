@@ -17,11 +17,19 @@ from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.volumes import rename, repositories, store
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
-from fabfile.volumes.rename_plan import plan_backup_copies, plan_rename, renamed_records
+from fabfile.volumes.rename_plan import plan_backup_copies, plan_rename, record_prefixes, renamed_records
 from fabfile.volumes.restore_plan import Backup, BackupListing
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
-from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, Finding, FindingKind, RepositoryStatus, SnapshotInfo
+from nexus_agents.protocol.backups import (
+    BackupPolicies,
+    BackupPolicy,
+    DrillRecord,
+    Finding,
+    FindingKind,
+    RepositoryStatus,
+    SnapshotInfo,
+)
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -70,6 +78,17 @@ def deployed(volume: str) -> dict[str, object]:
 
 def encoded(records: dict[str, object]) -> dict[str, bytes]:
     return {key: encode(message) for key, message in records.items()}
+
+
+def test_rename_reads_every_record_that_it_needs() -> None:
+    backups = {
+        keys.repository_status_key("data", "nearby"): RepositoryStatus(),
+        keys.drill_record_key("data"): DrillRecord(),
+    }
+    values, prefixes = encoded(deployed("data") | backups), record_prefixes("data", "notes")
+    records = renamed_records(values, "data", "notes")
+    assert renamed_records({k: v for k, v in values.items() if k.startswith(prefixes)}, "data", "notes") == records
+    assert all(key.startswith(prefixes) for key in records)
 
 
 def test_rolled_back_version_stays_rejected() -> None:

@@ -13,6 +13,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.reports import InstanceState, ReleaseReport, WorkerReport
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import RENAMING, VolumeHold, VolumePlacement
+from tests.support.consul.kv_entries import from_api
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
 from tests.unit.agents.orchestrator.test_network import JOB, Primary, service
@@ -39,7 +40,7 @@ def running_releases(primary: Primary) -> list[str]:
 
 def health(primary: Primary, name: str) -> ServiceHealth:
     entries, checks = (primary.consul.get(path)[1] for path in ("/v1/kv/?recurse", "/v1/health/state/any"))
-    return next(s for s in parse_services_health(entries, checks).services if s.name == name)
+    return next(s for s in parse_services_health(from_api(entries), checks).services if s.name == name)
 
 
 def report(primary: Primary, crashing: str = "", **releases: ReleaseState) -> None:
