@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
@@ -33,33 +33,41 @@ from .retention import read_key_trees
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
 
 
-def _read_data_state(servers: Iterable[Remote]) -> DataState:
-    """Read the cluster's current state. Raises RefusedError if no server responds."""
-    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
+def _fetch_risks(
+    servers: Iterable[Remote], change: Callable[[DataState], DataState], *, assume_empty: bool = False
+) -> tuple[DataRisk, ...]:
+    """Read the cluster's state, and return the risks of replacing it with the result of `change`.
+
+    Raises:
+        RefusedError: No server responds, and `assume_empty` is not set.
+    """
+    if (values := read_key_trees(servers, STATE_PREFIXES)) is None and not assume_empty:
         raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
-    return parse_data_state(values)
+    current = parse_data_state(values or {})
+    return find_data_risks(current, change(current))
 
 
 def fetch_deploy_risks(servers: Iterable[Remote], cluster: Cluster, services: Services) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
-    current = parse_data_state(read_key_trees(servers, STATE_PREFIXES) or {})
-    return find_data_risks(current, desired_data_state(current, cluster, services))
+    return _fetch_risks(servers, lambda current: desired_data_state(current, cluster, services), assume_empty=True)
 
 
 def fetch_rollback_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
     """Return the risks of publishing an earlier spec of one service. Raises RefusedError if no server responds."""
-    current = _read_data_state(servers)
-    specs = {**current.specs, spec.name: spec}
-    return find_data_risks(current, replace(current, specs=specs, writers=services.declared_writers()))
+    writers = services.declared_writers()
+    return _fetch_risks(servers, lambda current: replace(current, specs={**current.specs, spec.name: spec}, writers=writers))
 
 
 def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: Mapping[str, bytes]) -> tuple[DataRisk, ...]:
     """Return the risks of restoring a snapshot with these KV values. Raises RefusedError if no server responds."""
-    current = _read_data_state(servers)
-    # New managers have no services to compare with, and a snapshot without services leaves the instances running.
-    specs = parse_data_state(snapshot).specs if current.specs and keys.DESIRED_SERVICES in snapshot else current.specs
-    backups = desired_data_state(current, cluster, Services()).backups if cluster.backups else current.backups
-    return find_data_risks(current, replace(current, specs=specs, backups=backups))
+
+    def restore(current: DataState) -> DataState:
+        # New managers have no services to compare with, and a snapshot without services leaves the instances running.
+        specs = parse_data_state(snapshot).specs if current.specs and keys.DESIRED_SERVICES in snapshot else current.specs
+        backups = desired_data_state(current, cluster, Services()).backups if cluster.backups else current.backups
+        return replace(current, specs=specs, backups=backups)
+
+    return _fetch_risks(servers, restore)
 
 
 def refuse_unplanned_risks(
@@ -69,8 +77,7 @@ def refuse_unplanned_risks(
 
     Call it under the cluster lock, before publishing.
     """
-    current = _read_data_state(servers)
-    risks = find_data_risks(current, desired_data_state(current, cluster, services))
+    risks = _fetch_risks(servers, lambda current: desired_data_state(current, cluster, services))
     if unplanned := [risk for risk in risks if risk not in accepted]:
         raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 
@@ -80,14 +87,19 @@ def refuse_pending_risks(fleet: Fleet, services: Services, leaving: str = "") ->
 
     The host `leaving` may be dead, so it is queried last.
     """
+
+    def deploy(current: DataState) -> DataState:
+        desired = desired_data_state(current, fleet.cluster, services)
+        # Whether a rollback stays active is known only after the deploy has resolved sources and images.
+        rolled_back = {name: spec for name, spec in current.specs.items() if spec.rolled_back_from and name in desired.specs}
+        return replace(desired, specs={**desired.specs, **rolled_back})
+
     managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
-    if (values := read_key_trees(fleet.select(managers), STATE_PREFIXES)) is None:
+    try:
+        risks = _fetch_risks(fleet.select(managers), deploy)
+    except RefusedError:  # no manager responds, and the deploy checks again
         return
-    current = parse_data_state(values)
-    desired = desired_data_state(current, fleet.cluster, services)
-    # Whether a rollback stays active is known only after the deploy has resolved sources and images.
-    rolled_back = {name: spec for name, spec in current.specs.items() if spec.rolled_back_from and name in desired.specs}
-    accept_risks(find_data_risks(current, replace(desired, specs={**desired.specs, **rolled_back})), None, yes=True)
+    accept_risks(risks, None, yes=True)
 
 
 def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:
