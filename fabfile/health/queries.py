@@ -22,7 +22,8 @@ from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from .backups import parse_backup_health
 from .model import ClusterHealth, ConsulStatus, evaluate_health
-from .services import KV_PREFIXES, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
+from .services import ServiceHealth, ServicesHealth
+from .services_parser import KV_PREFIXES, live_hosts, parse_services_health
 
 
 def manager_remotes(fleet: Fleet) -> list[Remote]:

@@ -20,7 +20,8 @@ from ..common.formatting import sanitize_line
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvEntry, KvStore, json_by_key
 from ..health.queries import find_service, manager_remotes
-from ..health.services import KV_PREFIXES, InstanceHealth, ServiceHealth, ServicesHealth, live_hosts, parse_services_health
+from ..health.services import InstanceHealth, ServiceHealth, ServicesHealth
+from ..health.services_parser import KV_PREFIXES, live_hosts, parse_services_health
 from ..health.wait import poll, restart_instance
 from ..ssh.fleet import Fleet
 

@@ -23,7 +23,7 @@ from ..common.errors import HostError
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvStore, json_by_key
 from ..health.network import TableConfirmation, parse_network_health
-from ..health.services import KV_PREFIXES, live_hosts
+from ..health.services_parser import KV_PREFIXES, live_hosts
 from ..ssh.errors import command_error
 from ..ssh.remote import Remote
 from .model import Placement, VolumeSurvey, named_volumes

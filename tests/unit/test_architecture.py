@@ -41,7 +41,7 @@ OTHER_PURE_MODULES = {
     "deploy/plan": "compatibility diff hosts network placement retained_files saved waves",
     "deploy/uploads": "variants",
     "doctor": "diagnose outdated",
-    "health": "capacity drift guarantees history jobs log_errors maintenance problems reachability services",
+    "health": "capacity drift guarantees history jobs log_errors maintenance problems reachability services services_parser",
     "importers": "builds convert mounts ports secrets values writer",
     "monitoring": "prometheus",
     "network": "peers timing",

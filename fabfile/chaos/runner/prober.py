@@ -15,7 +15,8 @@ from ...common.errors import HostError, parsing_host_data
 from ...config.model.cluster import Cluster
 from ...consul_client.api import Consul, member_liveness
 from ...consul_client.kv import KvStore
-from ...health.services import KV_PREFIXES, ServicesHealth, parse_services_health
+from ...health.services import ServicesHealth
+from ...health.services_parser import KV_PREFIXES, parse_services_health
 from ...ssh.remote import Remote
 
 PROBE_INTERVAL = 0.25  # seconds

@@ -18,7 +18,8 @@ from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster
 from fabfile.consul_client.api import Consul, member_liveness
 from fabfile.consul_client.kv import KvStore
-from fabfile.health.services import KV_PREFIXES, ServicesHealth, parse_services_health
+from fabfile.health.services import ServicesHealth
+from fabfile.health.services_parser import KV_PREFIXES, parse_services_health
 from fabfile.ssh.remote import Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment

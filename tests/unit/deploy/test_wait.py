@@ -16,7 +16,8 @@ from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
 from fabfile.health.model import ClusterHealth, ConsulStatus
 from fabfile.health.problems import ProblemKind
-from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth, parse_services_health
+from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from fabfile.health.services_parser import parse_services_health
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState

@@ -12,7 +12,8 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.health import queries, wait
-from fabfile.health.services import ServicesHealth, parse_services_health
+from fabfile.health.services import ServicesHealth
+from fabfile.health.services_parser import parse_services_health
 from fabfile.health.views import print_instance_table, print_service_table
 from fabfile.services.commands import _select_instance
 from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state, service_verdicts

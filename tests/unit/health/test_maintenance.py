@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from fabfile.health.maintenance import DrainedHost, RemainingService, parse_drained_hosts, parse_pauses
-from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth, maintenance_lines, parse_services_health
+from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth, maintenance_lines
+from fabfile.health.services_parser import parse_services_health
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.hosts import Drain, DrainPurpose, HostRequestStatus

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fabfile.health.jobs import JobHealth, parse_jobs
-from fabfile.health.services import parse_services_health
+from fabfile.health.services_parser import parse_services_health
 from fabfile.health.views import describe_job_schedule
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data

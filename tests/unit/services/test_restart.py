@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from fabfile.common.errors import HostError
-from fabfile.health.services import KV_PREFIXES
+from fabfile.health.services_parser import KV_PREFIXES
 from fabfile.services.restart import RestartState, follow_restart, parse_restart_state
 from nexus_agents.orchestrator.restarts import FAILURE_RETENTION, RestartTracker
 from nexus_agents.protocol import keys

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from fabfile.config.model.versions import build_rollback_spec
-from fabfile.health.services import ServiceHealth, parse_services_health
+from fabfile.health.services import ServiceHealth
+from fabfile.health.services_parser import parse_services_health
 from fabfile.volumes.rename_plan import renamed_records
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseState

@@ -1,0 +1,233 @@
+"""Build the health of all services from the assignments, the workers' reports and Consul's gossip checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
+from nexus_agents.protocol.capacity import Shortage
+from nexus_agents.protocol.codec import try_from_data, valid_entries
+from nexus_agents.protocol.dns import DnsStatus
+from nexus_agents.protocol.hosts import HostRequestStatus
+from nexus_agents.protocol.leadership import PrimaryLock
+from nexus_agents.protocol.ownership import ORIGINAL, Ownership
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.service_health import (
+    AssignedInstance,
+    as_count,
+    assigned_instances,
+    desired_count,
+)
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
+
+from ..common.formatting import sanitize_line
+from ..consul_client.kv import KvEntry, json_by_key
+from .capacity import Workload
+from .jobs import parse_jobs
+from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
+from .network import parse_network_health
+from .services import HeldVolume, InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from .updates import Update, parse_updates
+
+T = TypeVar("T")
+KV_PREFIXES = (
+    keys.DESIRED,
+    keys.ASSIGNMENTS,
+    keys.REPORTS,
+    keys.REPLICA_COUNTS,
+    keys.PLACEMENT_FAILURES,
+    keys.BLOCKED_SERVICES,
+    keys.SHORTAGES,
+    keys.VOLUMES,
+    keys.PRIMARY_LOCK,
+    keys.EPOCH,
+    keys.RELEASES,
+    keys.RESTART_REQUESTS,
+    keys.ROLLOUTS,
+    keys.APPROVED_VERSIONS,
+    keys.JOBS,
+    keys.HOST_REQUESTS,
+    keys.HOST_REQUEST_STATUS,
+    keys.DRILL_HOLD,
+    keys.ANONYMOUS_VOLUMES,
+    keys.STALE_REPORTS,
+    keys.NETWORK,
+    keys.CONFIRMATIONS,
+    keys.DNS_STATUS,
+    keys.OWNERSHIP,
+    keys.ADDRESS_LEDGER,
+)
+_STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
+
+
+def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[str, Any]]) -> ServicesHealth:
+    """Evaluate the health of all services from two responses of Consul's HTTP API.
+
+    Args:
+        entries: The KV entries under `KV_PREFIXES`.
+        checks: All health checks.
+    """
+    entries = list(entries)
+    values = json_by_key(entries)
+    assignments = _by_host(Assignment, keys.assignment_key, values)
+    reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
+    network = parse_network_health(values, live)
+    desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+    replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
+    waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
+    shortages = valid_entries(Shortage, values.get(keys.SHORTAGES))
+    updates = parse_updates(
+        desired.services, [s for a in assignments.values() for s in a.services.values()], waiting, values
+    )
+    desired = replace(desired, services={name: update.spec for name, update in updates.items() if update.spec})
+    anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
+    requests = try_from_data(HostRequestStatus, values.get(keys.HOST_REQUEST_STATUS)) or HostRequestStatus()
+    volumes = {
+        key.removeprefix(keys.VOLUMES): try_from_data(VolumePlacement, value) or VolumePlacement()
+        for key, value in values.items()
+        if key.startswith(keys.VOLUMES)
+    }
+    services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
+    instances = assigned_instances(assignments, reports, live, valid_entries(float, values.get(keys.STALE_REPORTS)))
+    drained = parse_drained_hosts(
+        values,
+        requests,
+        {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
+        {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
+    )
+    for name in sorted({*_names(desired), *instances}):
+        update = updates.get(name, Update())
+        spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
+        count = desired_count(spec, replica_counts.get(name)) if spec else 0
+        services.append(
+            ServiceHealth(
+                name,
+                count,
+                () if name in jobs else tuple(_instance_health(i, spec, i.host in paused) for i in instances.get(name, ())),
+                backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
+                waiting_reason="" if update.is_postponed else reason,
+                postponed_reason=reason if update.is_postponed else "",
+                release_command_host=_release_command_host(
+                    spec, try_from_data(ReleaseRecord, values.get(keys.release_key(name)))
+                ),
+                job=jobs.get(name),
+                is_static=spec is not None and spec.is_static_site and bool(spec.static_sha256),
+                shortfall=min(as_count(requests.missing_replicas.get(name)), count or 0),
+                anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
+                held_volume=_held_volume(spec, volumes),
+                address=network.service_address(name),
+                revision=sanitize_line(spec.revision) if spec else "",
+                rollout=update.rollout,
+                awaits=tuple(map(sanitize_line, update.awaits)),
+                shortage=shortages.get(name),
+                has_drained_hosts=bool(drained),
+            )
+        )
+    epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))
+    drill_hold = parse_drill_hold(values)
+    hosts = network.hosts.hosts if network.hosts else {}
+    return ServicesHealth(
+        tuple(services),
+        _parse_primary(entries),
+        epoch,
+        drained,
+        paused,
+        drill_hold,
+        network,
+        dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
+        ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
+        workload=Workload(
+            hosts=hosts,
+            specs=desired.services,
+            assignments={host: assignment.services for host, assignment in assignments.items()},
+            volume_hosts={name: placement.host for name, placement in volumes.items() if placement.host},
+            counts=replica_counts,
+            dead=frozenset(hosts.keys() - live),
+            drained=frozenset(state.host for state in drained),
+        ),
+    )
+
+
+def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mapping[str, Any]) -> dict[str, T]:
+    """Decode each host's message, and skip the damaged ones. `key_of` returns a host's key."""
+    hosts = (keys.host_of(key) for key in values if key.count("/") == 3 and key == key_of(keys.host_of(key)))
+    return {host: message for host in hosts if (message := try_from_data(message_type, values[key_of(host)]))}
+
+
+def _names(message: Assignment | DesiredServices) -> set[str]:
+    """Return the names of the services or instances, including those with an unreadable spec."""
+    return {*message.services, *(entry.key for entry in message.rejected)}
+
+
+def _parse_primary(entries: Sequence[KvEntry]) -> str | None:
+    """Return the primary's host. The lock's value names the last holder, so it counts only while a session holds it."""
+    entry = next((e for e in entries if e.key == keys.PRIMARY_LOCK and e.session), None)
+    lock = entry.try_decode(PrimaryLock) if entry else None
+    return lock.host if lock else None
+
+
+def _instance_health(assigned: AssignedInstance, spec: ServiceSpec | None, is_paused: bool) -> InstanceHealth:
+    """Describe an assigned instance. `spec` is the desired version."""
+    report, restarts = assigned.report, _recent_restarts(assigned.report)
+    address = sanitize_line(assigned.spec.address) if assigned.spec and assigned.spec.address else None
+    instance = InstanceHealth(
+        assigned.host,
+        InstanceState.UNKNOWN,
+        passing=assigned.passing,
+        current=spec is not None and (report.revision, report.address) == (spec.revision, address),
+        paused=is_paused,
+        restarts=restarts,
+        host_down=assigned.host_down,
+        slot=keys.slot_of(assigned.name),
+        address=address,
+    )
+    if not assigned.is_observed:
+        return replace(instance, note="" if assigned.host_down else _STALE_NOTE)
+    state, note, wait_reason = report.state, report.note, report.wait_reason
+    if restarts and restarts.crash_loop:
+        note = "; ".join(filter(None, (f"crash loop: {restarts.text}", note)))
+        state = InstanceState.CRASH_LOOP if state in (InstanceState.RUNNING, InstanceState.STARTING) else state
+        wait_reason = None  # the end of the wait does not end the crash loop
+    return replace(
+        instance,
+        state=state,
+        note=note,
+        wait_reason=wait_reason,
+        layers=(report.pulled_layers, report.total_layers) if report.total_layers > 0 else None,
+        check_output="" if report.passing else sanitize_line(report.check_output),
+    )
+
+
+def _recent_restarts(report: InstanceReport) -> RecentRestarts | None:
+    """Return None if there were no restarts."""
+    recent = report.recent_restarts
+    if recent is None or not as_count(recent.count):
+        return None
+    return RecentRestarts(recent.count, sanitize_line(recent.causes), recent.crash_loop, as_count(recent.unplanned))
+
+
+def _release_command_host(spec: ServiceSpec | None, release: ReleaseRecord | None) -> str:
+    if spec and release and release.state is ReleaseState.RUNNING and release.revision == spec.revision:
+        return sanitize_line(release.host)
+    return ""
+
+
+def _backoff_hosts(all_failures: object, service: str) -> tuple[tuple[str, str], ...]:
+    failures = valid_entries(PlacementFailure, all_failures.get(service) if isinstance(all_failures, dict) else None)
+    return tuple((host, sanitize_line(failures[host].reason)) for host in sorted(failures))
+
+
+def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement]) -> HeldVolume | None:
+    for name in spec.pinned_volumes if spec else ():
+        if name in volumes and (hold := volumes[name].hold):
+            return HeldVolume(sanitize_line(name), sanitize_line(hold.command)) if hold.command else None
+    return None
+
+
+def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Return the hosts that pass Consul's gossip check, given all health checks."""
+    return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
