@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, field
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.monitoring import ConsulAccess
+from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.timing import TimingProfile
 
 from ..config.model.cluster import Cluster, Host
@@ -105,7 +106,7 @@ class ClusterHealth:
             *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
             *(problem for service in consul.services_health.services for problem in _service_problems(service)),
             *(
-                _missing_instances(name, passing, instances)
+                _missing_instances(name, ServiceVerdict(passing=passing, expected=instances))
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
                 if passing < instances
             ),
@@ -296,8 +297,8 @@ def _agent_problems(health: HostHealth) -> Iterator[Problem]:
 
 def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
     name = service.name
-    if service.passing < service.expected:
-        yield _missing_instances(name, service.passing, service.expected)
+    if service.verdict.lacks_instances:
+        yield _missing_instances(name, service.verdict)
     if service.waiting_reason:
         yield _waiting_problem(service)
     if service.job and not service.job.ok:
@@ -309,9 +310,9 @@ def _rollout_problem(service: ServiceHealth) -> Problem:
     return Problem(ProblemKind.ROLLOUT_FAILED, {"name": service.name, "what": service.rollout_note})
 
 
-def _missing_instances(name: str, passing: int, expected: int) -> Problem:
-    kind = ProblemKind.SERVICE_DEGRADED if passing else ProblemKind.SERVICE_DOWN
-    return Problem(kind, {"name": name, "passing": str(passing), "expected": str(expected)})
+def _missing_instances(name: str, verdict: ServiceVerdict) -> Problem:
+    kind = ProblemKind.SERVICE_DOWN if verdict.availability is Availability.DOWN else ProblemKind.SERVICE_DEGRADED
+    return Problem(kind, {"name": name, "passing": str(verdict.passing), "expected": str(verdict.expected)})
 
 
 def _waiting_problem(service: ServiceHealth) -> Problem:
