@@ -6,7 +6,6 @@ The cluster has two hosts, and the worker is the spare. Its image is built once 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from dataclasses import replace
 
@@ -14,8 +13,8 @@ import pytest
 import yaml
 
 from fabfile.lab import apt, compose, demo_services, nodes, os_releases
-from fabfile.lab.keys import known_hosts_file
 from fabfile.lab.os_releases import NoMirrorError
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import RELEASES, Lab, eventually, service_hosts, service_lines
 
@@ -38,7 +37,6 @@ def mixed_lab(fresh_lab: Lab) -> Lab:
         nodes.up(print, desired=desired)
     except NoMirrorError as error:
         pytest.skip(error.message)
-    shutil.copy(known_hosts_file(nodes.STATE_DIRECTORY), lab.inventory.with_name("known_hosts"))
     inventory = yaml.safe_load(lab.inventory.read_text())
     inventory["hosts"] = {
         "m1": {"ssh": "127.0.7.1", "roles": ["manager", "worker", "loadbalancer"]},
@@ -46,6 +44,7 @@ def mixed_lab(fresh_lab: Lab) -> Lab:
     }
     lab.inventory.write_text(yaml.safe_dump(inventory))
     lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines(_SERVICES)}")
+    lab.inv_ok("trust", "--hosts", WORKER, "--yes", "--fingerprint", fingerprint(lab, compose.SPARE))
     demo_services.ensure_demo_image([compose.SPARE])
     lab.deploy()
     return lab

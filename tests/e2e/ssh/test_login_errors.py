@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import Lab
 
 W1 = "w1: {ssh: 127.0.7.4, roles: [worker]}"
@@ -32,6 +33,7 @@ def detection(bare_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> subpro
             ("127.0.7.6,", "127.0.7.7,"),
         ):
             broken = broken.variant(directory, old, new)
+        broken.inv_ok("trust", "--hosts", "lb1", "--yes", "--fingerprint", fingerprint(bare_lab, "spare"))
         return broken.inv("detect", "--json")
 
 
