@@ -80,8 +80,8 @@ def test_hosts_own_tokens_cover_all_requests_to_its_agent(demoted: tuple[Any, An
     assert execute._ORCHESTRATOR_SERVICE not in Consul(manager).request("GET", "/v1/agent/services")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(verify, "_wait_until", lambda _: True)  # the check's port is closed here; only the ACLs matter
-        assert verify._check_service_registration([manager])[0]
+        patch.setattr(verify, "_REGISTRATION_TIMEOUT", 0)  # the check's port is closed here; only the ACLs matter
+        assert verify._check_service_registration([manager])[1] == "its check never passed"
     assert not Consul(manager).request("GET", "/v1/agent/services")
 
     Consul(worker).request("PUT", "/v1/agent/reload")  # needs agent:write, as the much slower agent/leave does
