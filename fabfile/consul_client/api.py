@@ -189,14 +189,3 @@ def live_members(consul: Consul) -> dict[str, bool]:
 def parse_member_liveness(members: Iterable[Mapping[str, Any]]) -> dict[str, bool]:
     """Return whether each node is alive, by name, given the API's member list."""
     return {str(m["Name"]): m["Status"] == _STATUS_ALIVE for m in members}
-
-
-__all__ = [
-    "Consul",
-    "ConsulApiError",
-    "ConsulException",
-    "live_members",
-    "member_addresses",
-    "member_liveness",
-    "parse_member_liveness",
-]

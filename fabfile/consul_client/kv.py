@@ -12,12 +12,11 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, TypeVar
 
-from nexus_agents.protocol.codec import decode, encode, to_data, try_decode
+from nexus_agents.protocol.codec import ProtocolError, decode, encode, parse_json, to_data, try_decode
 
 from ..common.errors import HostError, parsing_host_data
 from ..ssh.remote import Remote
 from .api import Consul, ConsulApiError, query_first_server
-from .stored_state import parse_json_or_none
 
 T = TypeVar("T")
 _WATCH_WAIT = "5s"  # shorter than the READ_TIMEOUT of the connection
@@ -57,7 +56,10 @@ class KvEntry:
 
     def json(self) -> Any:
         """Return the parsed value, or None if it is not valid JSON."""
-        return parse_json_or_none(self.value)
+        try:
+            return parse_json(self.value)
+        except ProtocolError:
+            return None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Read and publish the desired services and routes in Consul.
+"""Read and publish the desired services, routes and hosts in Consul.
 
 Planning reads them, and a deploy writes them.
 """
@@ -87,3 +87,13 @@ def publish_services(servers: Iterable[Remote], services: Services, hosts: Desir
         keys.DESIRED_HOSTS: hosts,
     }
     KvStore(servers).transact(Put(key, value) for key, value in values.items() if value)
+
+
+def read_published_hosts(servers: Iterable[Remote]) -> DesiredHosts | None:
+    """Return the list of hosts, or None if it is missing or corrupt. Raises HostError if no server responds."""
+    return KvStore(servers).read(keys.DESIRED_HOSTS, DesiredHosts)
+
+
+def publish_hosts(servers: Iterable[Remote], hosts: DesiredHosts) -> None:
+    """Replace the list of hosts. Raises HostError if no server accepts it."""
+    KvStore(servers).put(keys.DESIRED_HOSTS, hosts)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -85,11 +83,3 @@ def assignment_epoch(values: KeyValues, host: str) -> int:
     """Return the epoch of the host's assignment, or -1 if the assignment is missing or corrupt."""
     assignment = try_decode(Assignment, values.get(keys.assignment_key(host)))
     return assignment.epoch if assignment else -1
-
-
-def parse_json_or_none(value: bytes | None) -> Any:
-    """Parse a stored value, or return None if it is missing or is not valid JSON."""
-    try:
-        return json.loads(value or b"null")
-    except (ValueError, RecursionError):
-        return None

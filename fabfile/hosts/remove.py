@@ -23,8 +23,7 @@ from ..console.output import print_message
 from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.kv import KvStore
-from ..consul_client.published_hosts import publish_hosts, read_published_hosts
-from ..consul_client.published_services import read_published_services
+from ..consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
 from ..consul_client.secrets_version import check_vault_current
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities

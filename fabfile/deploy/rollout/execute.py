@@ -25,8 +25,7 @@ from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
 from ...consul_client.published_backups import publish_backup_policies
-from ...consul_client.published_hosts import publish_hosts, read_published_hosts
-from ...consul_client.published_services import publish_services
+from ...consul_client.published_services import publish_hosts, publish_services, read_published_hosts
 from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts

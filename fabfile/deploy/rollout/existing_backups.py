@@ -20,7 +20,7 @@ from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY, Services
 from ...consul_client.kv import KvStore
 from ...consul_client.ownership import read_ownership, write_ownership
-from ...consul_client.published_hosts import read_published_hosts
+from ...consul_client.published_services import read_published_hosts
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
 from ...volumes.model import AWAITING_RESTORE

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from consul import ConsulException
 
 from fabfile.common.errors import HostError
-from fabfile.consul_client.api import Consul, ConsulApiError, ConsulException, query_first_server
+from fabfile.consul_client.api import Consul, ConsulApiError, query_first_server
 from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_services import read_published_services
 from fabfile.ssh.remote import Remote

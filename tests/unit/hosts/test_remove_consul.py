@@ -17,7 +17,7 @@ import pytest
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Host
 from fabfile.consul_client.kv import KvStore
-from fabfile.consul_client.published_hosts import publish_hosts, read_published_hosts
+from fabfile.consul_client.published_services import publish_hosts, read_published_hosts
 from fabfile.facts.identity import derive_node_id
 from fabfile.hosts import remove
 from fabfile.ssh.consul_http import HttpResponse
