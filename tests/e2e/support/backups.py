@@ -63,7 +63,9 @@ def write_project(
     settings = yaml.safe_load(lab.inventory.read_text())
     settings = {key: value for key, value in settings.items() if key not in ("hosts", "backups")}
     nodes = {node.name: node for node in compose.NODES}
-    hosts = {name: {"ssh": nodes[name].ssh, "roles": list(own), "user": nodes[name].users[0]} for name, own in roles.items()}
+    hosts: dict[str, dict[str, object]] = {
+        name: {"ssh": nodes[name].ssh, "roles": list(own), "user": nodes[name].users[0]} for name, own in roles.items()
+    }
     hosts |= {name: {**hosts[name], "labels": dict(own)} for name, own in (labels or {}).items()}
     lines = (f"  {name}: {yaml.safe_dump(host, default_flow_style=True, width=200)}" for name, host in hosts.items())
     settings |= {"backups": dict(backups)} if backups else {}
