@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import decode, parse_json, try_decode, valid_entries
+from nexus_agents.protocol.codec import decode, try_decode, valid_entries
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices
@@ -67,8 +67,7 @@ def _read_volume_hosts(store: KvStore) -> dict[str, str]:
 
 
 def _read_anonymous_volumes(store: KvStore) -> dict[str, tuple[str, ...]]:
-    entry = store.get(keys.ANONYMOUS_VOLUMES)
-    by_service = valid_entries(AnonymousVolumes, parse_json(entry.value)) if entry.exists else {}
+    by_service = valid_entries(AnonymousVolumes, store.get(keys.ANONYMOUS_VOLUMES).json())
     return {name: volumes.paths for name, volumes in by_service.items()}
 
 

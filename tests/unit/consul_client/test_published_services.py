@@ -250,6 +250,23 @@ def test_corrupt_spec_does_not_hide_other_services_or_volumes(damage: Any) -> No
     assert diff_services(published, services(WEB)) == ("- db",)
 
 
+def test_corrupt_anonymous_volumes_do_not_hide_services_or_volumes() -> None:
+    """They only cause a warning, but a deploy needs the volumes' hosts to refuse a change of role."""
+    db = service("db", volumes=(VolumeMount(source="data", target="/x"),))
+    stored = {
+        keys.DESIRED: entry(keys.DESIRED_SERVICES, desired_services(services(replace(db, image="db:1", command=None)))),
+        keys.VOLUMES: entry(keys.volume_key("data"), VolumePlacement(host="w1")),
+        keys.ANONYMOUS_VOLUMES: entry(keys.ANONYMOUS_VOLUMES, b"no json"),
+    }
+
+    def request(_: str, path: str, *__: Any) -> HttpResponse:
+        return HttpResponse(200, HEADERS, encode([to_api(found) for key, found in stored.items() if key in path]))
+
+    published = read_published_services([fake_server(request)])
+    assert published is not None
+    assert (list(published.services), published.volume_hosts, published.anonymous_volumes) == (["db"], {"data": "w1"}, {})
+
+
 def test_published_services_round_trip() -> None:
     """A missing key means that nothing was published. A failed request means unknown."""
     published = desired_services(services(WEB, service("cron")))
