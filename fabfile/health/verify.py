@@ -114,8 +114,7 @@ def run_probes(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     yield run(ProblemKind.PORTS_BLOCKED, probe_ports, unreachable)
     yield run(ProblemKind.SERVICE_UNREACHABLE, _probe_routing, unreachable, ProblemKind.ROUTING_UNKNOWN)
     if health.cluster.dns:
-        targets = list(public_targets(health.consul.services_health))
-        yield _result(ProblemKind.PUBLIC_PORT_CLOSED, find_closed_ports(targets), (), f"{len(targets)} ports probed")
+        yield run(ProblemKind.PUBLIC_PORT_CLOSED, _probe_public_ports, ())
     yield run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable)
 
 
@@ -157,12 +156,23 @@ def _probe_api(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]
 def _probe_routing(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
     network = health.consul.services_health.network
     if health.consul.leader is None:  # the network table cannot be read
-        return [problem for problem in health.typed_problems if problem.kind is ProblemKind.NO_QUORUM], ""
+        return _quorum_problems(health), ""
     if not any(h.units.get(ROUTER_UNIT) for h in health.hosts if h.reachable):
         return [], "not tested: no host has a router"
     if network.table is None or network.hosts is None:
         return [Problem.plain(ProblemKind.ROUTING_UNKNOWN, "there is no network table yet: inv deploy --hosts all")], ""
     return check_routing(fleet, [h.host.name for h in health.hosts if h.reachable], network)
+
+
+def _probe_public_ports(_fleet: Fleet, health: ClusterHealth) -> tuple[Sequence[Problem], str]:
+    if health.consul.leader is None:  # the addresses in DNS cannot be read
+        return _quorum_problems(health), ""
+    targets = list(public_targets(health.consul.services_health))
+    return find_closed_ports(targets), f"{len(targets)} ports probed"
+
+
+def _quorum_problems(health: ClusterHealth) -> list[Problem]:
+    return [problem for problem in health.typed_problems if problem.kind is ProblemKind.NO_QUORUM]
 
 
 def _probe_logs(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,6 +19,7 @@ from fabfile.health.verify import CheckResult
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import HostTokens, Remote
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", m2="manager", w1="worker")
@@ -105,6 +107,14 @@ def test_leftover_fault_fails_check_but_running_drill_passes() -> None:
 @pytest.mark.parametrize("kind", [ProblemKind.MEMBER_DOWN, ProblemKind.AGENT_FAILING])
 def test_check_that_needs_consul_fails_without_it(kind: ProblemKind) -> None:
     assert [problem.kind for problem in status_check(kind).problems] == [ProblemKind.NO_QUORUM]
+
+
+@pytest.mark.parametrize("kind", [ProblemKind.DNS_RECORDS, ProblemKind.PUBLIC_PORT_CLOSED])
+def test_dns_check_fails_without_consul(kind: ProblemKind) -> None:
+    cluster = replace(CLUSTER, dns=DnsSettings(provider=DnsProvider.HOOK, owner="lab"))
+    remotes: Any = {h.name: fake_remote(h) for h in cluster.hosts}
+    results = {check.name: check for check in verify.run_checks(remotes, evaluate_health(cluster, {}, {}, ConsulStatus()))}
+    assert [problem.kind for problem in results[kind.value.description].problems] == [ProblemKind.NO_QUORUM]
 
 
 def test_service_is_not_registered_without_leader(monkeypatch: pytest.MonkeyPatch) -> None:
