@@ -1,7 +1,4 @@
-"""Turn the health of backups into problems, table rows and `--json` records.
-
-Other health modules import this one late, so that a deploy does not load the backup protocol.
-"""
+"""Turn the health of backups into problems, table rows and `--json` records."""
 
 from __future__ import annotations
 

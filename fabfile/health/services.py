@@ -14,10 +14,7 @@ from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.service_health import (
-    ServiceVerdict,
-    evaluate_service,
-)
+from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_service
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from .capacity import Workload

@@ -15,12 +15,7 @@ from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
-from nexus_agents.protocol.service_health import (
-    AssignedInstance,
-    as_count,
-    assigned_instances,
-    desired_count,
-)
+from nexus_agents.protocol.service_health import AssignedInstance, as_count, assigned_instances, desired_count
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 

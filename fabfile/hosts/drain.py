@@ -194,10 +194,8 @@ def pause_placement(fleet: Fleet, target: str, seconds: float, reason: str) -> s
         if target in health.paused and health.paused[target] != previous:
             return health.paused[target]
     resume_placement(fleet, target)
-    cause = f"the primary, {health.primary}, does not support pauses" if health.primary else "there is no primary"
-    raise RefusedError(
-        Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status; inv deploy --hosts all upgrades the agents"
-    )
+    cause = f"the primary, {health.primary}, does not respond" if health.primary else "there is no primary"
+    raise RefusedError(Refusal.TIMED_OUT, f"nothing was paused: {cause}", "inv status")
 
 
 def resume_placement(fleet: Fleet, target: str) -> None:

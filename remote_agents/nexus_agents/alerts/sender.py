@@ -94,7 +94,6 @@ def _run_job(handler: Callable[[Any], str], name: str, job: Any) -> None:
 
 def _describe_error(error: Exception) -> str:
     """Describe an error in one line, without the URL that some exceptions quote."""
-
     if isinstance(error, smtplib.SMTPRecipientsRefused):
         return "; ".join(
             f"{recipient}: {code} {text.decode('utf-8', 'replace')}" for recipient, (code, text) in error.recipients.items()
