@@ -24,7 +24,7 @@ alerts:
   slack: {{url: "{http}/slack/${{secret:PING}}"}}
   telegram: {{url: "{http}", token: "${{secret:PING}}", chat: "@ops"}}
   heartbeat: "{http}/${{secret:PING}}"
-  rules: {{disk: 1, firewall: 0s, agent: 0s}}
+  rules: {{disk: 1, firewall: 0s}}
 """
 CROWD = {"command": ["sh", "-c", "echo started; exec sleep infinity"], "replicas": 4}
 

@@ -24,7 +24,7 @@ BROKEN_SERVICES = {
         "tls": {"certificate": "dated.pem", "key": "DATED_KEY"},
     },
 }
-SILENCED = "nexus-worker on w2 is inactive"
+SILENCED = "the firewall rules on w2 are inactive"
 ALERTS = (
     "disk / on ",
     "looping on w1",
@@ -84,7 +84,7 @@ def repair(cluster: Lab) -> Iterator[Callable[[], None]]:
         file.write_text(before + service_lines(BROKEN_SERVICES))
         assert lab.inv("service.deploy", "--yes").returncode == 1
         lab.inv_ok("alerts.silence", "--host", "w2", "--for", "10m", "--yes")
-        lab.run("w2", "systemctl stop nexus-worker")
+        lab.run("w2", "nft delete table inet nexus")
         publish_host_facts(lab, "w2")
         eventually(lambda: SILENCED in open_alerts(lab), describe=lambda: open_alerts(lab))
         lab.run("m2", "systemctl stop nexus-snapshot.timer; touch -d '9 hours ago' /var/lib/nexus-snapshots")
@@ -115,7 +115,7 @@ def test_silenced_alert_is_sent_when_the_silence_ends(inbox: Inbox) -> None:
 def test_deploy_resolves_the_alerts(inbox: Inbox, repair: Callable[[], None]) -> None:
     inbox.wait_for(*ALERTS)
     repair()
-    publish_host_facts(inbox.lab, "m2", "m3")
+    publish_host_facts(inbox.lab, "m2", "m3", "w2")
     inbox.wait_for(
         "an orchestrator is primary again", "m2 is taking snapshots again", "the firewall rules on m3 are active again"
     )

@@ -85,17 +85,17 @@ def is_sending(inbox: Inbox, host: str, text: str) -> bool:
 
 def test_primary_host_failure_is_reported_once(cluster: Lab, inbox: Inbox) -> None:
     """The host loses power while it sends an alert, which still arrives. The quorum risk shares a notification with it."""
-    primary, unsent = cluster.status()["primary"], "the firewall rules on w2 are inactive"
+    primary, unsent = cluster.status()["primary"], "the firewall rules on lb1 are inactive"
     texts = (unsent, f"{primary} is down", f"took over as primary after {primary}")
     try:
-        cluster.run("w2", "nft delete table inet nexus")
-        publish_host_facts(cluster, "w2")
+        cluster.run("lb1", "nft delete table inet nexus")
+        publish_host_facts(cluster, "lb1")
         cluster.run(primary, "nft -f -", stdin=BLOCK_RECEIVERS)  # the power-off removes these rules
         eventually(lambda: is_sending(inbox, primary, unsent), 90, lambda: inbox.posted.json("/hook"))
         assert not inbox.matching(unsent)
     finally:
         power_on = power_off(cluster, primary)
-        cluster.run("w2", "systemctl reload nexus-firewall")
+        cluster.run("lb1", "systemctl reload nexus-firewall")
     try:
         inbox.wait_for(*texts)
     finally:

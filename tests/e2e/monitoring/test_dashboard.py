@@ -8,6 +8,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
@@ -18,8 +19,8 @@ from tests.support.dashboard_client import DashboardClient
 LIMIT = 180  # seconds to wait for a change on the page
 
 
-@pytest.fixture
-def dashboard_url(cluster: Lab) -> Iterator[str]:
+@contextmanager
+def dashboard(cluster: Lab) -> Iterator[str]:
     """Start the dashboard and yield its URL. Ctrl-C must stop it cleanly."""
     argv = cluster.argv("dashboard", "--no-open")
     with subprocess.Popen(
@@ -39,18 +40,40 @@ def dashboard_url(cluster: Lab) -> Iterator[str]:
             process.kill()  # otherwise, `with` would wait forever after a failure
 
 
-@pytest.fixture
-def client(dashboard_url: str) -> DashboardClient:
+@pytest.fixture(scope="module")
+def client(cluster: Lab) -> Iterator[DashboardClient]:
     """A client that has logged in and waited for the first complete status."""
-    session = DashboardClient(dashboard_url)
-    session.log_in()
-    eventually(lambda: "Healthy" in session.page(), describe=session.page)
-    return session
+    with dashboard(cluster) as url:
+        session = DashboardClient(url)
+        session.log_in()
+        eventually(lambda: "Healthy" in session.page(), describe=session.page)
+        yield session
 
 
 def newest_epoch(history: str) -> int:
     """Return the highest epoch in the history. Epochs can have gaps, where a manager failed to become primary."""
     return max(map(int, re.findall(r"is primary, epoch (\d+)", history)), default=0)
+
+
+def test_browser_shows_a_failover(cluster: Lab) -> None:
+    """The primary's host loses power. The page shows the unreachable host, the new primary and the recovery."""
+    cluster.inv_ok("promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
+    with dashboard(cluster) as url, browser.open_browser() as page:
+        browser.open_page(page, url, "")
+        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)
+        before = cluster.status()
+        drill = cluster.start_inv("chaos.stop-host", "--target", before["primary"], "--rate", "5", "--yes")
+        try:
+            browser.wait_until(lambda: newest_epoch(browser.text(page, "#history")) > before["epoch"], LIMIT)
+            browser.wait_until(lambda: "is unreachable" in browser.text(page, "#headline"), LIMIT)
+            browser.wait_until(lambda: not re.search(rf"epoch {before['epoch']}\b", browser.text(page, "#figures")), LIMIT)
+            browser.wait_until(lambda: "No primary" not in browser.text(page, "#headline"), LIMIT)
+            browser.save_svg(page, "failover")
+            assert drill.wait(240) == 0
+        finally:
+            drill.kill()
+            drill.wait()
+        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)
 
 
 def test_every_host_shows_metrics(client: DashboardClient) -> None:
@@ -60,21 +83,21 @@ def test_every_host_shows_metrics(client: DashboardClient) -> None:
 def test_restart_runs_only_after_confirmation(client: DashboardClient, cluster: Lab) -> None:
     """Declining changes nothing. Confirming restarts the instances, and the audit log records it."""
     lab = cluster
-    first = next(s for s in lab.status()["services"] if s["name"] == "hello")["instances"][0]
+    first = next(s for s in lab.status()["services"] if s["name"] == "boxed")["instances"][0]
     host, pid = first["host"], f"systemctl show -P MainPID nexus-svc-{first['instance']}.service"
     before = lab.run(host, pid)
     for answer, code in (("n", 1), ("y", 0)):
-        assert client.post("run", {"action": "restart", "values": ["hello"]})[0] == 204
+        assert client.post("run", {"action": "restart", "values": ["boxed"]})[0] == 204
         stream = client.events()
         prompt = next(value for name, value in stream if name == "run" and (value["question"] or value["code"] is not None))
         assert prompt["code"] is None, prompt["output"]
-        assert f"Restart hello on {host}" in prompt["output"]
+        assert f"Restart boxed on {host}" in prompt["output"]
         assert lab.run(host, pid) == before
         client.post("answer", {"number": prompt["number"], "text": answer})
         finished = next(value for name, value in stream if name == "run" and value["code"] is not None)
         assert finished["code"] == code, finished["output"]
     eventually(lambda: lab.run(host, pid) != before)
-    assert "service.restart hello" in lab.inv_ok("audit")
+    assert "service.restart boxed" in lab.inv_ok("audit")
 
 
 def test_new_log_lines_are_streamed(client: DashboardClient, cluster: Lab) -> None:
@@ -87,24 +110,3 @@ def test_new_log_lines_are_streamed(client: DashboardClient, cluster: Lab) -> No
         if any(text in line for line in lines):
             return
         assert time.monotonic() < deadline
-
-
-def test_browser_shows_a_failover(dashboard_url: str, cluster: Lab) -> None:
-    """The primary's host loses power. The page shows the unreachable host, the new primary and the recovery."""
-    cluster.inv_ok("promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
-    with browser.open_browser() as page:
-        browser.open_page(page, dashboard_url, "")
-        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)
-        before = cluster.status()
-        drill = cluster.start_inv("chaos.stop-host", "--target", before["primary"], "--yes")
-        try:
-            browser.wait_until(lambda: newest_epoch(browser.text(page, "#history")) > before["epoch"], LIMIT)
-            browser.wait_until(lambda: "is unreachable" in browser.text(page, "#headline"), LIMIT)
-            browser.wait_until(lambda: not re.search(rf"epoch {before['epoch']}\b", browser.text(page, "#figures")), LIMIT)
-            browser.wait_until(lambda: "No primary" not in browser.text(page, "#headline"), LIMIT)
-            browser.save_svg(page, "failover")
-            assert drill.wait(240) == 0
-        finally:
-            drill.kill()
-            drill.wait()
-        browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)

@@ -6,8 +6,12 @@ import json
 import subprocess
 import sys
 import tarfile
+from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from fabfile.consul_client.lock import _machine_id
 from tests.e2e.support.lab import HOSTS, Lab, eventually
@@ -38,6 +42,17 @@ CLEANUP_COMMANDS = {
 }
 DROP_IN = "/etc/systemd/system/consul.service.d/mine.conf"
 OVERRIDE = "/etc/consul.d/mine.hcl"
+# Problems that last only for the first report: (host, the command that causes one, the command that undoes it).
+BRIEF_PROBLEMS = (
+    ("m1", "systemctl kill --signal STOP nexus-dns", "systemctl kill --signal CONT nexus-dns"),
+    ("w2", "systemctl stop nexus-router; nft flush table inet nexus-router", "systemctl start nexus-router nexus-dns"),
+    (
+        "m1",
+        f"printf '[Service]\\nNice=1\\n' | install -D -m 644 /dev/stdin {DROP_IN}; systemctl daemon-reload",
+        f"rm {DROP_IN}; systemctl daemon-reload",
+    ),
+    ("m1", f"""echo 'client_addr = "0.0.0.0"' >{OVERRIDE}""", f"rm {OVERRIDE}"),
+)
 
 
 def run_doctor(lab: Lab, *options: str) -> dict[str, Any]:
@@ -61,35 +76,69 @@ def create_stale_lock(lab: Lab, host: str) -> None:
     lab.run(host, "{ cat; date '+since %s'; echo expires $(($(date +%s) + 900)); } >/var/lib/nexus/lock", stdin=lines)
 
 
-def test_simultaneous_problems_are_found_and_the_fixes_work(cluster: Lab) -> None:
-    """`--fix` applies the safe fixes, and the suggested commands fix the rest."""
-    lab = cluster
+def clean_up(lab: Lab) -> None:
+    for host, command in CLEANUP_COMMANDS.items():
+        lab.run(host, command, check=False)
+
+
+@pytest.fixture(scope="module")
+def report(cluster: Lab) -> Iterator[dict[str, Any]]:
+    """Cause all problems at once, and yield doctor's report."""
     try:
         for host, command in BREAK_COMMANDS.items():
-            lab.run(host, command)
-        lab.eventually("lb1", "systemctl is-failed doctor-test")
-        create_stale_lock(lab, "m1")
-        report = run_doctor(lab)
-        severities = {check: finding(report, check, host).get("severity") for check, host in EXPECTED_HOSTS.items()}
-        assert list(severities.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, report["findings"]
-        assert finding(report, "system units", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
-        assert "/etc/consul.d/consul.hcl" in finding(report, "edited files", "m2")["text"]
-
-        fixed = run_doctor(lab, "--fix", "--yes")
-        assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["fixed"])
-        assert (finding(fixed, "unit", "w1"), finding(fixed, "stale lock", "m1")) == ({}, {})
-        for check in ("active configuration", "edited files"):
-            steps = finding(fixed, check, EXPECTED_HOSTS[check])["fix_steps"]
-            command = next(step for step in steps if step.startswith("inv deploy"))
-            lab.inv_ok(*command.split()[1:], "--yes")
+            cluster.run(host, command)
+        cluster.eventually("lb1", "systemctl is-failed doctor-test")
+        create_stale_lock(cluster, "m1")
+        with ExitStack() as stack:
+            for host, command, undo in BRIEF_PROBLEMS:
+                cluster.run(host, command)
+                stack.callback(cluster.run, host, undo)
+            first_report = run_doctor(cluster)
+        yield first_report
     finally:
-        for host, command in CLEANUP_COMMANDS.items():
-            lab.run(host, command, check=False)
-    eventually(lambda: run_doctor(lab)["healthy"], 180, lambda: run_doctor(lab)["findings"])
-    report = run_doctor(lab)
-    remaining = {check for check, host in EXPECTED_HOSTS.items() if finding(report, check, host)}
+        clean_up(cluster)
+
+
+def test_simultaneous_problems_are_found(report: dict[str, Any]) -> None:
+    severities = {check: finding(report, check, host).get("severity") for check, host in EXPECTED_HOSTS.items()}
+    assert list(severities.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, report["findings"]
+    assert finding(report, "system units", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
+    assert "/etc/consul.d/consul.hcl" in finding(report, "edited files", "m2")["text"]
+
+
+def test_frozen_dns_server_and_missing_rules_are_found(report: dict[str, Any]) -> None:
+    assert finding(report, "service DNS", "m1"), report["findings"]
+    assert finding(report, "router rules", "w2"), report["findings"]
+
+
+def test_manual_overrides_are_found(report: dict[str, Any]) -> None:
+    for path in (DROP_IN, OVERRIDE):
+        assert f"consul.service is changed by {path}" in json.dumps(report)
+
+
+@pytest.mark.usefixtures("report")
+def test_fixes_work(cluster: Lab) -> None:
+    """`--fix` applies the safe fixes, and the suggested commands fix the rest."""
+    lab = cluster
+    fixed = run_doctor(lab, "--fix", "--yes")
+    assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["fixed"])
+    assert (finding(fixed, "unit", "w1"), finding(fixed, "stale lock", "m1")) == ({}, {})
+    for check in ("active configuration", "edited files"):
+        steps = finding(fixed, check, EXPECTED_HOSTS[check])["fix_steps"]
+        command = next(step for step in steps if step.startswith("inv deploy"))
+        lab.inv_ok(*command.split()[1:], "--yes")
+    clean_up(lab)
+    reports: list[dict[str, Any]] = []
+
+    def is_healthy() -> bool:
+        reports.append(run_doctor(lab))
+        return bool(reports[-1]["healthy"])
+
+    eventually(is_healthy, 180, lambda: reports[-1]["findings"])
+    remaining = {check for check, host in EXPECTED_HOSTS.items() if finding(reports[-1], check, host)}
     assert remaining <= {"name server"}  # this machine's own name server may also be unreachable
-    assert "127.9.9.9" not in str(report)
+    assert "127.9.9.9" not in str(reports[-1])
+    assert "is changed by" not in str(reports[-1])
 
 
 def test_bundle_has_every_hosts_log_and_no_secret(cluster: Lab, tmp_path: Path) -> None:
@@ -102,17 +151,3 @@ def test_bundle_has_every_hosts_log_and_no_secret(cluster: Lab, tmp_path: Path) 
     secrets = cluster.secrets()
     values = [secrets["gossip"], secrets["management"], *(token["secret"] for token in secrets["tokens"].values())]
     assert [value for value in values if value in "".join(files.values())] == []
-
-
-def test_plan_and_doctor_report_manual_changes(cluster: Lab) -> None:
-    assert "is changed by" not in cluster.inv("doctor", "--json").stdout
-    try:
-        cluster.run("m1", f"install -D -m 644 /dev/stdin {DROP_IN}", stdin="[Service]\nNice=1\n")
-        cluster.run("m1", f"cat >{OVERRIDE}", stdin='client_addr = "0.0.0.0"\n')
-        cluster.run("m1", "systemctl disable nexus-worker && systemctl daemon-reload")
-        findings = cluster.inv("doctor", "--json").stdout
-        assert f"consul.service is changed by {DROP_IN}" in findings
-        assert f"consul.service is changed by {OVERRIDE}" in findings
-        assert "would not start at boot" in cluster.inv("plan", "--json").stdout
-    finally:
-        cluster.run("m1", f"rm -f {DROP_IN} {OVERRIDE}; systemctl enable nexus-worker && systemctl daemon-reload")
