@@ -69,7 +69,7 @@ def _installed(lab: Lab, packages: str, unit: str, directory: str) -> Iterator[N
     try:
         yield
     finally:
-        lab.run(NODE, f"systemctl stop {unit}; rm -rf {directory}; {apt} purge --autoremove {packages}", check=False)
+        lab.run(NODE, f"systemctl stop {unit}; rm -rf {directory}", check=False)
 
 
 @contextmanager
