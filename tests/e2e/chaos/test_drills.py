@@ -14,8 +14,9 @@ from xml.etree import ElementTree
 
 import pytest
 
+from nexus_agents.protocol import keys
 from tests.e2e.support.drills import run_drill
-from tests.e2e.support.lab import HOSTS, Lab, eventually
+from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts
 
 
 def leftover_faults(lab: Lab) -> list[str]:
@@ -102,6 +103,19 @@ def test_hang_service_drill_waits_for_restart_after(steady_lab: Lab) -> None:
     """The restart_after of hello is 10 s."""
     record = run_drill(steady_lab, "hang-service", "--target", "service:hello")
     assert (record["verdict"], record["guarantee"]["detect_s"], record["guarantee"]["recover_s"]) == ("PASS", 5, 40)
+
+
+def test_bad_release_fails_no_request_and_is_reverted(steady_lab: Lab) -> None:
+    """The old version keeps serving on the same hosts. After the undo, the cluster matches services.yml."""
+    published = steady_lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}")
+    before = service_hosts(steady_lab, "hello")
+    record = run_drill(steady_lab, "bad-release", "--target", "service:hello")
+    assert (record["verdict"], record["requests"]["failed"]) == ("PASS", 0), record["message"]
+    texts = [event["text"] for event in record["timeline"]]
+    assert any("reverted after a failure on" in text and "it is a drill" in text for text in texts), texts
+    assert service_hosts(steady_lab, "hello") == before
+    assert steady_lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}") == published
+    assert steady_lab.inv("plan").returncode == 0
 
 
 def test_partition_drill_passes_on_the_primary(steady_lab: Lab) -> None:
