@@ -104,6 +104,7 @@ def test_a_part_is_reported_as_skipped_only_if_every_test_was_skipped(
     assert (code, out.splitlines()[-1].split()[:2]) == (expected, ["vm", outcome])
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_a_resumed_run_repeats_only_what_has_not_passed(
     run_cli: RunCli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

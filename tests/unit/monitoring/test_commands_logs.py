@@ -68,6 +68,7 @@ def test_logs_of_all_hosts_are_merged_by_time_and_escaped(workdir: Path) -> None
     ]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("alias", "full"),
     [("service.logs web", "logs --service web --hosts workers"), ("host.logs w1 --json", "logs --hosts w1 --json")],

@@ -135,6 +135,7 @@ def test_static_files_honor_route_options(host: Host) -> None:
     assert host.request("/").status == 503
 
 
+@pytest.mark.slow_variants
 def test_no_redirect_leaves_the_site(host: Host) -> None:
     version = host.upload({"index.html": "", "sub/index.html": "", "docs/index.html": "", "docs/x": "", "x": ""})
     starts = ("//", "///", "/%2f", "/\\", "/%5C", "/%09/", "/./%5c", "/{", "/%255c")
@@ -175,6 +176,7 @@ def test_new_version_needs_no_reload_and_last_three_are_served(host: Host) -> No
     assert host.balancer.publisher._config_id == config_id
 
 
+@pytest.mark.slow_variants
 def test_deleted_files_are_withdrawn_and_versioned_assets_expire(host: Host) -> None:
     assets = ["app.3f9a1c2e.js", "assets/index-BxKqWmZa.css", "logo-0123456f.png", "hero-Dk3_xQ9a.webp"]
     others = ["users.csv", "old/index.html", "site-config.js", "scan-20240131.jpg", "a-0123456f.pdf", f"{assets[0]}.map"]

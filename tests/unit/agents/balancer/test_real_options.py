@@ -81,6 +81,7 @@ def test_strip_removes_the_path_prefix(balancer: Balancer, instance: tuple[str, 
     assert balancer.request("a.test", "/apix").status == 404
 
 
+@pytest.mark.slow_variants
 def test_basic_auth_requires_valid_credentials(balancer: Balancer, instance: tuple[str, int]) -> None:
     """The 401 page must not look like a service failure."""
     routes, _ = deploy_output("domain: a.test, basic_auth: {alice: PASSWORD}")

@@ -81,6 +81,7 @@ def test_wall_clock_step_is_recorded(tmp_path: Path, clocks: list[float]) -> Non
     assert read_lines(path)[0]["clock_origin"] == 1_799_999_506.0
 
 
+@pytest.mark.slow
 def test_log_retains_only_the_newest_terms(tmp_path: Path, clocks: list[float]) -> None:
     """The file is a ring buffer, and a new process continues at the previous position."""
     path = tmp_path / "leadership-terms"
