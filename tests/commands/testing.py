@@ -49,7 +49,7 @@ _TEST_PROGRAMS = {
 }
 _DURATIONS = ("--durations=0", "--durations-min=3")  # list every test and fixture that takes 3 s or more
 _RESULTS_DIRECTORY = ".cache/full-tier"  # in the checkout; one file per finished part
-_SIMULATION_SECONDS = 1200
+_SIMULATION_SECONDS = 120
 _NO_TESTS_SELECTED = 5  # pytest's exit code
 
 
