@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from fabfile.lab import demo_services
 from nexus_agents.protocol import keys
 from tests.e2e.support import python_versions
 from tests.e2e.support.cluster_state import (
@@ -19,6 +20,7 @@ from tests.e2e.support.cluster_state import (
     primary,
     running_pids,
 )
+from tests.e2e.support.drills import power_off, run_drill
 from tests.e2e.support.instances import instance
 from tests.e2e.support.interruptions import wait_until_idle
 from tests.e2e.support.lab import (
@@ -31,6 +33,7 @@ from tests.e2e.support.lab import (
     service_hosts,
     services,
 )
+from tests.e2e.support.workloads import is_serving
 
 BOXED = LoadTarget("127.0.7.6", "boxed.lab.test")
 
@@ -83,6 +86,30 @@ def kill_repeatedly(lab: Lab, host: str, times: int) -> None:
         before = lab.run(host, f"systemctl show -P MainPID {unit}; systemctl kill -s KILL {unit}").split()[0]
         lab.eventually(host, _RECOVERED.format(unit=unit, name=target.name, before=before, key=keys.health_key(host)))
         time.sleep(0.5)  # the worker polls twice a second, and five exits with no pass in between count as a crash loop
+
+
+def test_kill_agent_drill_passes_on_a_worker(services_lab: Lab) -> None:
+    """The worker agent returns in time, and no instance restarts."""
+    pids = running_pids(services_lab, "hello")
+    record = run_drill(services_lab, "kill-agent", "--target", "service:hello")
+    assert record["requests"]["failed"] == 0
+    assert running_pids(services_lab, "hello") == pids
+
+
+def test_drill_is_refused_when_the_cluster_is_unhealthy(services_lab: Lab) -> None:
+    """The error names the host whose Consul agent is down, and the target keeps running."""
+    lab, pids = services_lab, running_pids(services_lab, "hello")
+    lab.run("lb1", "systemctl stop consul")
+    try:
+        lab.eventually("m1", "consul members | grep -E '^lb1 .* (left|failed) '")
+        result = lab.inv("chaos.kill-service", "--yes", "--target", "service:hello")
+    finally:
+        lab.run("lb1", "systemctl start consul")
+    assert result.returncode == 1
+    assert "lb1 is not alive" in result.stderr
+    assert "nothing was injected" in result.stderr
+    assert running_pids(lab, "hello") == pids
+    lab.wait_healthy()
 
 
 def is_token_rejected(lab: Lab, token: str) -> bool:
@@ -264,7 +291,7 @@ def test_lost_check_update_is_resent_promptly(services_lab: Lab) -> None:
 
 
 def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: Lab, tmp_path: Path) -> None:
-    """This test is the last of the part, so it does not restore the agents."""
+    """The agents are not restored, because the only later test works with either version."""
     for part in ("fabfile", "remote_agents", "templates"):
         shutil.copytree(ROOT / part, tmp_path / part, ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "tasks.py", tmp_path)
@@ -276,3 +303,17 @@ def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: La
         time.sleep(3)
     assert running_pids(services_lab, "hello") == pids
     assert load.failed() == []
+
+
+def test_cluster_recovers_after_all_hosts_lose_power(services_lab: Lab) -> None:
+    """The quorum, a primary and the services return without a command from the operator."""
+    lab, (_, epoch) = services_lab, primary(services_lab)
+    switches = [power_off(lab, host) for host in HOSTS]
+    for power_on in switches:
+        power_on()
+    eventually(lambda: demo_services.ensure_demo_image() is None)  # Docker does not start at boot on a lab node
+    eventually(lambda: primary(lab)[1] > epoch, 120)
+    eventually(lambda: is_serving(HELLO) and is_serving(BOXED), 120)
+    lab.wait_healthy()
+    eventually(lambda: is_settled(lab))
+    assert history_violations(lab) == ()

@@ -61,6 +61,14 @@ def test_manual_run_reports_exit_code_and_masked_output(jobs_lab: Lab) -> None:
         assert "wrong password" in jobs_lab.inv_ok("service.logs", "failing")
         eventually(lambda: "failing failed on" in jobs_lab.inv_ok("events"))
         assert "problem: job failing" in jobs_lab.inv("status").stdout
+    jobs_lab.inv_ok("secrets.unset", "PRINTED")
+    assert "PRINTED" not in jobs_lab.inv_ok("secrets.list")
+
+
+def test_start_refuses_service_that_is_not_a_job(jobs_lab: Lab) -> None:
+    result = jobs_lab.inv("service.start", "hello")
+    assert result.returncode != 0
+    assert "is not a job" in result.stderr
 
 
 def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:
