@@ -146,6 +146,8 @@ def is_still_needed(desired: DesiredService, duplicate: Replica, first: Replica 
     """Return whether a further replica of a service that is not stackable must stay. `first` has rank 1 on its host."""
     if first and first.up and not first.outdated:
         return False
+    if first and first.up and duplicate.outdated and duplicate.revision != first.revision:
+        return False  # left by an update that was superseded; the next surge replica would be a third copy
     is_being_replaced = desired.can_overlap and duplicate.outdated and duplicate.rank == 2 and not (first and first.outdated)
     return duplicate.up or (is_being_replaced and not duplicate.is_broken)
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from nexus_agents.orchestrator.placement.model import (
@@ -139,6 +139,7 @@ def test_services_that_leave_a_stale_host() -> None:
     st.integers(1, 5),
     st.lists(st.tuples(st.sampled_from(["r1", "r2", "r3", "broken"]), st.integers(1, 6)), max_size=5),
 )
+@example("all", "w1", 1, [("r2", 2), ("r3", 1)])  # r3 arrives when r2 is ready, before r1 is removed
 def test_interrupted_updates_keep_the_healthy_count(
     kind: str, workers: str, count: int, deploys: list[tuple[str, int]]
 ) -> None:
