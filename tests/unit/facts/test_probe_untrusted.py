@@ -78,7 +78,7 @@ def use_facts(facts: Facts) -> None:
     plan_checks.check_host_requirements(by_host)
     plan_checks.check_admin_access(cluster, by_host, addresses)
     identity.read_identities(by_host)
-    network_checks.missing_packages(facts, mesh=True)
+    network_checks.missing_packages(cluster.hosts[0], facts, mesh=True)
     network_checks.check_range_unused(cluster, by_host, addresses)
     choose_endpoints(addresses["m1"], vantage_of(facts))
 
