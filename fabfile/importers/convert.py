@@ -322,6 +322,8 @@ def _remove_invalid_setting(
         value = value.pop(entry)  # keep the other items
     else:
         del draft.keys[key]
+    if isinstance(value, dict) and len(path) > 2:  # the reason does not name an entry of a nested mapping
+        reason = f"{quote_value('.'.join(map(str, path[1:])))}: {reason}"
     show_value = isinstance(value, (str, int)) and quote_value(value) not in reason
     draft.note_unsupported(key, f"skipped {quote_value(value)}: {reason}" if show_value else f"skipped: {reason}")
     return True

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from fabfile.importers.convert import ImportResult, convert_files
@@ -74,6 +74,7 @@ def import_with_key(path: KeyPath, key: str, value: Any) -> ImportResult:
         max_leaves=3,
     ),
 )
+@example(path=("services", "web", "build", "args"), key="x-invalid", value="a")
 def test_any_added_key_is_translated_or_reported(path: KeyPath, key: str, value: Any) -> None:
     result = import_with_key(path, key, value)
     assert key in "".join([result.text, *result.ignored_keys, *(note.key + note.text for note in result.notes)])
