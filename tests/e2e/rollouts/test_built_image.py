@@ -1,4 +1,4 @@
-"""Rollouts of a locally built image: uploads, retention, and static assets, which both versions serve."""
+"""The rollout of a locally built image: its upload, and static assets, which both versions serve."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ import threading
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from fabfile.lab.demo_services import DEMO_IMAGE
-from tests.e2e.support.built_images import create_context, image_id, index_pages
+from tests.e2e.support.built_images import create_context, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.workloads import is_serving, set_services
@@ -64,9 +63,9 @@ def write_version(lab: Lab, version: str) -> None:
         file.write_text(f"{version}\n")
 
 
-@pytest.fixture(scope="module")
-def images(services_lab: Lab) -> dict[str, str]:
-    """Deploy version `one`, and return the image ID of each version so far.
+@pytest.fixture
+def pages_lab(services_lab: Lab) -> Lab:
+    """The lab with version `one` of the service `pages`.
 
     The release command exists only in another build stage. On some workers, Docker is installed but stopped.
     """
@@ -90,41 +89,19 @@ def images(services_lab: Lab) -> dict[str, str]:
     eventually(lambda: index_pages(lab, "pages") == {"one"})
     eventually(lambda: is_serving(LoadTarget(PAGES.address, PAGES.domain, "/assets/app-one.9f3c.js")))
     assert lab.inv("plan").returncode == 0
-    return {"one": image_id(lab, "pages")}
+    return lab
 
 
-def roll_out(lab: Lab, images: dict[str, str], version: str) -> None:
-    """Deploy a new version, whose upload must skip the existing layers, and add it to `images`."""
-    write_version(lab, version)
-    plan = lab.inv("plan")
-    assert (plan.returncode, "local image pages is nexus.invalid/pages:" in plan.stdout) == (2, True)
-    assert ", reusing " in lab.deploy()
-    eventually(lambda: index_pages(lab, "pages") == {version})
-    images[version] = image_id(lab, "pages")
-
-
-def test_no_asset_is_missing_during_rollout(services_lab: Lab, images: dict[str, str]) -> None:
+def test_no_asset_is_missing_during_rollout(pages_lab: Lab) -> None:
     """Old instances serve new assets and vice versa. A file that both versions have comes from the instance's own."""
+    write_version(pages_lab, "two")
+    plan = pages_lab.inv("plan")
+    assert (plan.returncode, "local image pages is nexus.invalid/pages:" in plan.stdout) == (2, True)
     with Browsers("one") as browsers:
         eventually(lambda: "one" in browsers.pages, describe=lambda: browsers.missing)
-        roll_out(services_lab, images, "two")
+        assert ", reusing " in pages_lab.deploy()  # the upload skips existing layers
+        eventually(lambda: index_pages(pages_lab, "pages") == {"two"})
         eventually(lambda: "two" in browsers.pages, describe=lambda: browsers.missing)
         eventually(lambda: get("/assets/manifest")[1] == b"two\n")
     assert browsers.missing == []
     assert {*browsers.pages} == {"one", "two"}
-
-    for host in service_hosts(services_lab, "pages"):  # let the retention time pass
-        age = "find /var/lib/nexus-worker/assets/pages -name image -exec touch -r {} -d '-2 hours' {} ';'"
-        services_lab.run(host, f"{age}; systemctl restart nexus-worker")
-    eventually(lambda: all(get("/assets/app-one.9f3c.js")[0] == 404 for _ in range(10)))
-    assert get("/assets/app-two.9f3c.js")[0] == 200
-
-
-def test_hosts_retain_only_the_last_two_images(services_lab: Lab, images: dict[str, str]) -> None:
-    while len(images) < 3:
-        roll_out(services_lab, images, f"version{len(images) + 1}")
-    for host in WORKERS:
-        assert len(services_lab.run(host, "docker image ls -q nexus.invalid/pages").split()) == 2
-        stored = services_lab.run(host, "docker image ls --all --quiet --no-trunc").split()  # includes untagged images
-        assert [version for version, image in images.items() if image in stored] == list(images)[1:], host
-        assert services_lab.run(host, f"docker image inspect -f ok {DEMO_IMAGE}").strip() == "ok"

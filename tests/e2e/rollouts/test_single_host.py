@@ -158,6 +158,16 @@ def test_update_of_a_container(project: Project) -> None:
         project.update("box")
 
 
+def test_changed_routes(project: Project) -> None:
+    """Caddy loads a new configuration."""
+    domain, added = target("web").domain, target("www")
+    with project.no_failed_request():
+        project.deploy(
+            domain=[domain, added.domain], routes=[{"domain": domain, "path": "/api", "strip": True}], max_body="1M"
+        )
+        eventually(lambda: is_serving(added))
+
+
 def test_restart(project: Project) -> None:
     before = project.only_pid()
     with project.no_failed_request():
