@@ -20,9 +20,10 @@ FIRST_SEED = {
     "fence checks only the session": 1,
     "lost session is not recreated": 2,
     "30-second lease": 1,
-    "assignment epoch is not checked": 1,
-    "worker does not store its assignments": 1,
-    "last good input is not saved": 1,
+    "assignment epoch is not checked": 2,
+    "worker does not store its assignments": 2,
+    "last good input is not saved": 2,
+    "Caddy restart is not detected": 2,
 }
 
 
