@@ -177,7 +177,7 @@ class H(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         if self.command == "GET":
             if name in blobs and name != config:
-                time.sleep(8)  # long enough for the deploy to show the progress
+                time.sleep(15)  # a worker reports the progress every 10 s
             self.wfile.write(data)
     do_HEAD = do_GET
 http.server.ThreadingHTTPServer(("127.0.0.1", 5000), H).serve_forever()
