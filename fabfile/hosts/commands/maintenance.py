@@ -278,15 +278,17 @@ def pause(
 @command(help={"host": "the host that was paused (default: the whole cluster)"})
 def resume(c: Context, host: str = "", inventory_: str = "", debug: bool = False) -> None:
     """End a pause, so that the primary places and moves instances again."""
-    with Fleet(load_inventory(inventory_)) as fleet:
+    cluster = load_inventory(inventory_)
+    target = require_host(cluster, host).name if host else "all"
+    with Fleet(cluster) as fleet:
         paused = fetch_services_health(manager_remotes(fleet)).paused
         record_change_start(f"resume placement on {host or 'all hosts'}")
-        hosts_drain.resume_placement(fleet, host or "all")
-    if (host or "all") in paused:
+        hosts_drain.resume_placement(fleet, target)
+    if target in paused:
         print_message(f"placement{f' on {host}' if host else ''} resumed")
     else:
         print_message(f"{host or 'the cluster'} was not paused")
-    for other in sorted(paused.keys() - {host or "all"}):
+    for other in sorted(paused.keys() - {target}):
         print_message(f"{paused[other]}; inv resume{f' --host {other}' if other != 'all' else ''}")
 
 

@@ -541,6 +541,13 @@ def test_extra_word_is_rejected_before_anything_runs(
     assert (code, output[0].split(": ")[1], output[1:]) == (1, word, [f"hint: inv --help {command_line.split()[0]}"])
 
 
+@pytest.mark.parametrize("name", ["pause", "resume"])
+def test_unknown_host_is_rejected(run_command: Callable[..., tuple[int, list[str]]], name: str) -> None:
+    code, output = run_command(name, "logs")
+    assert code == 1
+    assert "logs is not in hosts.yml" in output[0]
+
+
 @pytest.mark.parametrize("word", ["logs", "status", "resume"])
 @pytest.mark.parametrize("name", OPTIONAL_POSITIONALS)
 def test_optional_argument_may_have_the_name_of_a_command(name: str, word: str) -> None:
