@@ -67,7 +67,7 @@ def test_lose_volume_host_drill_passes_and_loses_no_write(cluster: Lab) -> None:
     """The plan names the services that will be down. They return with their data within the guaranteed time."""
     data_host = service_host(cluster, "db")
     stateful = {name for (_, host), volume in volumes(cluster).items() if host == data_host for name in volume["services"]}
-    options = ("--target", "service:db", "--mode", "power", "--force", "other services on the host may go down")
+    options = ("--target", "service:db", "--mode", "power-off", "--force", "other services on the host may go down")
     plan = json.loads(cluster.inv_ok("chaos.lose-volume-host", *options, "--dry-run", "--json"))
     assert (set(plan["stopped_services"]), plan["hosts"]) == (stateful, [data_host])
     with Writers(COUNTER) as writers:
