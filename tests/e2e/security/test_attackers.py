@@ -327,13 +327,15 @@ def test_worker_attracts_neither_a_pinned_service_nor_its_traffic(target: Lab) -
         set_services(lab, {"pinned": _PINNED})
         lab.inv_ok("service.deploy", "--yes")
         assert instance(lab, "pinned").host == "w1"
+        request = f"curl -fsS -m 5 {service_address(lab, 'pinned')}:8000"
+        lab.eventually("lb1", request)  # so that a failure below is caused by the claim
         revision, trap = network_table(lab).services["pinned"].endpoints[0].revision, lab.mesh_address("w2") + "99"
         claim = encode(HostHealth(instances={"pinned": InstanceHealth(revision=revision, address=trap, passing=True)}))
         lab.run("w2", "systemctl stop nexus-worker")
         assert consul_request(lab, "w2", token, ("PUT", f"kv/{keys.health_key('w2')}", claim.decode()))[0] == 200
         lab.eventually("lb1", f"grep -qF {trap} /var/lib/nexus-router/network.json")  # the router has seen the claim
         assert trap not in lab.run("lb1", "nft list table inet nexus-router")
-        lab.run("lb1", f"for _ in $(seq 10); do curl -fsS -m 5 {service_address(lab, 'pinned')}:8000 || exit; done")
+        lab.run("lb1", f"for _ in $(seq 10); do {request} || exit; done")
     finally:
         lab.run("w2", f"rm {_FORGED_LABELS}; systemctl reload consul; systemctl start nexus-worker")
     lab.wait_healthy()
