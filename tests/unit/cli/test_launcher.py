@@ -25,7 +25,7 @@ def checkout(tmp_path: Path) -> Path:
     """The top-level files of a checkout, in a directory whose name contains a space."""
     target = tmp_path / "nexus ops"
     target.mkdir()
-    for name in ("inv", "tasks.py", "requirements.lock", "requirements-dev.lock", "requirements-docs.lock", "hosts.yml"):
+    for name in ("inv", "tasks.py", "requirements.lock", "requirements-dev.lock", "hosts.yml"):
         shutil.copy2(RESOURCES_DIR / name, target / name)
     return target
 
@@ -222,17 +222,15 @@ def test_development_tools_are_installed_only_when_needed(checkout: Path, minima
 
     assert installed_after("service.logs", command) == ["requirements.lock"]
     assert installed_after(command, "--help") == ["requirements.lock"]
-    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"]
-    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
+    assert installed_after(command) == ["requirements.lock", "requirements-dev.lock"]
 
 
-def locked(name: str) -> set[str]:
-    """Return the packages of a lock file, and check that each has an exact version and hashes."""
-    entries = [
-        line for line in (RESOURCES_DIR / name).read_text().replace("\\\n", "").splitlines() if not line.startswith("#")
-    ]
+def locked(name: str) -> dict[str, str]:
+    """Return the versions of a lock file by package, and check that each has an exact version and hashes."""
+    entries = [line for line in (RESOURCES_DIR / name).read_text().replace("\\\n", "").splitlines() if "#" not in line]
     assert [entry for entry in entries if not re.fullmatch(r"\S+==.+?( +--hash=sha256:[0-9a-f]{64})+", entry)] == []
-    return {canonicalize_name(entry.partition("==")[0]) for entry in entries}
+    return {canonicalize_name(package): version for package, version in (e.split()[0].split("==") for e in entries)}
 
 
 def test_runtime_lock_has_only_the_runtime_dependencies() -> None:
@@ -245,9 +243,9 @@ def test_runtime_lock_has_only_the_runtime_dependencies() -> None:
         if name not in needed and (requirement.marker is None or requirement.marker.evaluate(oldest)):
             needed.add(name)
             pending += requires(name) or []
-    assert locked("requirements.lock") == needed
-    assert locked("requirements-dev.lock").isdisjoint(needed)
-    assert locked("requirements-docs.lock").isdisjoint(needed)
+    runtime, dev = locked("requirements.lock"), locked("requirements-dev.lock")
+    assert runtime.keys() == needed
+    assert all(dev.get(name, version) == version for name, version in runtime.items())
 
 
 def test_failed_installation_is_retried_on_the_next_run(checkout: Path, minimal_path: Path) -> None:
