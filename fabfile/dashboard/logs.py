@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from ..common.errors import InputError
 from ..health.services import ServicesHealth
+from ..monitoring.logs import LogFormat
 from ..ssh.fleet import Fleet
 from ..ssh.journal import JournalQuery, read_journals, service_units
 from ..ssh.remote import Remote
@@ -67,7 +68,7 @@ def stream_log_lines(remotes: Sequence[Remote], units: Sequence[str]) -> Iterato
     This polls, because `journalctl --follow` would stay on the host after the page closes, until the next line is logged.
     """
     newest: dict[str, float] = {}
-    width = max(len(remote.host.name) for remote in remotes)
+    log_format = LogFormat(max(len(remote.host.name) for remote in remotes))
     unread, reported, since = {remote.host.name for remote in remotes}, set[str](), ""
     while True:
         started = time.monotonic()
@@ -81,7 +82,8 @@ def stream_log_lines(remotes: Sequence[Remote], units: Sequence[str]) -> Iterato
         new = [line for result in results for line in result.lines if line.at > newest.get(line.host, 0.0)]
         errors = {error.host: error.first_line for result in results for error in result.errors}
         newest |= {host: max(at, newest.get(host, 0.0)) for result in results for host, at in result.newest.items()}
-        yield [*(f"{line.host:<{width}}  {line.text}" for line in new), *(errors[h] for h in errors if h not in reported)]
+        rows = (prefix + text for line in new for prefix, text in log_format.rows(line))
+        yield [*rows, *(errors[h] for h in errors if h not in reported)]
         unread, reported = set(errors), set(errors)
         time.sleep(_POLL_INTERVAL)
         since = f"-{time.monotonic() - started + _OVERLAP:.0f}s"

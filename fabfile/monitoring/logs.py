@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from datetime import datetime, timezone
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -174,7 +175,7 @@ def _build_log_query(units: list[str], lines: int, since: str, until: str, grep:
             [f"--priority {quote_value(priority)}: must be one of {', '.join(PRIORITIES)}"], "--priority warning"
         )
     limit = lines if lines >= 0 else None if since else 100
-    return JournalQuery(units, limit, parse_time_option(since), grep, True, parse_time_option(until, "--until"), priority)
+    return JournalQuery(units, limit, parse_time_option(since), grep, parse_time_option(until, "--until"), priority)
 
 
 def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, started: float, view: LogView) -> None:
@@ -197,8 +198,23 @@ def _no_logs_error(fleet: Fleet, service: str, unit: str) -> Exception:
     return HostError(service or unit or "all units", "no matching log lines on any host", hint)
 
 
+class LogFormat:
+    """The text form of journal entries: time, host, unit and message. `host_width` fits the longest host name."""
+
+    def __init__(self, host_width: int) -> None:
+        self._host_width, self._unit_width = host_width, 0
+
+    def rows(self, line: JournalLine) -> list[tuple[str, str]]:
+        """Return the prefix and the text of each line of the message. The unit's column widens as needed."""
+        unit = line.unit.removeprefix(_SERVICE_UNIT_PREFIX)
+        self._unit_width = max(self._unit_width, len(unit))
+        timestamp = format_local_time(line.at, "%Y-%m-%d %H:%M:%S.%f")[:23]
+        prefix = f"{timestamp}  {line.host:<{self._host_width}}  {unit:<{self._unit_width}}  "
+        return [(prefix, text) for text in line.message.rstrip("\n").split("\n")]
+
+
 class LogView:
-    """A printer of journal lines with their time, host and unit. On a terminal, errors are red and warnings yellow.
+    """A printer of journal entries. On a terminal, errors are red and warnings yellow.
 
     Args:
         width: The length of the longest host name.
@@ -206,19 +222,16 @@ class LogView:
     """
 
     def __init__(self, width: int, as_json: bool, flush: bool) -> None:
-        self._width, self._as_json, self._flush = width, as_json, flush
-        self._unit_width = 0
+        self._format, self._as_json, self._flush = LogFormat(width), as_json, flush
         self._terminal = create_console() if sys.stdout.isatty() and not as_json else None
 
     def show(self, line: JournalLine) -> None:
         if self._as_json:
-            print(json.dumps({**line.fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
+            at = datetime.fromtimestamp(line.at, timezone.utc).isoformat(timespec="microseconds")
+            fields = {"at": at, "host": line.host, "unit": line.unit, "message": line.message}
+            print(json.dumps({**fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
             return
-        unit = line.fields["unit"].removeprefix(_SERVICE_UNIT_PREFIX)
-        self._unit_width = max(self._unit_width, len(unit))
-        timestamp = format_local_time(line.at, "%Y-%m-%d %H:%M:%S.%f")[:23]
-        prefix = f"{timestamp}  {line.host:<{self._width}}  {unit:<{self._unit_width}}  "
-        for text in line.fields["message"].rstrip("\n").split("\n"):
+        for prefix, text in self._format.rows(line):
             self._print(prefix, text, line.priority)
 
     def _print(self, prefix: str, text: str, priority: int) -> None:

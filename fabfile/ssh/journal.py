@@ -12,7 +12,6 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from heapq import heappop, heappush
@@ -50,7 +49,6 @@ class JournalQuery:
         lines: How many of the newest lines to read, or None for all.
         since: The start time, in journalctl's syntax.
         grep: A regular expression that messages must match.
-        as_json: Produce lines with `fields` instead of `text`.
         until: The end time, in journalctl's syntax.
         priority: The lowest severity to include, by its journalctl name.
     """
@@ -59,16 +57,12 @@ class JournalQuery:
     lines: int | None
     since: str = ""
     grep: str = ""
-    as_json: bool = False
     until: str = ""
     priority: str = ""
 
     def argv(self, *options: str) -> list[str]:
-        output_format = (
-            ["--output=json", "--all", f"--output-fields={_OUTPUT_FIELDS}"]  # without --all, a message over 4 KiB is null
-            if self.as_json
-            else ["--output=short-iso-precise", "--no-hostname"]
-        )
+        # Without --all, a message over 4 KiB is null.
+        output_format = ["--output=json", "--all", f"--output-fields={_OUTPUT_FIELDS}"]
         units = [f"--unit={unit}" for unit in self.units]
         filters = {"grep": self.grep, "priority": self.priority, "until": self.until}
         filter_options = [f"--{name}={value}" for name, value in filters.items() if value]
@@ -77,20 +71,20 @@ class JournalQuery:
 
 @dataclass(frozen=True, slots=True)
 class JournalLine:
-    """One line of a host's journal. `fields`, `priority` and `cursor` are set only for JSON queries.
+    """One entry of a host's journal.
 
     Attributes:
         at: The time in Unix seconds.
-        text: The line as journalctl prints it, without the host name. Empty for JSON queries.
-        fields: `at` (ISO 8601 in UTC), `host`, `unit` and `message`.
+        unit: The unit's name, without `.service`.
+        message: The text, which can have several lines.
         priority: 0 (emergency) to 7 (debug).
-        cursor: The line's position in the host's journal.
+        cursor: The entry's position in the host's journal.
     """
 
     host: str
     at: float
-    text: str = ""
-    fields: dict[str, str] = field(default_factory=dict)
+    unit: str
+    message: str
     priority: int = INFO_PRIORITY
     cursor: str = field(default="", compare=False, repr=False)
 
@@ -103,7 +97,7 @@ class JournalResult:
         lines: The lines of all hosts, sorted by time.
         errors: The errors of the hosts that could not be read.
         newest: The time of each host's last line.
-        cursors: The cursor of each host's last line, for JSON queries.
+        cursors: The cursor of each host's last line.
     """
 
     lines: list[JournalLine]
@@ -160,8 +154,7 @@ def read_journals(fleet: Iterable[Remote], query: JournalQuery) -> JournalResult
         # With --grep, journalctl exits with 1 and prints no error if nothing matches.
         if result.code and (stderr := result.stderr.strip()) and not is_no_data_error(stderr):
             raise journalctl_error(remote, stderr)
-        parser = JournalParser(remote.host.name, query)
-        return [parser.parse_line(text) for text in result.stdout.decode("utf-8", "replace").split("\n")[:-1]]
+        return [_parse_line(remote.host.name, text) for text in result.stdout.decode("utf-8", "replace").split("\n")[:-1]]
 
     by_host, errors = for_each_host(fleet, read_host)
     merged = sorted((line for lines in by_host.values() for line in lines), key=lambda line: (line.at, line.host))
@@ -183,31 +176,21 @@ def journalctl_error(remote: Remote, stderr: str) -> HostError:
     return HostError(remote.host.name, f"journalctl: {last_line}", hint)
 
 
-class JournalParser:
-    """A parser for one host's journalctl output. Continuation lines inherit the timestamp of their entry's first line."""
-
-    def __init__(self, host: str, query: JournalQuery) -> None:
-        self._host, self._as_json, self._at = host, query.as_json, 0.0
-
-    def parse_line(self, text: str) -> JournalLine:
-        if self._as_json:
-            return self._parse_json_line(text)
-        stamp = text.partition(" ")[0]
-        with suppress(ValueError, OverflowError):  # Python 3.10 parses only +01:00; systemd before 255 prints +0100
-            self._at = datetime.fromisoformat(re.sub(r"([+-]\d\d)(\d\d)$", r"\1:\2", stamp)).timestamp()
-        return JournalLine(self._host, self._at, text)
-
-    def _parse_json_line(self, text: str) -> JournalLine:
-        with parsing_host_data(self._host, "journalctl's output"):
-            entry: dict[str, Any] = json.loads(text)
-            at = int(entry["__REALTIME_TIMESTAMP"]) / 1e6
-            unit = str(entry.get("UNIT") or entry.get("_SYSTEMD_UNIT") or "").removesuffix(".service")
-            message = entry.get("MESSAGE")
-            if isinstance(message, list):  # journald encodes binary data as a list of byte values
-                message = bytes(message).decode("utf-8", "replace")
-            timestamp = datetime.fromtimestamp(at, timezone.utc).isoformat(timespec="microseconds")
-            fields = {"at": timestamp, "host": self._host, "unit": unit, "message": str(message or "")}
-            return JournalLine(self._host, at, "", fields, _parse_priority(entry), str(entry.get("__CURSOR") or ""))
+def _parse_line(host: str, text: str) -> JournalLine:
+    with parsing_host_data(host, "journalctl's output"):
+        entry: dict[str, Any] = json.loads(text)
+        message = entry.get("MESSAGE")
+        if isinstance(message, list):  # journald encodes binary data as a list of byte values
+            message = bytes(message).decode("utf-8", "replace")
+        at = datetime.fromtimestamp(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, timezone.utc)  # rejects an impossible time
+        return JournalLine(
+            host=host,
+            at=at.timestamp(),
+            unit=str(entry.get("UNIT") or entry.get("_SYSTEMD_UNIT") or "").removesuffix(".service"),
+            message=str(message or ""),
+            priority=_parse_priority(entry),
+            cursor=str(entry.get("__CURSOR") or ""),
+        )
 
 
 def _parse_priority(entry: dict[str, Any]) -> int:
@@ -258,7 +241,6 @@ def follow_journals_in_order(
     the query on every host.
 
     Args:
-        query: A query with `as_json` set.
         initial: The result of `read_journals` to continue from.
         started_at: The monotonic time at which that read started.
     """
@@ -307,7 +289,6 @@ class _JournalFollower:
     ) -> None:
         self._remote, self._query, self._emit = remote, query, emit
         self._cursor, self._started_at, self._disconnected = cursor, started_at, disconnected
-        self._reader = JournalParser(remote.host.name, query)
 
     def follow(self) -> None:
         """Follow the journal indefinitely. Raises HostError if journalctl rejects the query."""
@@ -330,7 +311,7 @@ class _JournalFollower:
         return ["timeout", str(_RESTART_INTERVAL), *self._query.argv("--follow", "--no-tail", start_option)]
 
     def _handle_line(self, text: str) -> None:
-        line = self._reader.parse_line(text)
+        line = _parse_line(self._remote.host.name, text)
         self._emit(line)
         self._cursor = line.cursor
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from types import SimpleNamespace
 from typing import Any
 
@@ -27,12 +29,19 @@ class FakeJournalHost:
         since = next((int(arg[9:-1]) for arg in argv if arg.startswith("--since=-")), 10_000)
         times = range(max(self.clock - since, 0), self.clock)
         limit = next((int(arg[8:]) for arg in argv if arg.startswith("--lines=")), 10_000)
-        stamps = [f"2026-12-24T03:{at // 60:02}:{at % 60:02}.000000+0000 line {at}\n" for at in times]
-        return CommandResult(0, "".join(stamps[-limit:]).encode(), "")
+        entries = [
+            {"__REALTIME_TIMESTAMP": f"{at + 1}000000", "UNIT": "nexus-svc-web", "MESSAGE": f"line {at}"} for at in times
+        ]
+        return CommandResult(0, "".join(f"{json.dumps(entry)}\n" for entry in entries[-limit:]).encode(), "")
 
 
 def line_numbers(lines: list[str]) -> list[int]:
     return [int(line.split()[-1]) for line in lines if "line" in line]
+
+
+def test_lines_have_the_format_of_the_logs_command() -> None:
+    stream = logs.stream_log_lines([FakeJournalHost("w1")], ["web"])  # type: ignore[list-item]
+    assert re.fullmatch(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}  w1  web  line 99", next(stream)[-1])
 
 
 def test_lines_logged_while_a_host_was_unreachable_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:

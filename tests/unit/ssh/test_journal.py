@@ -39,37 +39,29 @@ def test_grep_pattern_is_passed_as_one_argument() -> None:
     assert {"--unit=nexus-svc-web.service", "--unit=nexus-release-web.service"} <= set(argv)
 
 
-def test_text_lines_omit_the_host_name() -> None:
-    """Each line is already prefixed with the host's name in hosts.yml."""
-    assert "--no-hostname" in JournalQuery(["web"], 5).argv()
+def entry(second: int, message: str) -> str:
+    return json.dumps({"__REALTIME_TIMESTAMP": str(second * 1_000_000), "MESSAGE": message})
 
 
-def timestamp(second: int, zone: str = "+0000") -> str:
-    return f"2026-01-01T{zone[1:3]}:00:{second:02}.000000{zone}"
-
-
-@pytest.mark.parametrize("zone", ["+0100", "+01:00", "+00:00"])
-def test_lines_of_all_hosts_are_sorted_by_time(zone: str) -> None:
-    """Time zones and their notation do not matter, and a multi-line entry stays together."""
-    hosts: Any = [
-        fake_remote("w1", f"{timestamp(1)} a", f"{timestamp(3)} c", "    more of c"),
-        fake_remote("w2", f"{timestamp(2, zone)} b"),
-    ]
+def test_lines_of_all_hosts_are_sorted_by_time() -> None:
+    hosts: Any = [fake_remote("w1", entry(1, "a"), entry(3, "c"), entry(4, "d")), fake_remote("w2", entry(2, "b"))]
     journals = read_journals(hosts, JournalQuery(["web"], 3))
-    assert ([line.text.split()[-1] for line in journals.lines], journals.errors) == (["b", "c", "c"], [])
+    assert ([line.message for line in journals.lines], journals.errors) == (["b", "c", "d"], [])
     assert len(read_journals(hosts, JournalQuery(["web"], None)).lines) == 4
     assert read_journals(hosts, JournalQuery(["web"], 0)).lines == []
 
 
-def test_json_mode_returns_fields_and_decodes_binary_messages() -> None:
-    at = "1769848200000001"
-    entry = {"__REALTIME_TIMESTAMP": at, "_SYSTEMD_UNIT": "nexus-svc-web.service", "MESSAGE": [104, 105, 255]}
-    hosts: Any = [fake_remote("w1", json.dumps(entry))]
-    [line] = read_journals(hosts, JournalQuery(["web"], None, as_json=True)).lines
-    at = "2026-01-31T08:30:00.000001+00:00"
-    assert line == JournalLine(
-        "w1", 1769848200.000001, fields={"at": at, "host": "w1", "unit": "nexus-svc-web", "message": "hi�"}
-    )
+def test_binary_message_is_decoded() -> None:
+    fields = {"__REALTIME_TIMESTAMP": "1769848200000001", "_SYSTEMD_UNIT": "nexus-svc-web.service", "MESSAGE": [104, 255]}
+    hosts: Any = [fake_remote("w1", json.dumps(fields))]
+    [line] = read_journals(hosts, JournalQuery(["web"], None)).lines
+    assert line == JournalLine("w1", 1769848200.000001, "nexus-svc-web", "h\N{REPLACEMENT CHARACTER}")
+
+
+def test_impossible_time_is_an_error_of_that_host() -> None:
+    hosts: Any = [fake_remote("w1", entry(10**15, "a")), fake_remote("w2", entry(1, "b"))]
+    journals = read_journals(hosts, JournalQuery(["web"], None))
+    assert ([line.host for line in journals.lines], [error.host for error in journals.errors]) == (["w2"], ["w1"])
 
 
 def test_invalid_pattern_is_an_error_but_no_match_is_not() -> None:

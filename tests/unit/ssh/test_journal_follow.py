@@ -49,7 +49,7 @@ class FakeJournalHost:
 
 def follow(*journals: Any, cursors: dict[str, str] | None = None, errors: tuple[HostError, ...] = ()) -> list[Any]:
     initial = JournalResult([], list(errors), {}, cursors or {})
-    return list(follow_journals_in_order(journals, JournalQuery(["web"], 5, as_json=True), initial, time.monotonic()))
+    return list(follow_journals_in_order(journals, JournalQuery(["web"], 5), initial, time.monotonic()))
 
 
 def test_follow_resumes_after_the_cursor_on_reconnect() -> None:
@@ -58,7 +58,7 @@ def test_follow_resumes_after_the_cursor_on_reconnect() -> None:
         "w1", 9, [(2, timed_out), (2, CONNECTION_LOST), (0, HostError("w1", "unreachable")), (9, BAD_PATTERN)]
     )
     events = follow(host, cursors={"w1": "2"})
-    assert [n.fields["message"] for n in events if isinstance(n, JournalLine)] == ["3", "4", "5", "6", "7", "8"]
+    assert [n.message for n in events if isinstance(n, JournalLine)] == ["3", "4", "5", "6", "7", "8"]
     lost, reconnected, bad_pattern = (n for n in events if not isinstance(n, JournalLine))
     assert lost.message == "w1: the connection was lost; following resumes when the host is back"
     assert reconnected == HostReconnected("w1")
