@@ -179,7 +179,7 @@ def stop_stale_copy(remote: Remote, survey: VolumeSurvey, name: str, suffix: str
     units = [f"{keys.instance_id(service)}.*" for service in survey.services(name)]
     try:
         for line in run_volume_script(remote, "retire", name, suffix):
-            report(f"{host}: the stale copy is saved as {line.removeprefix('kept ')}")
+            report(f"{host}: the stale copy is saved as {line.removeprefix('saved ')}")
         if units and (result := remote.run(["systemctl", "stop", "--no-block", *units])).code:
             raise command_error(remote.host, result)
     except HostError as error:

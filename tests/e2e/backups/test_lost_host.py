@@ -102,7 +102,7 @@ def test_a_partitioned_host_is_stopped_over_ssh(cluster: Lab) -> None:
     stale = lab.run(old, f"cat {LOG}")
     drop(lab, old, 'iifname "nexus-wg" drop')
     await_member(lab, old, "failed")
-    lab.inv_ok("volume.restore", "notes", "--host", new, "--yes")
+    assert "the stale copy is saved as notes.moved-" in lab.inv_ok("volume.restore", "notes", "--host", new, "--yes")
     lab.eventually(old, IS_STOPPED)
     assert lab.run(old, "cat /var/lib/nexus-volumes/notes.moved-*/log") == stale
     lab.run(old, "nft delete table inet cut")
