@@ -9,7 +9,7 @@ MAX_TIMEOUTS = 10  # bounds the wait when states never repeat, such as error mes
 
 
 class Attempts:
-    """Paces a polling loop. Iterate over it once, and leave the loop on success.
+    """Paces a polling loop. Iterate over it, and leave the loop on success. A second loop shares the timeout.
 
     The first attempt starts immediately. The last is the first one that ends after the timeout, so there is always at
     least one, and no sleep follows the last.

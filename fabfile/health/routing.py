@@ -5,7 +5,6 @@ The probes run in the host's own network namespace, so they do not test the isol
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -15,6 +14,7 @@ from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, 
 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated
+from ..common.polling import Attempts
 from ..facts.paths import ROUTER_UNIT
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -52,12 +52,12 @@ def check_routing(fleet: Fleet, reachable: Sequence[str], network: NetworkHealth
     Raises:
         HostError: The managers stopped responding.
     """
-    version, deadline = network.version, time.monotonic() + CONFIRMATION_TIMEOUT
-    while (
-        behind := [c for c in network.unconfirmed(version) if c.host in reachable and not c.host_down]
-    ) and time.monotonic() < deadline:
-        time.sleep(POLL_INTERVAL)
-        network = fetch_services_health([fleet[n] for n in reachable if fleet[n].host.has_role("manager")]).network
+    version, managers = network.version, [fleet[name] for name in reachable if fleet[name].host.has_role("manager")]
+    for attempt, _ in enumerate(Attempts(CONFIRMATION_TIMEOUT, POLL_INTERVAL)):
+        if attempt:
+            network = fetch_services_health(managers).network
+        if not (behind := [c for c in network.unconfirmed(version) if c.host in reachable and not c.host_down]):
+            break
     problems = [
         Problem(ProblemKind.TABLE_UNCONFIRMED, {"agent": c.agent, "unit": f"nexus-{c.agent}.service"}, c.host)
         for c in behind

@@ -13,6 +13,7 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from ...common.errors import RefusedError
+from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ..faults import targets
 from ..verdict.record import nearest_rank
@@ -60,7 +61,7 @@ class DeferredSignals:
 
 def await_steady_state(run: DrillRun, interrupts: DeferredSignals) -> None:
     """Wait for the steady state before the fault. Raises RefusedError on a timeout, a signal or a hold."""
-    while True:
+    for _ in Attempts(STEADY_TIMEOUT - elapsed_seconds(run), POLL_INTERVAL):
         last = run.observations[-1] if run.observations else None
         problems = steady_state_problems(last, run.cluster) if last else ("no probe has completed yet",)
         command = run.plan.watch_command
@@ -74,10 +75,8 @@ def await_steady_state(run: DrillRun, interrupts: DeferredSignals) -> None:
         require_not_held(run)
         if not problems:
             return
-        if elapsed_seconds(run) > STEADY_TIMEOUT:
-            hint = "nothing was injected; run inv status for details"
-            raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"the cluster is not steady: {'; '.join(problems)}", hint)
-        time.sleep(POLL_INTERVAL)
+    hint = "nothing was injected; run inv status for details"
+    raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"the cluster is not steady: {'; '.join(problems)}", hint)
 
 
 def require_not_held(run: DrillRun) -> None:

@@ -18,6 +18,7 @@ from nexus_agents.protocol.timing import LAN
 
 from ...common.errors import ApplyError, HostError, MultipleErrors, RefusedError, parsing_host_data
 from ...common.formatting import pluralize
+from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...consul_client import acl_sync, lock, snapshots
@@ -434,12 +435,12 @@ def wait_for_tokens(fleet: Fleet, facts: Mapping[str, Facts], progress: Progress
     Agents can start before their token exists: on a first start, or when a deploy recreates a token. `facts` is the latest
     probe of each host.
     """
-    deadline, rejected = time.monotonic() + TOKEN_TIMEOUT, _hosts_with_rejected_tokens(facts)
+    rejected = _hosts_with_rejected_tokens(facts)
     for name in rejected:
         progress.step(name, "waiting for Consul to accept its agents' tokens")
-    while rejected and time.monotonic() < deadline:
-        time.sleep(_TOKEN_POLL_INTERVAL)
-        rejected = _hosts_with_rejected_tokens(fleet.probe([fleet[name] for name in rejected])[0])
+    for _ in Attempts(TOKEN_TIMEOUT, _TOKEN_POLL_INTERVAL):
+        if not (rejected := rejected and _hosts_with_rejected_tokens(fleet.probe([fleet[name] for name in rejected])[0])):
+            return
     for name in rejected:
         progress.notice(name, "Consul still rejects an agent's token: inv status")
 

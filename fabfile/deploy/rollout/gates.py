@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
@@ -130,16 +129,14 @@ def has_never_started(servers: Iterable[Remote]) -> bool:
 
 def fetch_quorum(servers: Iterable[Remote]) -> Quorum | None:
     """Return the Raft quorum from the first server that reports it, or None if none does (for example, without a leader)."""
-    deadline = time.monotonic() + NEW_LEADER_TIMEOUT
+    attempts = Attempts(NEW_LEADER_TIMEOUT, _POLL_INTERVAL)
     for remote in servers:
         with suppress(HostError):
-            while Consul(remote).status.leader():
-                try:
+            for _ in attempts:
+                if not Consul(remote).status.leader():
+                    break
+                with suppress(_QuorumNotReadyError):
                     return _query_quorum(Consul(remote))
-                except _QuorumNotReadyError:
-                    if time.monotonic() > deadline:
-                        break
-                time.sleep(_POLL_INTERVAL)
     return None
 
 
@@ -152,11 +149,14 @@ def fetch_stable_quorum(servers: Iterable[Remote]) -> Quorum | None:
     A lagging server also gets a few seconds to catch up, because the leader may have last checked it during a restart.
     """
     servers = list(servers)
-    quorum = fetch_quorum(servers) if servers and has_leader(servers) else None
-    deadline = time.monotonic() + _CATCH_UP_TIMEOUT
-    while quorum and quorum.is_catching_up and time.monotonic() < deadline:
-        time.sleep(_POLL_INTERVAL)
-        quorum = fetch_quorum(servers) or quorum  # None would mean that there is no quorum to protect
+    if not (servers and has_leader(servers)):
+        return None
+    quorum = fetch_quorum(servers)
+    if quorum and quorum.is_catching_up:
+        for _ in Attempts(_CATCH_UP_TIMEOUT, _POLL_INTERVAL):
+            quorum = fetch_quorum(servers) or quorum  # None would mean that there is no quorum to protect
+            if not quorum.is_catching_up:
+                break
     return quorum
 
 

@@ -240,7 +240,7 @@ def test_just_restarted_server_is_checked_again(monkeypatch: pytest.MonkeyPatch,
     responses = {LEADER: (200, '"10.0.0.1:8300"'), HEALTH: (429, json.dumps({"Servers": voters}))}
     later = {"healthy": {HEALTH: (200, healthy(m1="alive", m2="alive", m3="alive"))}, "no leader": {LEADER: (200, '""')}}
     clock = SimpleNamespace(monotonic=itertools.count().__next__, sleep=lambda _: responses.update(later.get(outcome, {})))
-    monkeypatch.setattr(gates, "time", clock)
+    monkeypatch.setattr(polling, "time", clock)
     quorum = gates.fetch_stable_quorum([server("m1", responses)])
     assert quorum is not None
     assert ("m2" in quorum.healthy) == (outcome == "healthy")
